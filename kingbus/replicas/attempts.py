@@ -1,6 +1,6 @@
-"""How the last attempt of a replica to attach ended, by its address.
+"""Records, for each client address, whether the last attempt of a replica to attach was refused.
 
-A replica that cannot log in never sends its uuid, so the address is all that is known of it.
+A replica that cannot log in never sends its uuid, so only its address is known.
 """
 
 from collections import OrderedDict
@@ -8,11 +8,15 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 ADDRESSES_MAX: Final = 1024
-"""Anybody can be refused, and the table is sent to other members."""
+"""The most addresses that are remembered. Any client can add an address by being refused, and the
+table is sent to other members.
+"""
 
 
 class Attempt(NamedTuple):
-    """Members exchange ages, not times, because their clocks may differ."""
+    """A replica's attempt to attach. The attempt has an age instead of a time, because the clocks
+    of members may differ.
+    """
 
     address: str
     seconds_ago: float
@@ -20,20 +24,20 @@ class Attempt(NamedTuple):
 
 
 class Attempts:
-    """The latest attempts at one listener. `now` is of a monotonic clock."""
+    """The latest attempt of each address to attach to one listener. `now` is a monotonic time."""
 
     def __init__(self) -> None:
         self._last: OrderedDict[str, tuple[float, bool]] = OrderedDict()
 
     def note(self, address: str, *, is_refused: bool, now: float) -> None:
-        """A replica's login was refused, or its dump begins."""
+        """Record that a replica's login was refused, or that its dump has begun."""
         self._last.pop(address, None)
         self._last[address] = now, is_refused
         if len(self._last) > ADDRESSES_MAX:
             self._last.popitem(last=False)
 
     def all(self, now: float) -> list[Attempt]:
-        """The last attempt of each address."""
+        """Return the last attempt of each address."""
         return [
             Attempt(address, round(now - at, 3), is_refused)
             for address, (at, is_refused) in self._last.items()
@@ -41,7 +45,9 @@ class Attempts:
 
 
 def latest(attempts: Iterable[Attempt]) -> list[Attempt]:
-    """The last attempt of each address at any of several listeners, the newest first."""
+    """Merge the attempts of several listeners into the last attempt of each address, newest
+    first.
+    """
     found: dict[str, Attempt] = {}
     for each in sorted(attempts, key=lambda each: each.seconds_ago):
         found.setdefault(each.address, each)

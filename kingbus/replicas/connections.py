@@ -29,10 +29,12 @@ from kingbus.texts import plain
 INFO_CHARACTERS_MAX = 1024
 """The limit for a statement's text in SHOW PROCESSLIST."""
 LEFT_MAX = 4096
-"""Clients choose their uuids, and the replicas are looked at every few seconds."""
+"""The most ended dumps that are remembered until `take_left` collects them, which happens every few
+seconds. A limit is needed because clients choose their own uuids.
+"""
 
 SLEEP, QUERY, CONNECT = "Sleep", "Query", "Connect"
-"""Commands of SHOW PROCESSLIST."""
+"""Values of the Command column of SHOW PROCESSLIST."""
 
 _Left: TypeAlias = tuple[int | None, int | None]
 """Bytes from the beginning of a file to the visible end, and bytes until that file is purged."""
@@ -49,19 +51,21 @@ class RunningDump:
     replaced: bool = False
     overtaken: bool = False
     refused: MySQLError | None = None
-    """Set if the user may no longer replicate."""
+    """The error that ends the dump because its user has lost the right to replicate."""
     failure: MySQLError | None = None
-    """The error with which it has ended."""
+    """The error with which the dump has ended, if any."""
     stuck_at: tuple[str, int] | None = None  # purged file and bytes sent, at the last check
     noticed: tuple[tuple[str, int], float] | None = None
-    """Where and when it was first seen to lack something that it had not begun to send."""
+    """The dump's file and position, and the time, when the dump was first seen to lag with no
+    transaction being sent. `lag_seconds` counts from that time.
+    """
 
     def lag_seconds(self, now: float) -> float:
-        """The age of the oldest transaction that the replica lacks, given that it lacks one."""
+        """Return the age of the oldest transaction that the replica lacks. Call only if it lags."""
         progress = self.progress
         if progress.unsent_time:
             return max(0.0, now - progress.unsent_time)
-        # It is about to send, or a heartbeat is stuck in a full socket.
+        # The dump has not begun to send the transaction, or a heartbeat is stuck in a full socket.
         place = progress.file, progress.position
         if self.noticed is None or self.noticed[0] != place:
             self.noticed = place, now
@@ -80,9 +84,10 @@ class RunningDump:
 
     @property
     def key(self) -> tuple[str, object] | None:
-        """Equal for dumps of the same replica; None if the replica is unknown.
+        """The value that identifies the replica across its dumps, or None for an anonymous client.
 
-        A server that is being recovered may have the uuid of the one that was backed up.
+        The key includes a recovery's end, because a server that is being recovered may have the
+        uuid of the server that was backed up.
         """
         request = self.request
         if request.replica_uuid:
@@ -92,7 +97,7 @@ class RunningDump:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaStatus:
-    """One attached replica as `/binlog/server/status` shows it. Unknown is None."""
+    """One attached replica as `/binlog/server/status` shows it. Unknown values are None."""
 
     uuid: str
     server_id: int
@@ -113,9 +118,11 @@ class ReplicaStatus:
     acknowledged_file: str = ""
     acknowledged_position: int = 0
     tls: str = ""
-    """The version; empty without TLS."""
+    """The connection's TLS version; empty without TLS."""
     seen_as: str = ""
-    """The uuid used for purges; replicas without a uuid get one too."""
+    """The identity under which purging tracks this replica: its uuid, or a substitute if it has
+    none.
+    """
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -129,7 +136,7 @@ class Connection:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     session: Session | None = None
     login: ServerUser | None = None
-    """The user's state at the login."""
+    """The user's account as it was when the client logged in."""
     secured: Secured = PLAIN
     registered: RegisterReplica | None = None
     dump: RunningDump | None = None
@@ -142,17 +149,21 @@ class Connection:
     killed: "Connection | None" = None
     """Another user's connection that this one has ended, until the audit log has a line for it."""
     interrupt: Callable[[], Awaitable[None]] | None = None
-    """Ends its running statement at the source, if its statements pass through."""
+    """A function that ends this connection's running statement on the source. It is set only if the
+    connection's statements are passed on to the source.
+    """
     interrupting: "Connection | None" = None
-    """The connection whose `interrupt` this one has to call before it answers KILL QUERY."""
+    """The target of this connection's KILL QUERY. The target's `interrupt` must be called before
+    the KILL is answered.
+    """
 
     def doing(self, command: str, *, now: float, info: str = "") -> None:
-        """Record what the connection does now."""
+        """Record the connection's current command and statement, for SHOW PROCESSLIST."""
         self.command, self.info, self.since = command, info, now
 
     @property
     def user(self) -> str:
-        """The user's name; before the login what MySQL shows then."""
+        """The user's name, or MySQL's "unauthenticated user" before the login."""
         return self.session.user if self.session is not None else "unauthenticated user"
 
 
@@ -166,7 +177,7 @@ class ConnectionRegistry:
         clock: Callable[[], float] = time.time,
         first_thread_id: int = 0,
     ) -> None:
-        """`first_thread_id` keeps the ids of several registries apart."""
+        """Create an empty registry. `first_thread_id` keeps the ids of several registries apart."""
         self._properties = properties
         self._clock = clock
         self._started_at = clock()
@@ -183,7 +194,7 @@ class ConnectionRegistry:
         return iter(list(self._connections.values()))
 
     def add(self, host: str, port: int) -> Connection:
-        """A new connection with a new thread id."""
+        """Register a new connection under an unused thread id, and return the connection."""
         self._last_thread_id = self._last_thread_id % 0xFFFFFFFF + 1
         while self._last_thread_id in self._connections:
             self._last_thread_id = self._last_thread_id % 0xFFFFFFFF + 1
@@ -197,11 +208,13 @@ class ConnectionRegistry:
         return connection
 
     def skip_thread_ids(self, count: int) -> None:
-        """Leave out so many ids."""
+        """Advance the thread id counter by `count`, so that those ids are not given out."""
         self._last_thread_id += count
 
     def take(self, connection: Connection) -> bool:
-        """Take over a connection of another registry; False if its thread id is in use here."""
+        """Take over a connection from another registry. Return False if its thread id is in use
+        here.
+        """
         if connection.thread_id in self._connections:
             return False
         self._connections[connection.thread_id] = connection
@@ -210,7 +223,7 @@ class ConnectionRegistry:
         return True
 
     def remove(self, connection: Connection) -> None:
-        """A connection was closed."""
+        """Forget a connection that was closed."""
         del self._connections[connection.thread_id]
         if not self._connections:
             self._empty.set()
@@ -221,7 +234,7 @@ class ConnectionRegistry:
             await self._empty.wait()
 
     def begin_dump(self, connection: Connection, dump: RunningDump) -> None:
-        """A dump starts on this connection; older dumps of the same replica end."""
+        """Register a dump on this connection, and cancel older dumps of the same replica."""
         for other in self:
             if dump.key is None or other.dump is None or other is connection:
                 continue
@@ -233,21 +246,22 @@ class ConnectionRegistry:
         connection.doing(kind, now=self._clock())
 
     def end_dump(self, connection: Connection) -> None:
-        """The dump on this connection has ended."""
+        """Record that the dump on this connection has ended."""
         dump, connection.dump = connection.dump, None
         if dump is not None:
             self._note_left(connection, dump)
 
     def refuse_dump(self, connection: Connection, request: DumpRequest, error: MySQLError) -> None:
-        """A dump was refused before it began."""
+        """Record that a dump was refused before it began, so that the refusal can be reported."""
         dump = RunningDump(request=request, progress=DumpProgress(), failure=error)
         self._note_left(connection, dump)
 
     def _note_left(self, connection: Connection, dump: RunningDump) -> None:
         request = dump.request
         if connection.end is not None or request.non_blocking:
-            return  # nobody who comes back for more
-        # All runs of `mysqlbinlog` have the same name, and one that is replaced is still attached.
+            return  # these clients do not reconnect
+        # Refusals are recorded only for identified replicas. All runs of `mysqlbinlog` share one
+        # name, and a replica whose dump was replaced is still attached.
         is_identified = (request.is_server or bool(request.replica_uuid)) and not dump.replaced
         left = Departure(
             replica=self._name_of(dump),
@@ -257,7 +271,7 @@ class ConnectionRegistry:
             is_server=request.is_server,
         )
         if not left.file and not left.refusal:
-            return  # it says nothing about the replica
+            return  # there is nothing to report
         self._left[left.replica] = self._clock(), left
         if len(self._left) > LEFT_MAX:
             del self._left[next(iter(self._left))]
@@ -292,12 +306,12 @@ class ConnectionRegistry:
     # What SQL and status pages see ---------------------------------------------------------------
 
     def acknowledging(self) -> dict[str, RunningDump]:
-        """The dumps with semi-sync, by the replica's name in metrics."""
+        """Return the dumps that use semi-sync, keyed by the replica's name in metrics."""
         dumps = (connection.dump for connection in self)
         return {dump.label: dump for dump in dumps if dump is not None and dump.request.semi_sync}
 
     def unacknowledged_bytes(self, label: str) -> float:
-        """Bytes of the log that the replica has not acknowledged; NaN if unknown."""
+        """Return how many bytes of the log the replica has not acknowledged, or NaN if unknown."""
         dump = self.acknowledging().get(label)
         if dump is None:
             return math.nan
@@ -307,23 +321,28 @@ class ConnectionRegistry:
 
     @property
     def channel_name(self) -> str:
-        """Empty for the default channel."""
+        """The name of the channel that is served; empty for the default channel."""
         return self._properties.channel_name
 
     def semi_sync_clients(self) -> int:
-        """The number of dumps with semi-sync."""
+        """Return the number of dumps that use semi-sync."""
         return len(self.acknowledging())
 
     def acknowledged(self) -> dict[str, tuple[str, int]]:
-        """The position that each replica acknowledged last; the file name is empty before that."""
+        """Return the file and position that each semi-sync replica acknowledged last.
+
+        The file name is empty until the replica's first acknowledgement.
+        """
         return {label: dump.acknowledged for label, dump in self.acknowledging().items()}
 
     def uptime_seconds(self) -> int:
-        """Seconds since this registry was created, when the node started to serve."""
+        """Return the seconds since the node started to serve, which is when this registry was
+        created.
+        """
         return int(self._clock() - self._started_at)
 
     def processes(self) -> Sequence[ProcessRow]:
-        """All connections, oldest first."""
+        """Return a SHOW PROCESSLIST row for each connection, oldest first."""
         now = self._clock()
         return [
             ProcessRow(
@@ -340,7 +359,7 @@ class ConnectionRegistry:
         ]
 
     def registered_replicas(self) -> Sequence[RegisteredReplica]:
-        """Replicas that sent COM_REGISTER_SLAVE, by server id."""
+        """Return the replicas that sent COM_REGISTER_SLAVE, sorted by server id."""
         found = [
             RegisteredReplica(
                 server_id=connection.registered.server_id,
@@ -354,12 +373,18 @@ class ConnectionRegistry:
         return sorted(found, key=lambda replica: replica.server_id)
 
     def passes_through(self, thread_id: int) -> bool:
-        """Whether it is the id of a connection whose statements pass through."""
+        """Return whether the statements of the connection with this id are passed on to the
+        source.
+        """
         connection = self._connections.get(thread_id)
         return bool(connection and connection.login and connection.login.queries)
 
     def kill(self, thread_id: int, *, by: Session, query_only: bool) -> None:
-        """End a connection, or only its statement. Raises 1094 and 1095, and 1317 for one's own."""
+        """Perform KILL: end a connection, or with `query_only` only its statement.
+
+        Raises MySQL's error 1094 for an unknown id, 1095 if the caller may not kill another user's
+        connection, and 1317 if the caller kills its own connection.
+        """
         connection = self._connections.get(thread_id)
         if connection is None:
             raise unknown_thread(thread_id)
@@ -377,7 +402,7 @@ class ConnectionRegistry:
             own.killed = connection
 
     def replicas(self) -> Sequence[ReplicaStatus]:
-        """Every running dump, by thread id."""
+        """Return the status of the replica of each running dump."""
         found: dict[tuple[int, str], _Left] = {}  # a thousand replicas read the same few files
 
         def left_from(properties: ServerProperties, file: str) -> _Left:
@@ -393,37 +418,44 @@ class ConnectionRegistry:
         ]
 
     def reading(self) -> Iterator[tuple[str, str]]:
-        """Replica uuid and current file of every running dump; faster than `replicas`."""
+        """Yield the replica uuid and current file of each running dump, faster than `replicas`."""
         for uuid, _, dump in self._readers():
             yield uuid, dump.progress.file
 
     def take_left(self) -> list[Departure]:
-        """The last dump of each replica that has ended since the last call."""
+        """Return and forget the dumps that ended since the last call, keeping each replica's last
+        dump.
+        """
         left, self._left, now = self._left, {}, self._clock()
         return [replace(each, seconds_ago=max(0.0, now - at)) for at, each in left.values()]
 
     def hosts(self) -> Iterator[tuple[str, str]]:
-        """The uuids of `reading` with the hosts that `replicas` shows."""
+        """Yield the uuid and host of each replica that has a running dump."""
         for uuid, connection, _ in self._readers():
             yield uuid, _host(connection)
 
     def certificates(self) -> Iterator[tuple[int, str]]:
-        """The expiry of each replica's certificate, with the replica's host."""
+        """Yield the expiry time of each replica's verified TLS certificate, with the replica's
+        host.
+        """
         for _, connection, _ in self._readers():
             if connection.secured.is_verified:
                 yield connection.secured.valid_until, _host(connection)
 
     def _readers(self) -> Iterator[tuple[str, Connection, RunningDump]]:
-        """Uuid, connection and dump. Servers that are being recovered are left out."""
+        """Yield the uuid, connection and dump of each replica, except servers that are being
+        recovered.
+        """
         for connection in self:
             if connection.dump is not None and connection.end is None:
                 yield self._name_of(connection.dump), connection, connection.dump
 
     def _name_of(self, dump: RunningDump) -> str:
-        """The uuid used for purges.
+        """Return the identity under which purging tracks the dump's replica, normally its uuid.
 
         MariaDB replicas have no uuid and get the same substitute as a MariaDB source. Other
-        programs do not, because one with the source's server id would be mistaken for the source.
+        programs do not, because a program with the source's server id would be mistaken for the
+        source.
         """
         request = dump.request
         if request.replica_uuid or self._properties.flavor != MARIADB or not request.server_id:
@@ -431,7 +463,9 @@ class ConnectionRegistry:
         return identity_of("", request.server_id) if request.is_server else dump.label
 
     def reading_sessions(self) -> Iterator[Session]:
-        """The sessions with a running dump, except servers that are being recovered."""
+        """Yield the sessions that have a running dump, except those of servers that are being
+        recovered.
+        """
         for connection in self:
             if connection.dump is not None and connection.end is None and connection.session:
                 yield connection.session
@@ -443,7 +477,8 @@ class ConnectionRegistry:
         left_from: Callable[[ServerProperties, str], _Left],
     ) -> ReplicaStatus:
         registered, progress = connection.registered, dump.progress
-        # Other sessions may be shown rising names, which `progress` does not have.
+        # `progress` has the served file names. A session's own properties may show renumbered
+        # ("rising") names instead, so they are used only for a recovery.
         properties = self._properties
         if connection.end is not None and connection.session is not None:
             properties = connection.session.properties
@@ -482,13 +517,15 @@ class ConnectionRegistry:
 
 
 def _host(connection: Connection) -> str:
-    """The host that the replica registered (`report_host`), otherwise its address."""
+    """Return the host that the replica registered (`report_host`), or else its address."""
     registered = connection.registered
     return (plain(registered.host) if registered is not None else "") or connection.host
 
 
 def _bytes_from(properties: ServerProperties, file: str) -> int | None:
-    """Bytes of the log from the beginning of this file to the visible end."""
+    """Return the bytes of the log from the start of `file` to the visible end, or None if
+    unknown.
+    """
     end = properties.visible_position()
     if end is None or not file:
         return None
@@ -503,5 +540,7 @@ def _bytes_from(properties: ServerProperties, file: str) -> int | None:
 
 
 def _lag(bytes_from_file: int | None, position: int) -> int | None:
-    """Bytes of the log from a position in a file to the visible end."""
+    """Return the bytes from `position` to the visible end, given the bytes from the file's
+    start.
+    """
     return None if bytes_from_file is None else max(0, bytes_from_file - position)

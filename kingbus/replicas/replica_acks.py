@@ -12,7 +12,7 @@ from kingbus.binlog.semi_sync import MARK
 from kingbus.mysql.packet import HEADER_SIZE
 
 ACK_BYTES_MAX: Final = 1024
-"""The size of a position and a file name, which MySQL limits to 512 bytes."""
+"""The largest acknowledgement: a position, and a file name that MySQL limits to 512 bytes."""
 _NAME_AT: Final = 9  # after the mark and the position
 
 
@@ -32,7 +32,9 @@ class ReplicaAcks:
         self._is_lost = False
 
     def receive(self, data: bytes | bytearray) -> None:
-        """Add received bytes. After a packet longer than any acknowledgement, all are ignored."""
+        """Parse bytes from the replica. After a packet too long for an acknowledgement, ignore all
+        input.
+        """
         if self._is_lost:
             return
         buffer = self._buffer

@@ -19,14 +19,14 @@ class Adapter:
 
     @property
     def is_needed(self) -> bool:
-        """Whether there are events that this client does not know."""
+        """Whether MariaDB has event types that this client does not know."""
         return bool(self._to_change.any())
 
     def adapted(self, pieces: list[Piece], batch: ServedBatch, *, crc: bool) -> list[Piece]:
-        """The same pieces, with every event replaced or left out that the client does not know.
+        """Return `pieces` with every event that the client does not know replaced or left out.
 
-        Events of 16 MiB or more are always left out. Only ANNOTATE_ROWS, a comment, can be so long,
-        and these clients do not compute positions from lengths.
+        Unknown events of 16 MiB or more are always left out. Only ANNOTATE_ROWS, a comment, can be
+        so long, and these clients do not compute positions from lengths.
         """
         packets = np.flatnonzero(self._to_change[batch.event_types] & batch.begins_event)
         held = 0  # the packets before this one belong to an event that is left out

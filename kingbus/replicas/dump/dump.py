@@ -62,17 +62,20 @@ from kingbus.replicas.dump.transaction_bounds import end_after, start_around, un
 from kingbus.state.changes import VisibleEnd
 
 ROWS: Final = 256
-"""Rows per read: a few milliseconds if all of them are skipped. At least 2, because the first may
-have been sent already."""
+"""The number of rows of the log's index that a dump reads at once. Skipping all of them takes a few
+milliseconds. The minimum is 2, because the first row may have been sent already.
+"""
 FREE_BYTES: Final = 4 << 20
-"""Read before a dump gives way to commits, so that a replica that reconnects never waits."""
+"""The bytes that a dump may read before it is slowed down in favour of commits, so that a replica
+that merely reconnects never waits.
+"""
 GATHER_BYTES: Final = 64 << 10
 """Small batches are sent together up to this size."""
 ASK_BYTES: Final = 1 << 20
 """Bytes sent to a semi-sync replica before an acknowledgement is requested: about a batch under
 load."""
 HEARTBEAT_SECONDS_MIN: Final = 0.001
-"""The smallest period that a replica can be configured with."""
+"""The smallest heartbeat period that a replica can be configured with."""
 
 
 async def run_dump(
@@ -87,15 +90,15 @@ async def run_dump(
     sender: SharedSender | None = None,
     reports: SourceReports | None = None,
 ) -> None:
-    """Sends the requested events. Returns only at the end of a non-blocking dump.
+    """Send the requested binlog events to a client. Only a dump that has an end returns.
 
-    The caller ends the stream: with an EOF packet if this returns, with an ERR packet if it raises
-    DumpRefusedError, both numbered `progress.next_sequence`. With `catch_up` None there is no
-    cluster to ask, so this node has everything there is. `sender` and `reports` are those of this
-    relay.
+    The caller ends the stream: with an EOF packet if this function returns, and with an ERR packet
+    if it raises DumpRefusedError. Both are numbered `progress.next_sequence`. If `catch_up` is
+    None, there is no cluster to ask, so this node's log counts as complete. `sender` and `reports`
+    must belong to `relay`.
     """
     if request.end is not None:
-        # Everything up to the end is here: the node that knows the end has applied it.
+        # No catching up is needed: a node that knows a recovery's end has applied the log up to it.
         relay, catch_up, sender = _until(request.end, relay, progress), None, None
     start = StartSearch(
         relay, request, identity=identity, progress=progress, sink=sink, reports=reports
@@ -109,7 +112,7 @@ async def run_dump(
 
 
 def _until(end: LogEnd, relay: Readable, progress: DumpProgress) -> Readable:
-    """The log as it was at this end. Raises DumpRefusedError if that part is purged."""
+    """Return a view of the log that stops at `end`. Raises DumpRefusedError if `end` is purged."""
 
     def reached() -> None:
         progress.is_outside_log = True
@@ -123,7 +126,7 @@ def _until(end: LogEnd, relay: Readable, progress: DumpProgress) -> Readable:
 
 @contextmanager
 def _reading(relay: Readable, session: DumpSession) -> Iterator[None]:
-    """Turn errors of the log into those of MySQL."""
+    """Read the log in this context, and translate the log's exceptions into MySQL errors."""
     try:
         with relay.reading():
             yield
@@ -152,7 +155,9 @@ class _Dump:
     ) -> None:
         self.session = session
         self.place = relay.state.visible
-        """Where it waits for more, while it does."""
+        """The visible end up to which the dump has sent the log, while it waits for the shared
+        sender.
+        """
         self._sender = sender
         self._relay = relay
         self._request = request
@@ -168,16 +173,16 @@ class _Dump:
                 relay=relay,
             )
         self._progress = progress
-        self._index = 0  # the current entry,
-        self._packet = 0  # and how many of its packets are done
+        self._index = 0  # the index of the current entry
+        self._packet = 0  # how many packets of that entry are done
         visible = relay.state.visible
-        self._newest = visible.file, visible.index  # at the start of the dump
-        self._alone_until = 0  # entries up to this one are not joined
+        self._newest = visible.file, visible.index  # the log's end when the dump began
+        self._alone_until = 0  # entries up to this index are read singly, not as a span
         self._pace = relay.pacing.reader(free_bytes=FREE_BYTES)
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
 
     async def open(self, begin: Begin) -> None:
-        """Sends the first events and finds the first packet."""
+        """Send the opening events of the dump, and find the first stored packet to send."""
         file = begin.file
         self.session.note_file(file, self._relay.state)
         description: bytes | memoryview = file.description
@@ -205,7 +210,9 @@ class _Dump:
         self._progress.file, self._progress.position = file.served_name, begin.position
 
     async def _note_first(self, file: FileRow) -> None:
-        """Finds the file's first transaction, which is in one of its first rows."""
+        """Report the file's first transaction to the session, searching only the first index
+        rows.
+        """
         for row in await self._relay.read_rows(file.first_index - 1, ROWS):
             if row.row.file != file.ordinal:
                 return
@@ -225,12 +232,13 @@ class _Dump:
         if self._filtered is not None and (
             start := await start_around(self._relay, begin.file, row, begin.position)
         ):
-            # The filter has to see all of a transaction to judge its rest.
+            # Start at the transaction's beginning: the filter needs all of it to judge the
+            # remainder.
             self._index, self._packet, self.session.position = start
             return
         self._index, self._packet = row.index, row.row.packets
         if begin.position > row.row.end_position:
-            return  # after a gap, and nothing after that is visible yet
+            return  # the position follows a gap, and nothing later is visible yet
         packet = (await self._batch(row)).packet_at(begin.position)
         if packet is not None:
             self._packet = packet
@@ -238,7 +246,7 @@ class _Dump:
             raise self.session.inside_event()
 
     async def _row_at(self, begin: Begin) -> Row | None:
-        """The row to start in. Finding it can take long, so heartbeats are sent meanwhile."""
+        """Find the index row with the start position, and send heartbeats during the search."""
         found: Row | None = None
         failure: Exception | None = None
         ended = trio.Event()
@@ -271,7 +279,9 @@ class _Dump:
     # -- the stream -------------------------------------------------------------------------
 
     async def follow(self) -> None:
-        """Sends row after row and waits for more at the end of the log."""
+        """Send the log to the replica in order, and wait for new transactions at the end of the
+        log.
+        """
         is_bounded = self._request.until is not None
         while True:
             visible = self._relay.state.visible
@@ -286,12 +296,14 @@ class _Dump:
                         await self._out.send([last])
                         return
                 if row.joined_from and self.session.may_end_in(row, is_new=self._is_new(row)):
-                    # Read entry by entry, so that the replica gets all up to that very transaction.
+                    # The dump may end inside this span. Read its entries singly, so that the
+                    # replica gets every transaction up to that point.
                     self._alone_until, moved = row.index, True
                     break
                 moved |= await self._pass(row)
             await self._out.flush()
-            # Do not wait for a pass that finds nothing: under load the log grows during each.
+            # Join the shared sender as soon as possible. Under load the log grows during each
+            # round, so a round that finds nothing new may never come.
             if moved and not self._is_like_others(visible):
                 await self._keep_alive()
                 continue
@@ -315,11 +327,13 @@ class _Dump:
             raise self.session.purged()
 
     def _is_new(self, row: Row) -> bool:
-        """Whether the row ends with an entry that came after the start of the dump."""
+        """Return whether the index row ends with an entry that was added after the dump began."""
         return (row.row.file, row.index) > self._newest
 
     async def _pass(self, row: Row) -> bool:
-        """Sends what the replica needs of a row; False if the row was done before."""
+        """Send the packets of an index row that the replica needs. Return False if none were
+        left.
+        """
         first = self._packet if row.index == self._index else 0
         if first >= row.row.packets:
             return False
@@ -356,7 +370,7 @@ class _Dump:
     async def _unfilterable(
         self, error: UnfilterableError, row: Row, batch: ServedBatch
     ) -> DumpRefusedError:
-        """The error for the transaction at which the filter has stopped."""
+        """Build the error that names the transaction that the table filter cannot handle."""
         assert self._filtered is not None
         await self._out.flush()
         packet = self._filtered.stream.packet
@@ -369,7 +383,7 @@ class _Dump:
         )
 
     async def _enter(self, file: FileRow, left: FileRow | None, row: Row) -> None:
-        """The dump continues in a file that starts with this row."""
+        """Move the dump on to the next binlog file, which starts with `row`."""
         session = self.session
         self._progress.state = FINISHED_FILE
         session.note_file(file, self._relay.state)
@@ -387,10 +401,10 @@ class _Dump:
             raise refusal
 
     async def _pass_whole(self, row: Row, file: FileRow) -> None:
-        """Sends a complete row, from the log's file if possible.
+        """Send all packets of an index row, directly from the log's file to the socket if possible.
 
-        Heartbeats make the stored sequence numbers the right ones. That pays even if the row has to
-        be read.
+        Heartbeats are inserted until the stored packets' sequence numbers are the expected ones.
+        That saves renumbering the packets, even if they have to be read.
         """
         session, out = self.session, self._out
         self._progress.unsent_time = row.row.last_time or self._progress.unsent_time
@@ -414,9 +428,11 @@ class _Dump:
             self._progress.last_transaction = gtid.uuid, gtid.tag, gtid.last
 
     async def _send(self, pieces: Sequence[Piece], batch: ServedBatch, row: Row) -> None:
-        """Sends pieces of a batch, which ends with this row."""
-        # The first events of a batch may have been sent before a quiet time, and a file's first
-        # event is as old as the file.
+        """Send the given pieces of `batch`, and update the dump's progress. `row` ends the
+        batch.
+        """
+        # Estimate the lag from the batch's first event, unless that event is misleadingly old: it
+        # may have been sent before an idle period, or be the first event of a file.
         is_whole = row.index != self._index and not batch.meta.HasField("file_start")
         oldest = batch.meta.first_time if is_whole else batch.meta.last_time
         self._progress.unsent_time = oldest or self._progress.unsent_time
@@ -435,10 +451,11 @@ class _Dump:
             self._progress.last_transaction = transaction
 
     def _asked(self, batch: ServedBatch, row: Row) -> int:
-        """After which packet to request an acknowledgement from a semi-sync replica; 0: none.
+        """Return after how many packets to request a semi-sync acknowledgement, or 0 for no
+        request.
 
-        At the end of the log, and sometimes before it. An acknowledgement covers everything before
-        it, so not every transaction needs one.
+        A request is made at the end of the log, and otherwise after ASK_BYTES. An acknowledgement
+        covers all earlier transactions, so not every transaction needs its own.
         """
         out, meta = self._out, batch.meta
         is_last = row.index >= self._relay.state.visible.index
@@ -452,7 +469,7 @@ class _Dump:
 
     async def _batch(self, row: Row) -> ServedBatch:
         if self._read is None or not self._has_read(row):
-            self._read = None  # a dump holds one batch
+            self._read = None  # free the old batch before reading the next
             self._read = (row.first, row.index), await self._relay.read_batch(row)
         return self._read[1]
 
@@ -460,13 +477,15 @@ class _Dump:
 
     @property
     def beat_period(self) -> float:
-        """See `shared_sender.WaitingDump`."""
+        """The seconds between heartbeats; shorter while an acknowledgement has yet to be
+        requested.
+        """
         period = max(self._request.heartbeat_period_s or math.inf, HEARTBEAT_SECONDS_MIN)
         return min(period, ASK_SECONDS) if self._out.owes_request else period
 
     @property
     def beats_at(self) -> float:
-        """When the next heartbeat is due: the period starts with the last packet."""
+        """The time at which the next heartbeat is due, one period after the last packet."""
         return self._out.sent_at + self.beat_period if self.session.may_beat else math.inf
 
     async def _keep_alive(self) -> None:
@@ -479,7 +498,9 @@ class _Dump:
         await self._out.flush()
 
     async def _wait_beyond(self, visible: VisibleEnd) -> None:
-        """Wait for more than that, or until the shared sender leaves the rest to this dump."""
+        """Wait until the log grows beyond `visible`, or until the shared sender hands the dump
+        back.
+        """
         if self._sender is not None and self._is_like_others(visible):
             self.place = visible
             self.session.leave_out(self._relay.state.given_up)
@@ -496,18 +517,24 @@ class _Dump:
     # -- served by the shared sender ----------------------------------------------------------
 
     def _is_like_others(self, visible: VisibleEnd) -> bool:
-        """Whether the shared sender can send what follows this visible end, which may be old."""
+        """Return whether the shared sender can serve this dump from `visible` on, which may be
+        stale.
+        """
         if self._sender is None or self._request.non_blocking or not self._out.sends_at_once:
             return False
         has_all = (self._index, self._packet) == (visible.index, visible.packets)
         return has_all and self.session.takes_all_after(visible)
 
     def beat(self) -> bool:
-        """See `shared_sender.WaitingDump`."""
+        """Send a heartbeat without waiting, for the shared sender. See
+        `shared_sender.WaitingDump`.
+        """
         return self._out.beat_at_once(self.session.heartbeat())
 
     def take(self, packets: NextPackets) -> bool:
-        """See `shared_sender.WaitingDump`."""
+        """Send new packets without waiting, for the shared sender. See
+        `shared_sender.WaitingDump`.
+        """
         end, progress, out = packets.end, self._progress, self._out
         taken = self.session.take(packets)
         if taken is None:

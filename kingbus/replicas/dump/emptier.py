@@ -19,18 +19,22 @@ from kingbus.relay.served_batch import ServedBatch
 from kingbus.replicas.dump.made_events import Made, Piece, Stored
 
 _STAYS: Final = np.isin(np.frombuffer(kinds.OF_TYPE, np.uint8), (kinds.FILE, kinds.INCIDENT))
-"""By type: the events that follow a transaction without being part of it."""
+"""For each event type, whether such an event can follow a transaction without being part of it."""
 
 
 class Emptier:
-    """Must get all that one dump sends, since a transaction may continue in the next batch."""
+    """Replaces chosen transactions of one dump with empty transactions.
+
+    The emptier must see every batch of the dump, since a transaction may continue in the next
+    batch.
+    """
 
     def __init__(self, gtids: GtidSet) -> None:
         self._gtids = gtids
         self._is_inside = False
 
     def emptied(self, pieces: list[Piece], batch: ServedBatch, *, crc: bool) -> list[Piece]:
-        """The same pieces, with only the GTID and a COMMIT of each of these transactions."""
+        """Return `pieces` with each chosen transaction reduced to its GTID event and a COMMIT."""
         starts, found = batch.transaction_packets, list[Piece]()
         for piece in pieces:
             if isinstance(piece, Made):
@@ -55,7 +59,10 @@ class Emptier:
 
 
 def _empty(batch: ServedBatch, packet: int, *, crc: bool) -> list[Made]:
-    """No longer than any stored transaction, so the replica's position never runs ahead."""
+    """Build an empty transaction with the GTID of the event in `packet`.
+
+    The result is no longer than any stored transaction, so the replica's position never runs ahead.
+    """
     gtid, crc_bytes = batch.event(packet), CRC_BYTES * crc
     header, end = EventHeader.decode(gtid), batch.position_of(packet)
     begin = as_begin(bytes(gtid[: len(gtid) - crc_bytes]))[HEADER_BYTES:]

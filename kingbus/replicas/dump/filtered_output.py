@@ -1,7 +1,7 @@
 """The output of a dump whose user may see only some tables.
 
-It offers no way to send stored packets but through `filtering`: none from a file, and none from the
-shared sender.
+Every stored packet must pass through `filtering`. This output therefore never sends directly from a
+file, and never uses the shared sender.
 """
 
 from bisect import bisect_right
@@ -31,14 +31,18 @@ from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.trigger_search import side_effects_before
 
 MARK_BYTES: Final = 64 << 20
-"""Inside a transaction, clients other than servers get heartbeats only at multiples of this
-position. Debezium resumes by a count of events, heartbeats included, so all dumps must be equal."""
+"""Inside a transaction, clients other than servers get heartbeats only at positions that are
+multiples of this size. Debezium resumes by counting events, heartbeats included, so every dump must
+send the same heartbeats.
+"""
 _HOLD_SECONDS: Final = 2.0
-"""How long a search holds back the start of a transaction, which it may refuse."""
+"""How long the start of a transaction is held back while the earlier log is searched for triggers.
+The result of the search may be that the transaction is refused.
+"""
 
 
 class FilteredOutput(Output):
-    """Call `note_file` whenever the session begins a file."""
+    """Sends only the events of the user's tables. Call `note_file` at the start of each file."""
 
     def __init__(
         self,
@@ -61,7 +65,7 @@ class FilteredOutput(Output):
         self._tables = request.tables
         self._relay = relay
         self._adapter = Adapter(request)
-        self._position = FIRST_POSITION  # the client's
+        self._position = FIRST_POSITION  # the position that the client has reached
         self._is_in_event = False
 
     @property
@@ -70,13 +74,16 @@ class FilteredOutput(Output):
         return self._names.file_name
 
     def start_at(self, position: int) -> None:
-        """Nothing before this position of the current file is sent, although it may be read."""
+        """Suppress output before this position of the current file. Earlier events may still be
+        read.
+        """
         self._position = self.stream.out.start = position
 
     def add(self, events: Sequence[Made]) -> None:
-        """Add artificial events.
+        """Queue artificial events for sending.
 
-        A replica stops at a heartbeat behind what it has counted, so it is corrected first.
+        A replica stops if a heartbeat's position is behind the position that it has counted, so the
+        replica's position is corrected before such a heartbeat.
         """
         out = self.stream.out
         for made in events:
@@ -92,8 +99,9 @@ class FilteredOutput(Output):
             super().add(self._names.start_again(position))
 
     def note_file(self) -> None:
-        """The following packets are of the file that the session has just begun."""
-        # The session is ahead of what is sent: it has the next file's name before the last batch.
+        """Switch to the binlog file that the session has just begun, for all following packets."""
+        # Copy the session's state, because the session runs ahead: it has the next file's name
+        # before this file's last batch is sent.
         self._names, self._file = copy(self._session.made), self._session.file
         out, request = self.stream.out, self._request
         file = self._relay.state.file(self._session.file)
@@ -107,7 +115,10 @@ class FilteredOutput(Output):
     async def send_stored(
         self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
     ) -> None:
-        """Sends what the user may see of them. Raises the errors of `FilteredStream.take`."""
+        """Filter packets `first` to `last` - 1, and send the events that the user may see.
+
+        Raises the errors of `FilteredStream.take`.
+        """
         mark = None
         if self._request.heartbeat_period_s and not self._request.is_server:
             mark = _marked_event(batch, first, last)
@@ -160,7 +171,7 @@ class FilteredOutput(Output):
         held_until = trio.current_time() + _HOLD_SECONDS
 
         async def pause() -> None:
-            if trio.current_time() > held_until:  # no heartbeat can pass what is held back
+            if trio.current_time() > held_until:  # a heartbeat cannot overtake held events
                 for step in self.stream.out.take():
                     if isinstance(step, Packets):
                         await self._send_packets(step, ask=False)
@@ -194,7 +205,9 @@ class FilteredOutput(Output):
         self._position, self._is_in_event = packets.end, batch.goes_on_behind(batch.count - 1)
 
     async def _keep_alive(self) -> None:
-        """Send something if a heartbeat is due while a long transaction is left out."""
+        """Send a heartbeat or a filler event if one is due while a long transaction is filtered
+        out.
+        """
         request, made, out = self._request, self._names, self.stream.out
         period = request.heartbeat_period_s
         if not period or self._is_in_event or trio.current_time() < self.sent_at + period:
@@ -213,7 +226,9 @@ class FilteredOutput(Output):
 
 
 def _marked_event(batch: ServedBatch, first: int, last: int) -> int | None:
-    """The one of these packets that begins an event with a multiple of MARK_BYTES inside."""
+    """Return the packet that begins the event that spans a multiple of MARK_BYTES, if there is
+    one.
+    """
     packets = (first + np.flatnonzero(batch.begins_event[first:last])).data
     if not len(packets):
         return None

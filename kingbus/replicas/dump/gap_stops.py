@@ -1,7 +1,7 @@
-"""Stops a dump at an accepted gap, unless the replica has the gap's transactions.
+"""Stops a dump at an accepted gap in the log, unless the replica has the gap's transactions.
 
-Pure. A replica by file and position does not say what it has, so it is always stopped, and an
-operator attaches it again after the gap.
+This module does no I/O. A replica that attaches by file and position does not report its GTIDs, so
+it is always stopped, and an operator attaches it again after the gap.
 """
 
 from itertools import pairwise
@@ -16,16 +16,17 @@ from kingbus.state.gaps import missing_before
 from kingbus.texts import plain
 
 _SET_CHARS_MAX: Final = 250
-"""A replica shows 512 characters of an error."""
+"""The longest GTID set that an error quotes. A replica shows only 512 characters of an error."""
 
 
 def refusal_before(
     file: FileRow, had: GtidsLeftOut | None, *, may_be_stale: bool = False
 ) -> DumpRefusedError | None:
-    """The error for a replica that is about to enter this file; `had` is None by position.
+    """Return the error for a replica that lacks the transactions of a gap before `file`, or None.
 
-    If what it reported `may_be_stale`, it is made to connect again: an operator can add the set to
-    a running replica, just as to the source.
+    `had` is the replica's GTIDs, or None if it attached by position. With `may_be_stale` the error
+    makes the replica reconnect and report its GTIDs again, because an operator can add the gap's
+    set to a running replica, just as to the source.
     """
     missing = missing_before(file)
     if not missing or (had is not None and had.contains(missing)):
@@ -41,7 +42,7 @@ def refusal_before(
 def refusal_at_gap(
     request: DumpRequest, had: GtidsHad | None, file: FileRow, state: ServedState
 ) -> DumpRefusedError | None:
-    """The error for a dump that would start in this file, and needs nothing before a gap."""
+    """Return the gap error for a dump that would start in `file` directly before a gap, or None."""
     following = state.file(file.ordinal + 1)
     if following is None or not following.missing_before or request.until is not None:
         return None
@@ -54,9 +55,12 @@ def refusal_at_gap(
 
 
 def refusal_of_announced(request: DumpRequest, state: ServedState) -> DumpRefusedError | None:
-    """The error for a file that is not held, if a ROTATE right before a gap would name it."""
+    """Return the gap error if the requested file is missing because it lies in a gap, or None.
+
+    A replica asks for such a file because the ROTATE event right before the gap names it.
+    """
     for file, following in pairwise(state.files):
-        # If the source is not past that name, it may be a file that this node has yet to receive.
+        # If the source is not past the next file name, this node may yet receive that file.
         if not following.missing_before or following.name < _next(file.name):
             continue
         served = state.served_name_after(file, _next(file.name))
@@ -67,6 +71,6 @@ def refusal_of_announced(request: DumpRequest, state: ServedState) -> DumpRefuse
 
 
 def _next(name: str) -> str:
-    """The name of the file that a server writes after this one."""
+    """Return the name of the binlog file that a server writes after the file `name`."""
     stem, _, number = name.rpartition(".")
     return f"{stem}.{int(number) + 1:0{len(number)}}" if number.isdecimal() else name

@@ -1,11 +1,13 @@
-"""Decides whether the relay will receive the transactions of a replica that is ahead of it.
+"""Decides whether the relay will receive the transactions of a replica that is ahead of the relay.
 
-Pure. A source refuses such a replica because it knows that it never wrote those transactions. A
-relay knows that only from its source, so error 1236 needs a report that says so.
+This module does no I/O. A source refuses such a replica because it knows that it never wrote those
+transactions. A relay can learn that only from its source, so it sends error 1236 only on the
+evidence of a report about the source.
 
 The replica may just have been moved from the source. But it may also be a former primary, which
-would skip what the source writes under its GTIDs, so it is not served at once. The receiver's lag
-cannot decide it either: a stalled link looks like a quiet source.
+would skip the transactions that the source writes under the same GTIDs, so it is not served at
+once. The receiver's lag cannot decide the question either: a stalled link looks like an idle
+source.
 """
 
 from enum import Enum, auto
@@ -18,36 +20,48 @@ from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump.source_reports import SourceReport
 
 CLOCK_SECONDS: Final = 2
-"""The source's clock and the times in events are both rounded down to seconds."""
+"""The tolerance for comparing the source's clock with event times, which are both rounded down to
+seconds.
+"""
 
 
 class Prospect(Enum):
-    """Whether the relay will get what the replica has."""
+    """Whether the relay will receive the transactions that a replica has in advance of the
+    relay.
+    """
 
     COMING = auto()
-    """The source has it; by position: the source has more than the relay."""
+    """The source has the replica's extra transactions. For a replica that attaches by position, the
+    source has more than the relay.
+    """
     PENDING = auto()
-    """The running receiver is about to show it."""
+    """The answer is not known yet, but the receiver is running and will soon provide it."""
     UNKNOWN = auto()
     NEVER = auto()
 
 
 def _is_beyond(coming: GtidSet, executed: GtidSet) -> bool:
-    """Whether the relay has yet to receive some of these.
+    """Return whether the relay has yet to receive some GTIDs of `coming`.
 
-    A MariaDB source's set also has numbers that other servers took, which never come.
+    For MariaDB only the ends of the domains are compared, because the source's set also has
+    sequence numbers that other servers took, which never arrive.
     """
     ends = Position.of(coming)
     return not (Position.of(executed).covers(ends) if ends.last else executed.contains(coming))
 
 
 class HeadStart:
-    """One such replica. It came at `arrived`, on trio's clock, when the log was in this state."""
+    """Tracks a replica that is ahead of the relay.
+
+    The replica connected at the time `arrived`, on trio's clock, when the log was in `state`.
+    """
 
     def __init__(self, state: ServedState, arrived: float) -> None:
         self.arrived = arrived
         self.arrived_at_source: float | None = None
-        """The same moment by the source's clock, once that is known."""
+        """The time at which the replica connected, by the source's clock, once that clock is
+        known.
+        """
         self._session = state.source
         # A restored log is continued in a new epoch, also by the source that it came from.
         is_restored = state.source is None or not state.source.member_id
@@ -55,14 +69,19 @@ class HeadStart:
         self._was_coming = False
 
     def note_clock(self, report: SourceReport) -> None:
-        """Take the source's time from the first report that has it."""
+        """Convert the replica's arrival time to the source's clock, using the first report with a
+        clock.
+        """
         if self.arrived_at_source is None and report.clock is not None:
             self.arrived_at_source = report.clock - (report.asked_at - self.arrived)
 
     def prospect(self, extra: GtidSet | None, report: SourceReport, state: ServedState) -> Prospect:
-        """`extra` is what the replica has beyond this state; None if it asks by position.
+        """Decide from a report about the source whether the replica's extra transactions will
+        arrive.
 
-        A source that falls silent has not lost anything yet, so the replica goes on waiting.
+        `extra` holds the replica's GTIDs that `state` lacks, or is None if the replica asks by
+        position. A source that falls silent has not lost anything yet, so the replica goes on
+        waiting.
         """
         self.note_clock(report)
         found = self._by_report(extra, report, state)
@@ -78,7 +97,8 @@ class HeadStart:
             return Prospect.COMING if report.coming.contains(extra) else Prospect.NEVER
         if report.coming is not None and _is_beyond(report.coming, state.executed):
             return Prospect.COMING
-        # Without sets to compare, the receiver has to get past the moment when the replica came.
+        # Without GTID sets to compare, wait until the receiver is past the replica's time of
+        # arrival.
         if self.is_later(state.files[-1].last_time):
             return Prospect.NEVER
         quiet = report.quiet_seconds
@@ -87,16 +107,18 @@ class HeadStart:
         return Prospect.PENDING if report.is_receiving else Prospect.UNKNOWN
 
     def is_assured(self, state: ServedState) -> bool:
-        """Whether the source that had the replica's transactions has sent them without a break.
+        """Return whether the source had the replica's transactions and has stayed connected since.
 
-        Otherwise it may have lost them meanwhile, and written others under their GTIDs.
+        Otherwise the source may have lost them meanwhile, and written others under the same GTIDs.
         """
         return self._was_coming and state.source is self._session
 
     def is_later(self, time: int) -> bool:
-        """Whether something with this time was written after the replica came with its own."""
+        """Return whether an event with this timestamp was certainly written after the replica
+        connected.
+        """
         return self.arrived_at_source is not None and time > self.arrived_at_source + CLOCK_SECONDS
 
     def is_of_other_source(self, file: FileRow) -> bool:
-        """Whether the source has changed since the replica named a file that the relay lacked."""
+        """Return whether `file` belongs to another source than the one at the replica's arrival."""
         return self._epoch is not None and file.epoch != self._epoch

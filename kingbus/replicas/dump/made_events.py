@@ -25,7 +25,9 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.replicas.dump.request import DumpRequest
 
 HEARTBEAT_V2_TYPES: Final = 41
-"""After a FORMAT_DESCRIPTION with fewer event types a replica does not accept type 41."""
+"""The number of event types that a FORMAT_DESCRIPTION must list for a replica to accept heartbeats
+of version 2, which have type 41.
+"""
 
 HEARTBEAT_V1_POSITION_MAX: Final = 0xFFFF_FFFF
 """A heartbeat of version 1 has 32 bits for the position."""
@@ -33,7 +35,9 @@ HEARTBEAT_V1_POSITION_MAX: Final = 0xFFFF_FFFF
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Made:
-    """An artificial event, or a changed one."""
+    """An event that the dump builds itself: an artificial event, or a changed copy of a stored
+    event.
+    """
 
     event: bytes
 
@@ -62,19 +66,21 @@ class MadeEvents:
         self.is_mariadb = False
         """Whether MariaDB wrote the current file."""
         self.file_name = ""
-        """The name in the last ROTATE."""
+        """The file name in the last ROTATE event that was sent to the client."""
         self.has_rotated = False
-        """The stored ROTATE at the end of a file was sent, and nothing of the next file yet."""
+        """Whether the stored ROTATE at the end of a file was sent, but nothing of the next file
+        yet.
+        """
 
     def rotate_to(self, file: FileRow, position: int) -> Made:
-        """The ROTATE that a dump sends at the start of each file."""
+        """Build the artificial ROTATE event that a dump sends at the start of each file."""
         names = self._rising_names
         self.file_name = file.served_name if names is None else names().of(file)
         self.has_rotated = False
         return self._rotate(position)
 
     def announced(self, file: FileRow, served_name: str) -> str:
-        """This client's name for the file that the ROTATE at the end of `file` announces."""
+        """Return this client's name for the file that the ROTATE at the end of `file` announces."""
         if self._rising_names is None:
             return served_name
         return self._rising_names().after(file, served_name)
@@ -87,9 +93,10 @@ class MadeEvents:
         self.is_mariadb = self._event_types >= MARIADB_EVENT_TYPES_MIN
 
     def start_again(self, position: int) -> list[Made]:
-        """The first events of a dump from here. Only a ROTATE moves a replica that counts lengths.
+        """Build a ROTATE and a FORMAT_DESCRIPTION that reset the replica to `position`.
 
-        The replica then starts a new relay log, which needs a FORMAT_DESCRIPTION.
+        Only a ROTATE can move a replica that computes its position from event lengths. The replica
+        then starts a new relay log, which needs a FORMAT_DESCRIPTION.
         """
         described = format_description_for_dump(self._description, from_start=False)
         return [self._rotate(position), Made(event=described)]
@@ -99,7 +106,9 @@ class MadeEvents:
         return Made(event=event)
 
     def gtid_list(self, gtids: Position, position: int, flags: int = 0) -> Made:
-        """The event that tells a MariaDB replica which GTIDs it has at this position."""
+        """Build the GTID_LIST event that tells a MariaDB replica which GTIDs it has at this
+        position.
+        """
         event = fake_gtid_list(
             gtids, position, server_id=self._server_id, crc=self.crc, flags=flags
         )
@@ -112,15 +121,17 @@ class MadeEvents:
         return self._accepts_v2 and knows_v2
 
     def may_beat(self, position: int) -> bool:
-        """Whether a heartbeat can express this position.
+        """Return whether a heartbeat event can express this position.
 
         Version 1 has 32 bits. Past 4 GiB a truncated position looks as if the source had gone back,
-        and the replica would stop for good. Without heartbeats it only reconnects.
+        and the replica would stop for good. Without heartbeats the replica only reconnects.
         """
         return self.beats_v2 or self._shown_position(position) <= HEARTBEAT_V1_POSITION_MAX
 
     def heartbeat(self, position: int) -> Made:
-        """A heartbeat with this position, in the file of the last ROTATE. Only if it `may_beat`."""
+        """Build a heartbeat for this position of the current file. Call only if `may_beat` is
+        true.
+        """
         make = heartbeat_v2 if self.beats_v2 else heartbeat_v1
         event = make(
             self.file_name, self._shown_position(position), server_id=self._server_id, crc=self.crc
@@ -132,7 +143,7 @@ class MadeEvents:
 
 
 def renamed_rotate(event: BytesLike, file_name: str, *, crc: bool) -> bytes:
-    """A stored ROTATE with another file name and the log_pos that follows from its length."""
+    """Return a copy of a stored ROTATE event with another file name and a matching log_pos."""
     header = EventHeader.decode(event)
     rotate = Rotate.decode(event, crc_bytes=CRC_BYTES if crc else 0)
     name, old_name = (

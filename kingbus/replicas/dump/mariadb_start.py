@@ -23,20 +23,24 @@ from kingbus.state.gaps import before_files
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fit:
-    """A position that can be served."""
+    """The result of checking a MariaDB replica's GTID position that the relay can serve."""
 
     file: FileRow
-    """The file to start with."""
+    """The binlog file in which the dump starts."""
     unknown_domains: frozenset[int]
     """Domains that the log does not have yet, from another or an earlier source of the replica."""
 
 
 def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
-    """Check the position. Raises DumpRefusedError, or PerhapsBehindError if this node may lag."""
+    """Check a MariaDB replica's GTID position, and find the file in which its dump starts.
+
+    Raises DumpRefusedError, or PerhapsBehindError if this node may simply lag.
+    """
     executed, ends, files = state.executed, state.mariadb_position.last, state.files
     target = Position({**_forgotten(state), **position.last})
-    # What was given up only excuses a purge. It may hide the order of the rest, and a dump that
-    # starts a file too early loses nothing.
+    # Transactions that were given up count only when deciding whether a needed file is purged.
+    # Subtracting them may hide the order of the others, and a dump that starts a file too early
+    # loses nothing.
     is_late = partial(begins_after, target, state=state, given_up=GtidSet())
     count = bisect_left(files, True, key=is_late)
     if not count and begins_after(target, files[0], state, state.given_up):
@@ -57,7 +61,7 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
             continue  # the replica got it from another source; this log will receive it too
         if _is_past_until(request.until, domain, executed):
             continue
-        # Even a number below the log's last one may still come.
+        # Even a sequence number below the log's last number may still arrive.
         is_below = sequence <= ends[domain][1]
         error = errors.mariadb_diverged(gtid) if is_below else errors.mariadb_not_in_log(gtid)
         extra = GtidSet()
@@ -70,13 +74,14 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
 
 
 def begins_after(position: Position, file: FileRow, state: ServedState, given_up: GtidSet) -> bool:
-    """Whether a replica at this position needs something from before the file."""
+    """Return whether a replica at `position` needs transactions from before `file`."""
     before = gtids_of(state.previous_gtids(file))
     last = position_of(before, file.fallen)
     passed = passed_domains(position, before, last)
     if passed and given_up:
         rest = passed_domains(position, before.subtract(given_up), without(last, before, given_up))
-        # A position that was given up has no place in the rest, and would seem to be past it.
+        # A GTID that was given up is missing from the remaining set, so a replica at that GTID
+        # would wrongly seem to be past the set.
         lost = {
             domain
             for domain, (server, sequence) in position.last.items()
@@ -87,9 +92,10 @@ def begins_after(position: Position, file: FileRow, state: ServedState, given_up
 
 
 def _came_before(key: bytes, sequence: int, file: FileRow, state: ServedState) -> bool:
-    """Whether a GTID that the log lacks may be from before its start, or from an accepted gap.
+    """Return whether a GTID that the log lacks may predate the log, or lie in an accepted gap.
 
-    The relay was only told the position there, not the numbers of the domain's other servers.
+    For those points the relay knows only the GTID position, not the sequence numbers of the
+    domain's other servers.
     """
     listed = gtids_of(file.start.previous_gtids)
     purged = Position.of(state.purged).end_of(key)
@@ -102,10 +108,11 @@ def _came_before(key: bytes, sequence: int, file: FileRow, state: ServedState) -
 
 
 def _forgotten(state: ServedState) -> dict[int, tuple[int, int]]:
-    """Domains that the source has deleted, whose purged transactions replicas need not have.
+    """Return the domains that the source has deleted, each with its last GTID.
 
-    They are missing in the GTID_LIST of the source's newest file. This cannot be told if the relay
-    does not have all of that file, or for a domain with later transactions.
+    Replicas need not have the purged transactions of these domains. A deleted domain is missing in
+    the GTID_LIST of the source's newest file. Deletion cannot be detected if the relay does not
+    have all of that file, or for a domain with later transactions.
     """
     first, newest = state.files[0], state.files[-1]
     if newest.gaps or newest.cut_position or not newest.start.previous_gtids:
@@ -120,7 +127,9 @@ def _forgotten(state: ServedState) -> dict[int, tuple[int, int]]:
 
 
 def _is_past_until(until: Position | None, domain: int, executed: GtidSet) -> bool:
-    """Whether the replica wants nothing of this domain, because `until` is before its position."""
+    """Return whether the replica needs nothing of this domain, because it is already past
+    `until`.
+    """
     if until is None:
         return False
     if domain not in until.last:
@@ -132,9 +141,10 @@ def _is_past_until(until: Position | None, domain: int, executed: GtidSet) -> bo
 def refusal_of_domain(
     domain: int, had: tuple[int, int], ends: Mapping[int, int]
 ) -> MySQLError | None:
-    """Check a domain when its first transaction arrives and the replica already `had` others of it.
+    """Return the error for a replica whose GTID in a newly seen domain is not in the log, or None.
 
-    `ends` has the current last number of each server in that domain.
+    `had` is the replica's server id and sequence number in the domain. `ends` has the log's last
+    sequence number of each server in that domain.
     """
     server, sequence = had
     if ends.get(server, 0) >= sequence:
@@ -146,7 +156,7 @@ def refusal_of_domain(
 
 
 def ends_of(domain: int, executed: GtidSet) -> dict[int, int]:
-    """The last number of each server in a domain."""
+    """Return the last sequence number of each server in a domain, keyed by server id."""
     ends: dict[int, int] = {}
     for uuid, _, _, last in executed.runs():
         if is_key(uuid) and split_key(uuid)[0] == domain:

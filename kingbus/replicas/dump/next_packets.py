@@ -1,7 +1,8 @@
-"""What follows a place in the log, prepared once for all dumps at that place.
+"""Prepares the packets that follow a visible end, once for all dumps that have reached that end.
 
-Pure. Each form of the packets is made when the first dump needs it: without the events that a
-client of MariaDB does not know, with semi-sync headers, and from each sequence number on.
+This module does no I/O. Each form of the packets is built when the first dump needs it: without the
+events that a MariaDB client does not know, with semi-sync headers, and with each starting sequence
+number.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -25,19 +26,27 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
 TOGETHER_BYTES_MAX: Final = 512 << 10
-"""More than this is sent by each dump for itself. It covers a pause of a busy node, and a stalled
-replica holds no more of it than it would alone."""
+"""The most bytes that are prepared for shared sending; beyond this size each dump sends for itself.
+The limit covers the backlog after a pause of a busy node, and a stalled replica holds no more
+memory than it would on its own.
+"""
 NUMBERED_BYTES_MAX: Final = 4 << 20
-"""The size of the cache of renumbered copies of one set of packets, which has up to 256."""
+"""The size limit for the cached renumbered copies of one set of packets. There can be up to 256
+copies, one for each starting sequence number.
+"""
 FEW_PACKETS: Final = 32
-"""Up to this many are handled one by one, which costs less than calling numpy."""
+"""Up to this many packets are handled in a Python loop, which costs less than calling numpy."""
 
 _EVENT_AT: Final = PACKET_HEADER + 1
 _marked_header: Final = Struct("<IxBx").pack
 
 
 class SharedPackets:
-    """`count` packets of one event each, which begin at `offsets` of `size` bytes."""
+    """Packets that many dumps send, with a cache of the forms in which the dumps need them.
+
+    There are `count` packets of one event each. They begin at `offsets` and take `size` bytes in
+    all.
+    """
 
     __slots__ = ("_adapted", "_bounds", "_marked", "_numbered", "count", "data", "offsets", "size")
 
@@ -57,7 +66,7 @@ class SharedPackets:
         return self._bounds
 
     def adapted(self, capability: int, *, annotate: bool, crc: bool) -> "SharedPackets":
-        """The packets for a client of MariaDB, possibly none; see `mariadb_compat`."""
+        """Return the packets adapted to a MariaDB client, possibly none; see `mariadb_compat`."""
         found = self._adapted.get((capability, annotate))
         if found is None:
             data, bounds = np.frombuffer(self.data, np.uint8), self.bounds
@@ -76,7 +85,9 @@ class SharedPackets:
         return found
 
     def marked(self, *, ask: bool) -> "SharedPackets":
-        """The packets with semi-sync headers; `ask` requests an acknowledgement of the last one."""
+        """Return the packets with semi-sync headers. With `ask` the last requests an
+        acknowledgement.
+        """
         found = self._marked.get(ask)
         if found is None:
             if self.count <= FEW_PACKETS:
@@ -94,7 +105,7 @@ class SharedPackets:
         return found
 
     def numbered(self, sequence: int) -> memoryview:
-        """The packets with sequence numbers from this one on, 0 to 255."""
+        """Return the packets with sequence numbers that start at `sequence`, which is 0 to 255."""
         found = self._numbered.get(sequence)
         if found is None:
             if self._numbered and len(self._numbered) * self.size >= NUMBERED_BYTES_MAX:
@@ -112,10 +123,10 @@ class SharedPackets:
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class NextPackets:
-    """The packets of the log up to `end`.
+    """The new packets of the log up to the visible end `end`, ready to be sent to waiting dumps.
 
-    `runs` are the transactions of all rows that they come from. With `begins_transaction` none of
-    the packets belongs to an earlier transaction.
+    `runs` are the GTID ranges of all index rows that the packets come from. `begins_transaction` is
+    true if the first packet starts a transaction.
     """
 
     end: VisibleEnd
@@ -127,7 +138,10 @@ class NextPackets:
 
 
 def next_packets_steady(batch: SteadyBatch) -> NextPackets | None:
-    """What `next_packets` returns for the place just before this batch, while it is the last."""
+    """Prepare the packets of the newest steady batch for dumps that have sent everything before it.
+
+    This is a faster equivalent of `next_packets` for that case.
+    """
     row, packets = batch.row, batch.packets
     type_at = batch.offsets[-1] + _EVENT_AT + EVENT_TYPE_AT
     if type_at >= packets.nbytes or packets[type_at] == EventType.ROTATE:
@@ -149,10 +163,11 @@ def next_packets(
     rows: Iterable[Row],
     batch_of: Callable[[int], ServedBatch | None],
 ) -> NextPackets | None:
-    """Everything from `place` to `end`, two visible ends, if a dump sends it as it is stored.
+    """Prepare the packets between two visible ends, if dumps can send them exactly as stored.
 
-    `rows` are those from the place's on. None if a dump has to inspect it: behind a gap, in another
-    file, before a ROTATE, which may have to name another file, and if it is large or not at hand.
+    `rows` are the index rows from `place` on. Return None if each dump has to inspect the packets
+    itself: after a gap, in another file, or with a ROTATE, which may need another file name. Also
+    return None if the packets are too large or no longer in memory.
     """
     parts: list[tuple[Row, ServedBatch, int]] = []
     position, size = place.position, 0
@@ -181,7 +196,7 @@ def next_packets(
 def _joined(end: VisibleEnd, parts: Sequence[tuple[Row, ServedBatch, int]]) -> NextPackets:
     """Join the packets of several batches.
 
-    Each part is a row with its batch, and the first packet to be sent of it.
+    Each part is an index row, its batch, and the number of the batch's first packet to send.
     """
     packets, gtids = bytearray(), GtidSet()
     offsets: list[int] = []

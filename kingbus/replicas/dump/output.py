@@ -1,6 +1,6 @@
-"""Makes packets of what a dump sends: frames, sequence numbers, semi-sync headers.
+"""Turns a dump's events into MySQL packets, with headers, sequence numbers and semi-sync headers.
 
-Owns a dump's only output buffer. Must not know what is sent, or why.
+This module owns a dump's only output buffer. It must not depend on which events are sent, or why.
 """
 
 from collections.abc import Sequence
@@ -33,15 +33,16 @@ thousand stalled replicas hold little more than half a gigabyte."""
 UNASKED: Final = bytes((MARK, 0))
 """The semi-sync header of an event that needs no acknowledgement."""
 ASK_SECONDS: Final = 0.25
-"""At the end of the log, a replica is asked for one acknowledgement in this time. Nothing waits for
-it, and reading it costs more than sending a batch."""
+"""At the end of the log, a semi-sync replica is asked for at most one acknowledgement in this
+period. No commit waits for the acknowledgement, and reading it costs more than sending a batch.
+"""
 
 
 class DumpSink(Protocol):
-    """Receives the packets, numbered from 1. Each call has complete packets.
+    """The destination of a dump's packets, which are numbered from 1.
 
-    Only a packet larger than SLICE_BYTES takes two calls, header and payload, and no cancellation
-    comes between them.
+    Each call to `send` has complete packets. Only a packet larger than SLICE_BYTES takes two calls,
+    for header and payload, and no cancellation comes between them.
     """
 
     async def send(self, buffers: bytes | bytearray | memoryview) -> None: ...
@@ -53,7 +54,9 @@ class FileSink(DumpSink, Protocol):
 
     @property
     def takes_files(self) -> bool:
-        """False if this connection needs whole packets in memory."""
+        """Whether `send_file` works. It does not if the connection needs whole packets in
+        memory.
+        """
         ...
 
     async def send_file(self, packets: PacketFile, in_thread: InThread) -> None: ...
@@ -65,7 +68,7 @@ class SinkAtOnce(DumpSink, Protocol):
 
     @property
     def sends_at_once(self) -> bool:
-        """Whether that is possible on this connection."""
+        """Whether this connection can send without waiting."""
         ...
 
     def send_at_once(self, buffer: bytes | bytearray | memoryview) -> bool: ...
@@ -73,14 +76,16 @@ class SinkAtOnce(DumpSink, Protocol):
 
 
 class Output:
-    """Frames and numbers packets. Small ones are buffered, so `flush` before any wait."""
+    """Frames and numbers a dump's packets. Small packets are buffered, so `flush` before any
+    wait.
+    """
 
     def __init__(
         self, sink: DumpSink, progress: DumpProgress, *, gather_bytes: int, marks: bool
     ) -> None:
-        """Small batches are sent together up to `gather_bytes`.
+        """Create an output that sends small batches together, up to `gather_bytes`.
 
-        `marks` adds the semi-sync header to each event, so nothing can be sent as it is stored.
+        `marks` adds the semi-sync header to each event, so no packet can be sent as it is stored.
         """
         self._gather_bytes = gather_bytes
         self.sent_at = trio.current_time()
@@ -88,7 +93,7 @@ class Output:
         """Bytes of stored packets since the last requested acknowledgement."""
         self.owes_request = False
         """Whether `send_at_once` has left the request for an acknowledgement to a heartbeat."""
-        self._asked_in = -1.0  # a period of ASK_SECONDS, the same for all dumps
+        self._asked_in = -1.0  # the ASK_SECONDS period of the last request
         self._sink = sink
         self._file_sink: FileSink | None = None
         if isinstance(sink, FileSink) and sink.takes_files and not marks:
@@ -96,7 +101,7 @@ class Output:
         self._direct_sink: SinkAtOnce | None = None
         if isinstance(sink, SinkAtOnce) and sink.sends_at_once:
             self._direct_sink = sink
-        self._unfinished = 0  # the size of a buffer that did not leave at once
+        self._unfinished = 0  # the size of a buffer that is only partly sent
         self.marks = marks
         self._large: LargeMarked | None = None
         self._progress = progress
@@ -105,16 +110,16 @@ class Output:
 
     @property
     def takes_files(self) -> bool:
-        """Whether `send_unread` may work."""
+        """Whether the sink may be able to send packets directly from a file, with `send_unread`."""
         return self._file_sink is not None
 
     @property
     def next_sequence(self) -> int:
-        """The number of the next packet, 0 to 255."""
+        """The sequence number of the next packet, 0 to 255."""
         return self._sequence & 0xFF
 
     def add(self, events: Sequence[Made]) -> None:
-        """Adds artificial events, which are far smaller than the largest packet."""
+        """Buffer artificial events. Each event must fit into one packet."""
         for made in events:
             size = 1 + len(made.event) + (MARK_BYTES if self.marks else 0)
             assert size < PACKET_PAYLOAD_MAX
@@ -127,23 +132,25 @@ class Output:
             self._sequence += 1
 
     def add_heartbeat(self, heartbeat: Made) -> None:
-        """Adds a heartbeat, with the request that may be owed."""
+        """Buffer a heartbeat, which also requests an acknowledgement if a request was postponed."""
         self.add([heartbeat])
         if self.owes_request:
             self._gathered[-len(heartbeat.event) - 1] = 1
             self._note_request()
 
     def _note_request(self) -> None:
-        """Both sides restart the sequence numbers after a request for an acknowledgement."""
+        """Record a request for an acknowledgement, after which both sides restart sequence
+        numbers.
+        """
         self._sequence, self.unasked_bytes, self.owes_request = 1, 0, False
 
     async def send(self, events: Sequence[Made]) -> None:
-        """Sends artificial events at once, after everything that is buffered."""
+        """Send the buffered packets and then these artificial events."""
         self.add(events)
         await self.flush()
 
     async def flush(self) -> None:
-        """Sends everything that is buffered."""
+        """Send all buffered packets."""
         if self._gathered:
             gathered, self._gathered = self._gathered, bytearray()
             await self._put(gathered)
@@ -151,9 +158,9 @@ class Output:
     async def send_stored(
         self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
     ) -> None:
-        """Sends packets `first` to `last` - 1 of a batch; small ones wait for the next `flush`.
+        """Send packets `first` to `last` - 1 of a batch. Small packets wait for the next `flush`.
 
-        `ask` requests an acknowledgement of the last one from a semi-sync replica.
+        With `ask` the last packet requests an acknowledgement from a semi-sync replica.
         """
         offsets = batch.offsets
         if self.marks:
@@ -190,7 +197,7 @@ class Output:
             first = stop
 
     async def _send_marked(self, batch: ServedBatch, first: int, last: int, *, ask: bool) -> None:
-        """Like `send_stored`, with semi-sync headers."""
+        """Send stored packets like `send_stored`, adding the semi-sync header to each event."""
         offsets = batch.offsets
         while first < last:
             if not batch.fits_marked(first):
@@ -213,13 +220,13 @@ class Output:
             await self.flush()
 
     async def _send_large_marked(self, batch: ServedBatch, packet: int) -> None:
-        """Sends a packet of an event that spans several, with or without a header."""
+        """Send one packet of a multi-packet event to a semi-sync replica."""
         await self.flush()
         start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
         payload = batch.packets[start + PACKET_HEADER : end]
         if self._large is None:
             if not batch.begins_event[packet]:
-                return  # empty: it only ends an event of full packets, and that was sent before
+                return  # an empty closing packet; the event has been sent
             self._large = LargeMarked(payload)
             payload = payload[1:]
         for part in self._large.take(payload):
@@ -230,7 +237,7 @@ class Output:
             self._large = None
 
     async def _send_large(self, batch: ServedBatch, packet: int) -> None:
-        """Sends one packet of up to 16 MiB without copying it."""
+        """Send one packet of up to 16 MiB without copying it."""
         await self.flush()
         start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
         header = bytearray(batch.packets[start : start + PACKET_HEADER])
@@ -242,9 +249,10 @@ class Output:
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def send_unread(self, packets: PacketFile, count: int, in_thread: InThread) -> bool:
-        """Sends `count` packets from a file. Their stored numbers must be the next ones.
+        """Send `count` packets directly from a file. Their stored sequence numbers must be correct.
 
-        False if this sink cannot do that at all; then nothing was sent.
+        Return False, with nothing sent, if the sink cannot send from the file or the record is
+        damaged.
         """
         assert self._file_sink is not None
         await self.flush()
@@ -254,7 +262,7 @@ class Output:
         try:
             await self._file_sink.send_file(packets, in_thread)
         except KingbusError as error:
-            self._sequence = before  # nothing of it was sent
+            self._sequence = before  # none of the packets was sent
             self._progress.next_sequence = self.next_sequence
             if isinstance(error, FileNotSendableError):
                 self._file_sink = None
@@ -269,13 +277,16 @@ class Output:
 
     @property
     def sends_at_once(self) -> bool:
-        """Whether `send_at_once` and `beat_at_once` may be called."""
+        """Whether the sink can send without waiting, as `send_at_once` and `beat_at_once`
+        require.
+        """
         return self._direct_sink is not None
 
     def send_at_once(self, packets: SharedPackets, *, may_ask_later: bool) -> bool:
-        """Send packets without waiting. If False, `finish` has to come next.
+        """Send packets without waiting. Return False if bytes remain; then call `finish` next.
 
-        With `may_ask_later`, the caller sends a heartbeat if this `owes_request` and no more comes.
+        With `may_ask_later`, the request for an acknowledgement may be postponed, which sets
+        `owes_request`. The caller must then send a heartbeat if no more packets follow.
         """
         if not packets.count:
             return True
@@ -291,7 +302,9 @@ class Output:
         return self._put_at_once(packets.numbered(first), packets.size)
 
     def beat_at_once(self, heartbeat: Made) -> bool:
-        """Like `send_at_once`, for a heartbeat."""
+        """Send a heartbeat without waiting. Return False if bytes remain; then call `finish`
+        next.
+        """
         self.add_heartbeat(heartbeat)
         gathered, self._gathered = self._gathered, bytearray()
         return self._put_at_once(gathered, len(gathered))
@@ -307,7 +320,7 @@ class Output:
         return False
 
     async def finish(self) -> None:
-        """Send what did not leave at once."""
+        """Send the bytes that `send_at_once` or `beat_at_once` could not send without waiting."""
         if self._unfinished:
             assert self._direct_sink is not None
             size, self._unfinished = self._unfinished, 0
@@ -315,8 +328,8 @@ class Output:
             self._sent(size)
 
     async def _put(self, data: bytearray | memoryview) -> None:
-        # Cleared before it is sent: a cancelled sink has sent the whole buffer, or cannot be used
-        # again.
+        # Advance the sequence number before sending. A cancelled sink has either sent the whole
+        # buffer or cannot be used again.
         self._progress.next_sequence = self.next_sequence
         await self._sink.send(data)
         self._sent(len(data))

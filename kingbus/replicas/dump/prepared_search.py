@@ -1,7 +1,8 @@
-"""Finds out how an XA transaction was sent that was prepared before a filtered dump began.
+"""Finds out whether the table filter emptied an XA transaction prepared before the dump began.
 
-The filter gives the same result on every node, so the log is filtered again, backwards in stretches
-of about a batch. The XA PREPARE is usually in the first. An archived file is read from its start.
+The filter gives the same result on every node, so the earlier log is filtered again, backwards in
+stretches of about one batch. The XA PREPARE is usually in the first stretch. An archived file is
+read from its start.
 """
 
 from collections.abc import Awaitable, Callable
@@ -22,7 +23,7 @@ STRETCH_BYTES: Final = 1 << 20
 
 
 class PreparedSearch:
-    """One search. `pause` is called between its steps."""
+    """A backward search for the XA PREPARE of one XID. `pause` is called between the steps."""
 
     def __init__(
         self,
@@ -37,7 +38,11 @@ class PreparedSearch:
         self._pause = pause
 
     async def was_emptied(self, ordinal: int, position: int) -> bool:
-        """About the last one before this place. False if the log no longer has it."""
+        """Return whether the filter emptied the XID's last XA PREPARE before this file and
+        position.
+
+        Return False if the log no longer has that XA PREPARE.
+        """
         file, archived = self._relay.state.file(ordinal), 0
         while file is not None and archived < ARCHIVED_FILES_MAX:
             is_archived = file.first_index >= INDEX_BASE
@@ -66,7 +71,10 @@ class PreparedSearch:
         return stream
 
     async def _in_stretch(self, walk: FileWalk, before: int) -> bool | None:
-        """Look at the transactions of the rows that begin before this position."""
+        """Filter the transactions of the index rows that begin before the position `before`.
+
+        Return whether the XID's transaction was emptied, or None if it is not among them.
+        """
         stream, is_open = self._stream(walk.file), False
         while (row := await walk.next_row()) is not None:
             first, last = 0 if is_open else row.row.first_transaction, row.row.packets
@@ -81,7 +89,10 @@ class PreparedSearch:
     async def _read(
         self, stream: FilteredStream, batch: ServedBatch, first: int, last: int
     ) -> bool:
-        """False if the last transaction was refused. The replica has skipped all that were."""
+        """Pass packets through the filter, and return False if the last transaction was refused.
+
+        Refused transactions are passed over, because the replica must have skipped them too.
+        """
         while first < last:
             advance = partial(next, stream.take(batch.packets, batch.offsets, first, last), None)
             try:

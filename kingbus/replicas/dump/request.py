@@ -21,23 +21,27 @@ WAITING_FOR_SOURCE: Final = "Waiting for the relay to receive what the replica h
 SENDING: Final = "Sending binlog event to replica"
 FINISHED_FILE: Final = "Finished reading one binlog; switching to next binlog"
 ALL_SENT: Final = "Source has sent all binlog to replica; waiting for more updates"
-"""States, with the text of MySQL's SHOW PROCESSLIST if it has such a state."""
+"""The states of a dump. They use the texts of MySQL's SHOW PROCESSLIST where MySQL has such a
+state.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DumpRequest:
-    """The client's request, with what it announced before.
+    """A client's dump request, together with the settings that the client announced before it.
 
-    `kind` is "position" or "gtid". An empty `file_name` means the oldest file, or the one that
-    follows from the GTID set. `checksum` is the algorithm that the client accepts: "CRC32", "NONE"
-    or None if it did not say.
+    `kind` is "position" or "gtid". An empty `file_name` means the oldest file, or the file that
+    follows from the GTID set. `checksum` is the algorithm that the client accepts: "CRC32", "NONE",
+    or None if the client did not say.
 
-    A MariaDB replica that uses GTIDs has a `Position` in place of a set. `mariadb_capability` says
-    which MariaDB events the client knows; it gets ANNOTATE_ROWS if it `wants_annotations`. The dump
-    may end at the position `until`. With `strict` the replica's position must be in the log
-    exactly, and with `ignores_duplicates` the replica may have received more from another source.
+    A MariaDB replica that uses GTIDs has a `Position` instead of a set. `mariadb_capability` says
+    which MariaDB events the client knows, and `wants_annotations` asks for ANNOTATE_ROWS events.
+    The dump ends at the position `until`, if one is given. With `strict` the replica's position
+    must be in the log exactly, and with `ignores_duplicates` the replica may have received more
+    from another source.
 
-    A replica that `is_server` skips events with its own server id; a CDC client does not.
+    `is_server` is true for a database server, which skips events with its own server id, and false
+    for a CDC client, which does not.
     """
 
     kind: str
@@ -57,30 +61,40 @@ class DumpRequest:
     ignores_duplicates: bool = False
     is_server: bool = False
     semi_sync: bool = False
-    """Events have the semi-sync header, and some of them request an acknowledgement."""
+    """Whether events get the semi-sync header, with which some request an acknowledgement."""
     end: LogEnd | None = None
-    """Nothing after this is sent, so that the client sees the log as it was then."""
+    """For a recovery, the point after which nothing is sent, so that the client sees the log as it
+    was then.
+    """
     tables: TablePatterns | None = None
     """The only tables whose changes are sent."""
     emptied: GtidSet | None = None
-    """MariaDB's transactions that are sent without their changes."""
+    """The GTIDs of MariaDB transactions that are sent as empty transactions."""
     second_reader: Callable[[], Readable] | None = None
-    """Opens log and archive again, for looking back: a reader of the archive only moves forward."""
+    """Opens a second reader of log and archive, for searches in the earlier log. The dump's own
+    reader of the archive can only move forward.
+    """
     rising_names: Callable[[], RisingNames] | None = None
-    """Set for a client that is sent these in place of the served names."""
+    """Provides file names with ever-increasing numbers, for a client that gets them instead of the
+    served names.
+    """
 
     @property
     def counts_lengths(self) -> bool:
         """Whether the replica computes its position by adding up the lengths of events.
 
-        MySQL replicas that use file and position do. They only compare the position in a heartbeat
-        with their own. All other clients take the positions in events: MariaDB replicas, which have
-        no uuid, and relays, whose uuid is a version 5 one, unlike a server's.
+        MySQL replicas that use file and position do so, and only compare a heartbeat's position
+        with their own. All other clients take the position from each event. These include MariaDB
+        replicas, which have no uuid, and relays, whose uuid has version 5, unlike a server's.
         """
         return self.kind == "position" and self.replica_uuid[14:15] not in {"", "5"}
 
     def not_needed(self, given_up: GtidSet) -> GtidsHad | None:
-        """What the replica has, and the transactions that were given up; None by position."""
+        """Return the GTIDs not to send: the replica's own set and the transactions that were given
+        up.
+
+        Return None for a dump by position.
+        """
         had = self.gtid_set
         return had.union(given_up) if given_up and isinstance(had, GtidSet) else had
 
@@ -115,23 +129,23 @@ class DumpProgress:
 
     @property
     def last_gtid(self) -> str:
-        """The last transaction of which anything was sent; "" if it has no GTID."""
+        """The GTID of the last transaction that was sent at least in part; "" if it has no GTID."""
         if self.last_transaction is None or not self.last_transaction[0]:
             return ""
         return format_gtid(*self.last_transaction)
 
 
 class DumpRefusedError(MySQLError):
-    """Ends the dump with this error, before its first event or later."""
+    """The MySQL error that ends a dump, before the dump's first event or later."""
 
 
 def refused(error: MySQLError) -> DumpRefusedError:
-    """The error as a DumpRefusedError."""
+    """Convert a MySQL error into a DumpRefusedError."""
     return DumpRefusedError(error.code, error.sqlstate, error.message, stop=error.stop)
 
 
 def decode_gtid_set(encoded: BytesLike) -> GtidSet:
-    """The GTID set of a dump command. Raises DumpRefusedError (1773) if it is malformed."""
+    """Decode the GTID set of a dump command. Raises DumpRefusedError (1773) if it is malformed."""
     try:
         return GtidSet.decode(encoded)
     except MalformedGtidSetError:
@@ -139,7 +153,7 @@ def decode_gtid_set(encoded: BytesLike) -> GtidSet:
 
 
 def parse_position(text: str) -> Position:
-    """The position of a MariaDB replica. Raises DumpRefusedError if it is malformed."""
+    """Parse a MariaDB replica's GTID position. Raises DumpRefusedError if it is malformed."""
     try:
         return Position.parse(text)
     except MalformedPositionError as error:
@@ -147,9 +161,10 @@ def parse_position(text: str) -> Position:
 
 
 class PerhapsBehindError(Exception):
-    """The dump is refused, unless this node turns out to lag behind the cluster or the source.
+    """The replica is ahead of this node, and is refused unless the node turns out to lag.
 
-    `extra` are the transactions that the replica is ahead by; None if it names a file.
+    The node may lag behind the cluster or the source. `extra` holds the transactions by which the
+    replica is ahead, or is None if the replica asks by file and position.
     """
 
     def __init__(self, error: MySQLError, extra: GtidSet | None = None) -> None:

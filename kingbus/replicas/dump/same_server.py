@@ -29,12 +29,13 @@ class Receiver(Protocol):
 async def refusal_at_start(
     relay: Readable, request: DumpRequest, receiver: Receiver | None
 ) -> MySQLError | None:
-    """The error for a replica that has the server id or uuid of the present source."""
+    """Return the error for a replica with the current source's server id or uuid, or None."""
     if not request.is_server:
         return None
     state = relay.state
     if request.replica_uuid in state.source_uuids:
-        # A former source that has come back as a replica, or a copy of the present one.
+        # The replica is either a former source that has come back, or a copy of the current source.
+        # Only the copy is refused.
         status = await receiver() if receiver is not None else None
         if (
             status is None
@@ -50,7 +51,7 @@ async def refusal_at_start(
 
 
 async def _writer_of(relay: Readable, file: FileRow) -> int:
-    """The server id of the server that wrote the file; 0 if the file was purged meanwhile."""
+    """Return the server id of the server that wrote the file, or 0 if the file was just purged."""
     description: bytes | memoryview = file.description
     if not description:
         try:
@@ -61,10 +62,11 @@ async def _writer_of(relay: Readable, file: FileRow) -> int:
 
 
 def would_skip(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
-    """Whether a replica would skip transactions of this row that it lacks.
+    """Return whether the replica would skip transactions of this index row although it lacks them.
 
-    Call it for files that were written by a server with the replica's server id. `is_new`: the row
-    came after the dump began, so transactions under the replica's own uuid were just written there.
+    Call this only for files written by a server with the replica's server id. `is_new` says that
+    the row was added after the dump began, so the replica has just written any transactions under
+    its own uuid itself.
     """
     if row.first_transaction >= row.packets:
         return False

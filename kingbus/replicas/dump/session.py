@@ -1,20 +1,19 @@
-"""Decides what a replica gets next.
+"""Decides which events a replica gets next.
 
-Decides which of a file's events are sent or skipped, and every refusal after the start. Pure: rows,
-state and events go in, events and packet ranges come out; `dump` sends them. It follows MySQL's
-Binlog_sender, as observed on the wire. `dump_start` decides where a dump starts, and `made_events`
-makes the artificial events.
+This module decides which of a file's events are sent or skipped, and makes every refusal after the
+dump's start. It does no I/O: index rows, state and events go in, events and packet ranges come out,
+and `dump` sends them. The behaviour follows MySQL's Binlog_sender, as observed on the wire. `start`
+decides where a dump starts, and `made_events` builds the artificial events.
 
 Four things need care:
-
 * **Skipped events**, which the replica has or which are in a gap of the relay: one heartbeat with
   their end position is sent right before the next event, and at the end of the log.
-* **Replicas that count lengths** take no position from a heartbeat, only from a ROTATE.
-* After a skipped transaction, everything up to the next GTID is skipped too, except a ROTATE, as by
-  a MySQL source.
+* **Replicas that add up event lengths** take no position from a heartbeat, only from a ROTATE.
+* After a skipped transaction, everything up to the next GTID is skipped too, except a ROTATE. A
+  MySQL source does the same.
 * **File names**: a stored ROTATE has the source's name for the next file. If clients see that file
   under another name, the event is sent with that name. Its length changes and so does its log_pos,
-  so that it still starts at the stored position.
+  so that the event still starts at the stored position.
 """
 
 from collections.abc import Mapping
@@ -53,12 +52,17 @@ from kingbus.replicas.dump.start import Begin, Behind, Hold, where_to_begin
 from kingbus.state.changes import VisibleEnd
 
 PHASE_BYTES_MIN: Final = 8 << 20
-"""Up to 255 heartbeats, about 20 kB and a millisecond, are only worth sending if this many bytes of
-the file follow, and at most once per this many bytes."""
+"""Aligning the stored sequence numbers takes up to 255 heartbeats, about 20 kB and a millisecond.
+That is done only if this many bytes of the file follow, and at most once per this many bytes.
+"""
 
 
 class DumpSession:
-    """One dump. Call `start` until it returns `Begin`, then `open`, then pass rows in log order."""
+    """Tracks one dump's position, and decides which events the dump sends.
+
+    Call `start` until it returns `Begin`, then call `open`, and then pass the index rows in log
+    order.
+    """
 
     def __init__(self, request: DumpRequest, *, server_id: int) -> None:
         self._request = request
@@ -76,7 +80,7 @@ class DumpSession:
         self._adapts = False  # the file may have events that this client does not know
         self._shares_id = False  # the file was written by a server with the replica's server id
         self._has_position = isinstance(request.gtid_set, Position)
-        # The dump's place in the relay's log.
+        # The file ordinal and position that the dump has reached in the relay's log.
         self.file = 0
         self.position = 0
         self._skipping = False
@@ -89,15 +93,17 @@ class DumpSession:
 
     @property
     def made(self) -> MadeEvents:
-        """What makes the artificial events of the current file."""
+        """The builder of the artificial events of the current file."""
         return self._made
 
     def start(self, state: ServedState, *, caught_up: bool = False) -> Begin | Behind | Hold:
-        """Where to start; see `dump_start`. Raises DumpRefusedError."""
+        """Decide where the dump starts; see `start.where_to_begin`. Raises DumpRefusedError."""
         return where_to_begin(self._request, state, caught_up=caught_up)
 
     def leave_out(self, given_up: GtidSet) -> None:
-        """From the next transaction on, these are not sent to a replica that uses GTIDs."""
+        """Skip the transactions in `given_up` from the next transaction on, if the replica uses
+        GTIDs.
+        """
         if given_up == self._given_up:
             return
         self._given_up, self._inspected = given_up, None
@@ -109,9 +115,10 @@ class DumpSession:
     def hold(
         self, name: str, position: int, file: FileRow, format_description: BytesLike
     ) -> list[Made]:
-        """The events after which a client that waits for its start accepts heartbeats.
+        """Build the ROTATE and FORMAT_DESCRIPTION that let a waiting client accept heartbeats.
 
-        They put it at this name and position, and describe events as in `file`. `open` may follow.
+        The events put the client at `name` and `position`, with the event format of `file`. `open`
+        may be called afterwards.
         """
         rotate = self._made.rotate_to(FileRow(served_name=name), position)
         self._made.describe(file.start, format_description)
@@ -122,9 +129,10 @@ class DumpSession:
     # -- files ------------------------------------------------------------------------------
 
     def open(self, begin: Begin, format_description: BytesLike) -> list[Made]:
-        """The first events. They include a FORMAT_DESCRIPTION only if the dump starts after it.
+        """Start the dump at `begin`, and return the opening artificial events.
 
-        `format_description` is the file's, as stored.
+        `format_description` is the file's stored FORMAT_DESCRIPTION. A copy is among the returned
+        events only if the dump starts after that event.
         """
         file, position = begin.file, begin.position
         self._first_file, self._first_position = file.served_name, position
@@ -153,16 +161,17 @@ class DumpSession:
         return isinstance(request.gtid_set, GtidSet) and not request.file_name
 
     def note_first(self, transaction: tuple[bytes, str, int]) -> None:
-        """The first transaction of the file that the dump starts in.
+        """Record the first transaction of the file in which the dump starts.
 
-        A replica that has it has seen the file's start. If it were sent the start again, it would
-        drop temporary tables that are still in use.
+        A replica that has this transaction has already seen the file's FORMAT_DESCRIPTION. If the
+        replica got that event again unchanged, it would drop temporary tables that are still in
+        use.
         """
         excluded = self._excluded
         self._was_here = excluded is not None and excluded.contains_gtid(*transaction)
 
     def is_held_in(self, state: ServedState) -> bool:
-        """Whether the log has everything from the dump's place on."""
+        """Return whether the log still has everything from the dump's position on."""
         file = state.file(self.file)
         if file is not None:
             return file.cut_position <= self.position
@@ -172,10 +181,11 @@ class DumpSession:
     def enter(
         self, file: FileRow, *, left: FileRow | None, format_description: BytesLike = b""
     ) -> list[Made]:
-        """The dump continues in the next file. The first events may still be about the one `left`.
+        """Move the dump on to the next file, and return the artificial events for the change.
 
-        That is None if it was purged after its ROTATE was sent. `format_description` is the file's,
-        as stored; it is needed if the replica counts lengths.
+        The first events may still refer to the previous file, `left`, which is None if it was
+        purged after its ROTATE was sent. `format_description` is the new file's stored event, and
+        is needed if the replica adds up event lengths.
         """
         assert file.ordinal == self.file + 1
         end_position = self.position if left is None else left.end_position
@@ -188,15 +198,21 @@ class DumpSession:
         return events
 
     def gap_refusal(self, file: FileRow, *, is_new: bool) -> DumpRefusedError | None:
-        """The error in place of this file, if a gap comes first. It `is_new` since the start."""
+        """Return the error for a replica that lacks the transactions of a gap before `file`, or
+        None.
+
+        `is_new` says that the file was added after the dump began.
+        """
         request = self._request
         may_be_stale = is_new and request.is_server and isinstance(request.gtid_set, GtidSet)
         return refusal_before(file, self._excluded, may_be_stale=may_be_stale)
 
     def checksum_refusal(self, file: FileRow, description_bytes: int) -> DumpRefusedError | None:
-        """The error to send after the ROTATE to this file, if the client does not know checksums.
+        """Return an error if the file has checksums and the client does not know them, or else
+        None.
 
-        Such a client would take a checksum for the end of an event's data.
+        Such a client would take a checksum for the end of an event's data. The error is sent after
+        the ROTATE to this file.
         """
         if self._request.checksum is not None or not file.start.checksum_algorithm:
             return None
@@ -204,7 +220,7 @@ class DumpSession:
         return refused(errors.checksum_not_understood(file.served_name, self._first_position, end))
 
     def inside_event(self) -> DumpRefusedError:
-        """No event starts at the requested position."""
+        """Build the error for a requested position at which no event starts."""
         return refused(
             errors.position_inside_event(
                 self._first_file, self._first_position, self._first_position
@@ -212,7 +228,7 @@ class DumpSession:
         )
 
     def purged(self) -> DumpRefusedError:
-        """The current file was purged during the dump."""
+        """Build the error for a dump whose current file has been purged."""
         return refused(
             errors.next_log_not_found(
                 self._first_file, self._first_position, self._made.file_name, self.position
@@ -222,18 +238,20 @@ class DumpSession:
     def _describe(self, start: FileStart, format_description: BytesLike) -> None:
         self._made.describe(start, format_description)
         self._adapts = self._made.is_mariadb and self._adapter.is_needed
-        self._adapts &= self._request.tables is None  # otherwise that is done after the filter
+        self._adapts &= self._request.tables is None  # a filtered dump adapts after filtering
         writer = EventHeader.decode(format_description).server_id if format_description else 0
         self._shares_id = self._request.is_server and writer == self._request.server_id
 
     def skipping_refusal(self, row: Row, *, is_new: bool) -> DumpRefusedError | None:
-        """The error if the replica would skip transactions of this row; see `same_server`."""
+        """Return an error if the replica would skip transactions of this row; see `same_server`."""
         if not self._shares_id or not would_skip(row.row, self._request, is_new=is_new):
             return None
         return refused(errors.equal_server_ids(self._request.server_id, self._made.file_name))
 
     def may_end_in(self, row: Row, *, is_new: bool) -> bool:
-        """Whether the dump may be refused in this row, or reach its position `until`."""
+        """Return whether the dump may be refused in this index row, or reach its `until`
+        position.
+        """
         until = self._window.until if self._window is not None else None
         return (
             (until is not None and bool(until.ahead) and until.is_in(gtids_of(row.row.gtids)))
@@ -244,7 +262,9 @@ class DumpSession:
     # -- MariaDB positions ------------------------------------------------------------------
 
     def note_file(self, file: FileRow, state: ServedState) -> None:
-        """The dump is about to start in this file, or to enter it."""
+        """Update the tracked MariaDB positions when the dump is about to start in or enter
+        `file`.
+        """
         window = self._window
         if window is not None and any(place.ahead for place in window.places):
             before = gtids_of(state.previous_gtids(file))
@@ -252,26 +272,32 @@ class DumpSession:
                 place.begin_file(before, position_of(before, file.fallen))
 
     def needs_order(self, row: Row) -> bool:
-        """Whether a position lies in this row. Then call `note_order` before passing it."""
+        """Return whether a tracked MariaDB position lies in this row, which then needs
+        `note_order`.
+        """
         window = self._window
         return window is not None and any(
             place.ahead and place.is_in(gtids_of(row.row.gtids)) for place in window.places
         )
 
     def note_order(self, row: Row, batch: ServedBatch) -> None:
-        """Find the positions among the row's visible transactions."""
+        """Locate the tracked MariaDB positions among the row's visible transactions."""
         assert self._window is not None
         self._inspected = None
         for place in self._window.places:
             place.read(batch.runs_before(row.row.packets))
 
     def _is_before_position(self) -> bool:
-        """Whether the dump has yet to come to the replica's position in a domain of the log."""
+        """Return whether the dump has yet to reach the MariaDB replica's position in some
+        domain.
+        """
         window = self._window
         return window is not None and bool(window.had.ahead.keys() - self._unknown_domains.keys())
 
     def unknown_domain_in(self, row: Row) -> int | None:
-        """A domain whose first transactions are in this row, while the replica has others of it."""
+        """Return a domain that is new to the log in this row but in the replica's position, or
+        None.
+        """
         if self._unknown_domains:
             for uuid in gtids_of(row.row.gtids).uuids():
                 if is_key(uuid) and split_key(uuid)[0] in self._unknown_domains:
@@ -279,7 +305,10 @@ class DumpSession:
         return None
 
     def check_domain(self, domain: int, ends: Mapping[int, int]) -> None:
-        """Check this domain now; `ends` as in `refusal_of_domain`. Raises DumpRefusedError."""
+        """Check the replica's GTID in a domain that is new to the log. Raises DumpRefusedError.
+
+        `ends` is described in `refusal_of_domain`.
+        """
         refusal = refusal_of_domain(domain, self._unknown_domains.pop(domain), ends)
         if refusal is not None:
             raise refused(refusal)
@@ -287,9 +316,11 @@ class DumpSession:
     # -- rows -------------------------------------------------------------------------------
 
     def skips(self, row: Row, first: int, file: FileRow) -> bool:
-        """Whether nothing of the row is sent from packet `first` on. Then it need not be read.
+        """Skip the row from packet `first` on if none of it is to be sent, and return whether it
+        was.
 
-        False for the last row of a file, because that may end with a ROTATE.
+        A skipped row need not be read. The last row of a file is never skipped, because it may end
+        with a ROTATE.
         """
         if self._excluded is None or row.index >= file.last_index:
             return False
@@ -310,7 +341,9 @@ class DumpSession:
     def pieces(
         self, row: Row, batch: ServedBatch, first: int, file: FileRow, state: ServedState
     ) -> list[Piece]:
-        """What to send of the row from packet `first` on, in order."""
+        """Return the stored packets and artificial events to send for the row from packet `first`
+        on.
+        """
         last = row.row.packets
         assert 0 <= first < last <= batch.count
         assert row.row.file == self.file
@@ -335,9 +368,10 @@ class DumpSession:
         return self._adapter.adapted(pieces, batch, crc=self._made.crc) if self._adapts else pieces
 
     def _was_before(self, batch: ServedBatch) -> bool:
-        """Whether the client has received the FORMAT_DESCRIPTION of this batch before.
+        """Return whether the client has received the FORMAT_DESCRIPTION of this batch before.
 
-        With MariaDB the GTID_LIST shows it: that lists what was there when the file started.
+        With MariaDB the answer follows from the GTID_LIST, which lists the GTIDs that precede the
+        file.
         """
         had = self._request.gtid_set
         if self._was_here or not isinstance(had, Position):
@@ -349,7 +383,7 @@ class DumpSession:
         return not Position.of(before).covers(Position(known))
 
     def _with_description(self, pieces: list[Piece], batch: ServedBatch) -> list[Piece]:
-        """The pieces with a FORMAT_DESCRIPTION that does not indicate a restart of the source.
+        """Replace the FORMAT_DESCRIPTION in `pieces` by one that does not signal a source restart.
 
         Otherwise the replica would drop temporary tables that it still needs. A MySQL source does
         the same.
@@ -363,10 +397,10 @@ class DumpSession:
         return [Made(event=made), *rest, *pieces[1:]]
 
     def is_whole(self, row: Row, first: int, file: FileRow) -> bool:
-        """Whether the complete row is sent as it is stored.
+        """Return whether all packets of the index row can be sent exactly as they are stored.
 
-        Then its packets need not be read; call `pass_whole` after sending them that way. False for
-        the last row of a file, as in `skips`.
+        The packets then need not be read; call `pass_whole` after sending them. The result is False
+        for the last row of a file, which may end with a ROTATE.
         """
         each = row.row
         if first or not each.HasField("first_sequence") or row.index >= file.last_index:
@@ -380,7 +414,9 @@ class DumpSession:
         return not self._meets(row)
 
     def _meets(self, row: Row) -> bool:
-        """Whether any of the row's transactions is to be skipped. Cached for the current row."""
+        """Return whether any of the row's transactions is to be skipped. The last result is
+        cached.
+        """
         if self._inspected is not row:
             self._inspected = row
             excluded = self._excluded
@@ -388,14 +424,16 @@ class DumpSession:
         return self._met
 
     def pass_whole(self, row: Row) -> None:
-        """The complete row was sent."""
+        """Advance the position past an index row that was sent completely."""
         self.position = row.row.end_position
 
     def beats_to_phase(self, row: Row, file: FileRow, sequence: int) -> int:
-        """How many heartbeats make the stored sequence numbers of a complete row the right ones.
+        """Return how many heartbeats align the dump's sequence numbers with the row's stored
+        numbers.
 
-        `sequence` is the number of the next packet. 0 if none are needed or allowed: only a replica
-        that asked for heartbeats gets them, and only if enough of the file follows.
+        `sequence` is the number of the next packet. The result is 0 if no heartbeats are needed or
+        allowed: only a replica that asked for heartbeats gets them, and only if enough of the file
+        follows.
         """
         missing = (row.row.first_sequence - sequence) & 0xFF
         asked_for = bool(self._request.heartbeat_period_s)
@@ -409,13 +447,15 @@ class DumpSession:
         return missing
 
     def beats(self, count: int) -> list[Made]:
-        """This many heartbeats before the next row, which starts outside a transaction."""
+        """Build `count` aligning heartbeats at the current position, which is between
+        transactions.
+        """
         self._phased = self.file, self.position
         return [self.heartbeat()] * count
 
     def pieces_with_beats(self, row: Row, batch: ServedBatch, count: int) -> list[Piece]:
-        """The complete row, with this many heartbeats before the first transaction that starts in
-        it.
+        """Return all packets of the row, with `count` heartbeats before the first transaction's
+        start.
         """
         last, end = row.row.packets, row.row.end_position
         starts = batch.transaction_packets
@@ -429,15 +469,18 @@ class DumpSession:
         return [Stored(first=0, last=start), *beats, Stored(first=start, last=last)]
 
     def takes_all_after(self, visible: VisibleEnd) -> bool:
-        """Whether the client is at this visible end, and `take` can judge what follows."""
+        """Return whether the client is at this visible end, and `take` can handle the later
+        packets.
+        """
         is_there = (self.file, self.position) == (visible.file, visible.position)
         inspects = self._shares_id or self._request.until or self._emptier is not None
         return is_there and not self._owes_heartbeat and not inspects
 
     def take(self, packets: NextPackets) -> SharedPackets | None:
-        """Advance the position past these packets, and return them in this client's form.
+        """Advance the position past shared packets, and return them in this client's form.
 
-        None if they have to be passed row by row. Call it only after `takes_all_after`.
+        Return None if the packets have to be examined row by row. Call this only if
+        `takes_all_after` is true.
         """
         if self._skipping and not packets.begins_transaction:
             return None
@@ -503,7 +546,7 @@ class DumpSession:
         self._made.has_rotated = True
 
     def _join(self, row: BatchRow, first: int, file: FileRow) -> None:
-        """Continue at this row. Only a known gap may be between it and the current position."""
+        """Move the position to the start of this row. Only a known gap may lie in between."""
         if first or row.start_position == self.position:
             return
         start, end = self.position, row.start_position
@@ -520,7 +563,7 @@ class DumpSession:
     # -- heartbeats -------------------------------------------------------------------------
 
     def at_end(self, visible: VisibleEnd) -> list[Made]:
-        """What to send at the end of the log: a heartbeat if the last events were skipped."""
+        """Return the events for the end of the log: a heartbeat if the last events were skipped."""
         if visible.file != self.file:
             return []
         request, made = self._request, self._made
@@ -532,14 +575,18 @@ class DumpSession:
         return self._end_in(visible.position)
 
     def _end_in(self, end_position: int) -> list[Made]:
-        """What to send at the end of the file, which may end in a gap."""
+        """Return the events that move the replica to the end of the file, which may end in a
+        gap.
+        """
         if end_position > self.position:
             self.position = end_position
             self._owes_heartbeat = True
         return self.end_of_stretch()
 
     def end_of_stretch(self) -> list[Made]:
-        """The event with the replica's position if events were skipped since the last one sent."""
+        """Return the events that tell the replica its position after skipped events, if any are
+        due.
+        """
         if not self._owes_heartbeat:
             return []
         self._owes_heartbeat = False
@@ -551,10 +598,10 @@ class DumpSession:
         return [self.heartbeat()] if self.may_beat_early else []
 
     def last_of_all(self) -> Made | None:
-        """The last event of a dump that has reached the position `until`; None before that.
+        """Return the final GTID_LIST of a dump that has reached its `until` position, or else None.
 
-        Call it only outside a transaction, because the last transaction may continue over any
-        number of rows.
+        Call this only outside a transaction, because the last transaction may continue over any
+        number of index rows.
         """
         until, window = self._request.until, self._window
         if until is None or window is None or window.until is None or window.until.ahead:
@@ -574,5 +621,5 @@ class DumpSession:
         return self._made.may_beat(self.position)
 
     def heartbeat(self) -> Made:
-        """A heartbeat with the client's position; only while it `may_beat`."""
+        """Build a heartbeat with the client's position. Call this only if `may_beat` is true."""
         return self._made.heartbeat(self.position)

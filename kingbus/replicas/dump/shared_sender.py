@@ -1,12 +1,12 @@
 """Sends new transactions to all dumps that are at the end of the log.
 
-A dump that has sent everything waits here. What follows is prepared once for all dumps at the same
-place, and given to each one's socket in turn; so are heartbeats. A dump continues on its own when
-its socket is full, or when what follows is not the same for everybody (`next_packets`). After that
-it comes back, even if the log has grown meanwhile.
+A dump that has sent everything waits here. New packets are prepared once for all dumps at the same
+position, and written to each dump's socket in turn, as are heartbeats. A dump continues in its own
+task when its socket is full, or when the new packets are not the same for every dump
+(`next_packets`). Afterwards the dump comes back, even if the log has grown meanwhile.
 
-A batch of the steady path is sent to a few dumps by the task that applied it, while the sender's
-own task sleeps.
+If only a few dumps wait, a batch of the steady path is sent by the task that applied it, while the
+sender's own task sleeps.
 
 A dump that ends while it waits is sent nothing more.
 """
@@ -26,20 +26,21 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
 ROWS_MAX: Final = 256
-"""A dump that is further behind continues on its own."""
+"""A dump that lags by more than this many index rows continues in its own task."""
 TURN_DUMPS: Final = 64
 """How many dumps are served before other tasks run: one or two milliseconds, a few with TLS."""
 TURN_BYTES: Final = 4 << 20
-"""The same limit for large batches, in bytes to all dumps together."""
+"""How many bytes are sent to all dumps together before other tasks run."""
 BEAT_SECONDS: Final = 0.02
-"""The shortest interval between checks for due heartbeats, so one may be this late."""
+"""The shortest interval between checks for due heartbeats, so a heartbeat may be this late."""
 EARLY_SECONDS: Final = 1.0
-"""Heartbeats due within this time are sent early, or each would need its own pass over all dumps.
-None is sent before half of its period has passed."""
+"""Heartbeats that are due within this time are sent early, because each would otherwise need its
+own pass over all dumps. No heartbeat is sent before half of its period has passed.
+"""
 
 
 class NewestLog(Protocol):
-    """What is in memory of the applied log; documented in `channel_log.ChannelLog`."""
+    """The newest part of the applied log, which is in memory. See `channel_log.ChannelLog`."""
 
     @property
     def state(self) -> ServedState: ...
@@ -51,9 +52,9 @@ class NewestLog(Protocol):
 
 
 class WaitingDump(Protocol):
-    """A dump that has sent everything up to `place`, a visible end.
+    """A dump that has sent everything up to the visible end `place`.
 
-    `take` and `beat` do not wait. They return False if the dump has to go on by itself.
+    `take` and `beat` do not wait. They return False if the dump has to continue in its own task.
     """
 
     @property
@@ -70,7 +71,7 @@ class WaitingDump(Protocol):
         ...
 
     def take(self, packets: NextPackets) -> bool:
-        """Send what follows."""
+        """Send the packets that follow the dump's position."""
         ...
 
     def beat(self) -> bool:
@@ -86,19 +87,20 @@ class _Waiting:
 
 
 class SharedSender:
-    """Serves the waiting dumps of one channel on a node. `run` it before any dump calls `wait`."""
+    """Serves one channel's waiting dumps on this node. Start `run` before any dump calls `wait`."""
 
     def __init__(self, log: NewestLog) -> None:
         self._log = log
         self._waiting: dict[_Waiting, None] = {}
-        self._beats_at = math.inf  # nobody needs a heartbeat before
+        self._beats_at = math.inf  # no heartbeat is due before this time
         self._until_beat = trio.CancelScope()
         self._asking = 0  # how many of the dumps ask for acknowledgements
         self._turn_bytes = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve the dumps that wait until cancelled."""
-        # After a failure, the dumps pass whatever caused it on their own.
+        """Send new packets and heartbeats to the waiting dumps, until cancelled."""
+        # If this task restarts after a failure, release the dumps, so that each handles the packets
+        # that caused the failure in its own task.
         for each in tuple(self._waiting):
             self._release(each)
         task_status.started()
@@ -111,10 +113,10 @@ class SharedSender:
                 await self._send_heartbeats()
 
     async def wait(self, dump: WaitingDump, *, asks: bool = False) -> None:
-        """Serve a dump that is at a recent visible end, until it has to continue on its own.
+        """Serve a dump that is at a recent visible end, until it has to continue in its own task.
 
-        One that `asks` for acknowledgements may need a heartbeat ASK_SECONDS after any `take`.
-        Raises what `take` and `beat` raise.
+        `asks` marks a semi-sync dump, which may need a heartbeat ASK_SECONDS after any `take`.
+        Exceptions of the dump's `take` and `beat` are raised here.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         if dump.place is not self._log.state.visible and not self._catch_up(dump):
@@ -140,23 +142,23 @@ class SharedSender:
         return packets is not None and dump.take(packets)
 
     def _beat_by(self, due: float) -> None:
-        """Look for due heartbeats at this time, or earlier."""
+        """Schedule the next check for due heartbeats no later than `due`."""
         if due < self._beats_at:
             self._beats_at = self._until_beat.deadline = due
 
     def _plan_requests(self) -> None:
-        """Schedule a heartbeat that asks for an acknowledgement.
+        """Schedule a heartbeat that requests an acknowledgement from semi-sync replicas.
 
-        What was just sent may be the last for a while, and not have asked for an answer.
+        The packets just sent may be the last for a while, and may not have carried a request.
         """
         if self._asking:
             self._beat_by(trio.current_time() + ASK_SECONDS)
 
     async def _serve(self, dumps: Sequence[_Waiting], serve: Callable[[WaitingDump], bool]) -> None:
-        """Serve these dumps one after the other. Other tasks run between the turns."""
+        """Call `serve` for each dump, and let other tasks run after each group of dumps."""
         self._turn_bytes = 0
         for number, each in enumerate(dumps, 1):
-            if each in self._waiting:  # it may have ended during an earlier turn
+            if each in self._waiting:  # the dump may have ended while other tasks ran
                 try:
                     stays = serve(each.dump)
                 except Exception as error:  # noqa: BLE001 - it ends this dump, and no other
@@ -168,14 +170,14 @@ class SharedSender:
                 await trio.lowlevel.checkpoint()
 
     def _release(self, waiting: _Waiting) -> None:
-        """Let a dump continue on its own."""
+        """Wake a waiting dump, so that it continues in its own task."""
         del self._waiting[waiting]
         trio.lowlevel.reschedule(waiting.task)
 
     def _send_steady(self, newest: SteadyBatch) -> bool:
-        """Send everything up to the end of this batch, the visible end, without waiting.
+        """Send the log up to the end of the newest batch to all waiting dumps, without waiting.
 
-        False, and nothing was sent, if that takes more than one turn.
+        Return False, with nothing sent, if that would exceed TURN_DUMPS or TURN_BYTES.
         """
         if not self._waiting:
             return True
@@ -198,13 +200,13 @@ class SharedSender:
         return True
 
     async def _send_after(self, visible: VisibleEnd) -> None:
-        """Send what follows to every dump that is not at this visible end yet."""
+        """Send the new packets to every waiting dump that has not reached this visible end."""
         prepared: dict[VisibleEnd, NextPackets | None] = {}
         place, packets = visible, None
 
         def take(dump: WaitingDump) -> bool:
             nonlocal place, packets
-            if dump.place is not place:  # most stand where the one before stood
+            if dump.place is not place:  # most dumps are at the same position
                 place = dump.place
                 if place not in prepared:
                     prepared[place] = self._next(place)
@@ -223,7 +225,7 @@ class SharedSender:
         return next_packets(place, self._log.state.visible, rows or (), self._log.recent_batch)
 
     async def _send_heartbeats(self) -> None:
-        """Send a heartbeat to every dump that is due, and see when the next one is."""
+        """Send the heartbeats that are due, and schedule the next check."""
         now = trio.current_time()
         due = [
             each

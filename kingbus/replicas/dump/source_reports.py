@@ -1,6 +1,7 @@
-"""What the source has beyond the relay, for the replicas of one channel that are ahead of it.
+"""Fetches reports on how far the source is ahead, for replicas that are ahead of the relay.
 
-Each report costs a login at the source, so all waiting replicas of a node share them.
+Each report costs a login at the source, so all waiting replicas of a channel on a node share the
+reports.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -12,17 +13,17 @@ import trio
 from kingbus.binlog.gtid import GtidSet
 
 PAUSE_SECONDS: Final = 0.2
-"""Between two questions, however many replicas ask."""
+"""The pause between two requests for a report, however many replicas wait."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceReport:
-    """The leader's answer. The defaults say that nothing is known."""
+    """The leader's report about the source. The default values mean that nothing is known."""
 
     has_source: bool = True
     """False if the relay is not going to receive anything that a replica could have."""
     coming: GtidSet | None = None
-    """What the source has and the relay lacked; None if the source did not answer."""
+    """The GTIDs that the source has and the relay lacked; None if the source did not answer."""
     clock: int | None = None
     """The time by the source's clock."""
     primary_id: int | None = None
@@ -32,15 +33,19 @@ class SourceReport:
     quiet_seconds: float | None = None
     """How long ago the source last told the receiver that it had nothing more."""
     skipped: Sequence[int] = ()
-    """A file's ordinal, its end at the relay and its end at the source, if the relay has what lies
-    between them from an earlier source. Empty once the log has that gap."""
+    """A range of a file that the relay skips because it has the transactions from an earlier
+    source: the file's ordinal, its end at the relay, and its end at the source. Empty once the log
+    records that gap.
+    """
     asked_at: float = 0.0
-    """When this node began to ask, on trio's clock."""
+    """The time at which this node requested the report, on trio's clock."""
 
 
 class SourceReports:
-    """`run` it. `ask` is bounded and raises nothing; when it returns, this node has applied what
-    the leader had.
+    """Fetches and caches reports about the source. `run` must be running.
+
+    `ask` must have a time limit and raise nothing. When it returns, this node has applied
+    everything that the leader had.
     """
 
     def __init__(self, ask: Callable[[], Awaitable[SourceReport]]) -> None:
@@ -50,16 +55,19 @@ class SourceReports:
         self._wanted = trio.Event()
 
     def since(self, moment: float, *, age_max: float) -> SourceReport | None:
-        """The newest report that was asked for after this moment.
+        """Return the newest report that was requested after `moment`, or None.
 
-        Has another one fetched if there is none, or it is older than `age_max` seconds.
+        A new report is fetched in the background if there is none, or if it is older than `age_max`
+        seconds.
         """
         if self._asked_at < max(moment, trio.current_time() - age_max):
             self._wanted.set()
         return self.known_since(moment)
 
     def known_since(self, moment: float) -> SourceReport | None:
-        """The same, without having one fetched."""
+        """Return the newest report that was requested after `moment`, without fetching a new
+        one.
+        """
         latest = self._latest
         return latest if latest is not None and latest.asked_at >= moment else None
 

@@ -22,21 +22,23 @@ from kingbus.state.gaps import before_files
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hold:
-    """There is no file yet, so the dump waits for one."""
+    """The decision that the dump must wait, because the relay has no binlog file yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Behind:
-    """The client has more than this node, which may only lag. Check that first."""
+    """The decision that the client is ahead of this node. Check whether the node lags before
+    refusing.
+    """
 
     refusal: DumpRefusedError
     extra: GtidSet | None = None
-    """What it is ahead by; None if it names a file."""
+    """The transactions by which the client is ahead; None if it asks by file and position."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Begin:
-    """Start in this file, at this position."""
+    """The decision that the dump starts in this file, at this position."""
 
     file: FileRow
     position: int
@@ -45,15 +47,15 @@ class Begin:
     unknown_domains: frozenset[int] = frozenset()
     """Domains of a MariaDB replica's position that the log does not have yet."""
     refusal: DumpRefusedError | None = None
-    """If set, only the file's FORMAT_DESCRIPTION is sent, and then this."""
+    """If set, the dump sends only the file's FORMAT_DESCRIPTION and then this error."""
 
 
 def where_to_begin(
     request: DumpRequest, state: ServedState, *, caught_up: bool
 ) -> Begin | Behind | Hold:
-    """Where to start. Raises DumpRefusedError.
+    """Decide where a dump starts, or that it must wait. Raises DumpRefusedError.
 
-    `caught_up`: this node has all that there is.
+    `caught_up` says that this node is known not to lag, so a client that is ahead is refused.
     """
     if not state.files:
         return Hold()
@@ -73,7 +75,8 @@ def _begin(request: DumpRequest, state: ServedState) -> Begin:
         file = state.file_named(request.file_name)
         if file and request.rising_names:
             names = request.rising_names()
-            # A source that is itself a relay can have rising names too; the client means its own.
+            # A source that is itself a relay can use the same renumbered ("rising") names. The
+            # client means the name that this relay gave it, so try that first.
             if own := names.ordinal(request.file_name):
                 file = state.file(own)
             elif had is None and names.is_ambiguous(file):
@@ -111,9 +114,10 @@ def _begin(request: DumpRequest, state: ServedState) -> Begin:
 
 
 def _before_cut(request: DumpRequest, file: FileRow) -> Begin:
-    """For a position in the purged beginning of the oldest file. Raises DumpRefusedError.
+    """Handle a request for a position in the purged beginning of the oldest file.
 
-    Connectors expect that every listed file can be opened, as with MySQL.
+    Connectors expect that every listed file can be opened, as with MySQL. Other clients get
+    DumpRefusedError.
     """
     if request.rising_names is None or request.is_server:
         raise refused(errors.unknown_dump_file())
@@ -125,7 +129,7 @@ def _before_cut(request: DumpRequest, file: FileRow) -> Begin:
     if request.position > FIRST_POSITION:
         raise refusal
     if not request.file_name:
-        return Begin(file=file, position=file.cut_position)  # it asks for the oldest that there is
+        return Begin(file=file, position=file.cut_position)  # any oldest event will do
     # To find a time, Flink CDC reads the first event of listed files, and waits for it for ever.
     return Begin(file=file, position=FIRST_POSITION, refusal=refusal)
 
@@ -143,7 +147,7 @@ def _check_set(state: ServedState, gtids: GtidSet) -> None:
     if extra:
         raise PerhapsBehindError(errors.replica_has_more(str(extra)), extra)
     missing = state.purged.subtract(gtids)
-    if missing and missing.overlaps(before_files(state)):  # a later gap stops it when it gets there
+    if missing and missing.overlaps(before_files(state)):  # a later gap stops the dump there
         raise refused(errors.purged_required(str(gtids), str(missing)))
     early = gtids_by_position(state.source).subtract(gtids)
     if early:
@@ -156,7 +160,7 @@ def _check_set(state: ServedState, gtids: GtidSet) -> None:
 
 
 def source_uuids(state: ServedState) -> set[bytes]:
-    """The server uuids of all past and present sources of this log."""
+    """Return the server uuids of all past and present sources of this log."""
     found: set[bytes] = set()
     for text in state.source_uuids:
         digits = text.replace("-", "")
@@ -166,9 +170,9 @@ def source_uuids(state: ServedState) -> set[bytes]:
 
 
 def _counted(request: DumpRequest, file: FileRow) -> int:
-    """The true position of a replica that counted lengths across a gap; 0 if there was no gap.
+    """Return the true position of a replica that added up event lengths across a gap, or else 0.
 
-    Earlier versions announced a gap by a heartbeat, which such a replica ignores.
+    Earlier versions of kingbus announced a gap by a heartbeat, which such a replica ignores.
     """
     if not request.counts_lengths:
         return 0
@@ -180,7 +184,7 @@ def _counted(request: DumpRequest, file: FileRow) -> int:
 
 
 def refusal_in_gap(file: FileRow, position: int, counted: int = 0) -> DumpRefusedError | None:
-    """Error 1236 for a position in a gap: a part of a file that the relay never received."""
+    """Return error 1236 if the position is in a part of the file that the relay never received."""
     for gap in file.gaps:
         if gap.start < position < gap.end:
             return refused(_position_in_gap(file, position, gap.start, gap.end, counted))

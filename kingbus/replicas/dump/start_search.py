@@ -1,8 +1,8 @@
-"""Finds where a dump starts, and waits if this node may not have received that part yet.
+"""Finds where a dump starts, and waits if this node may not have received that part of the log.
 
-`dump_start` and `head_start` decide; this module gets their inputs from the relay, the cluster and
-the source. A replica that is ahead gets no transaction while it waits, so its start is judged
-against the log that contains what it has.
+`start` and `head_start` decide; this module gets their inputs from the relay, the cluster and the
+source. A replica that is ahead gets no transaction while it waits, so its start is judged against a
+log that contains the replica's transactions.
 """
 
 import math
@@ -42,13 +42,14 @@ CATCH_UP_SECONDS_MAX: Final = 30.0
 """Default of `server.wait-for-catch-up`: how long a replica that is ahead of this node waits while
 nobody can say whether the source has its transactions."""
 RETRY_SECONDS: Final = 0.5
-"""Between retries while the cluster has no leader."""
+"""The pause between attempts to catch up while the cluster has no leader."""
 POLL_SECONDS: Final = (0.02, 1.0)
 REPORT_SECONDS: Final = (0.5, 5.0)
-"""The shortest and longest interval between checks of a waiting replica, and between its reports.
-Both grow with the time that it has waited."""
+"""The shortest and longest interval between checks of a waiting replica (POLL_SECONDS), and between
+reports about the source (REPORT_SECONDS). Both grow with the time that the replica has waited.
+"""
 ANSWER_SECONDS_MAX: Final = 1.0
-"""How long a dump that could start waits for what the source says."""
+"""How long a dump that could otherwise start waits for a report about the source."""
 ROWS: Final = 256
 
 
@@ -60,10 +61,10 @@ class ServedIdentity(Protocol):
 
 
 class ClusterReads(Protocol):
-    """What the node knows about the rest of the cluster."""
+    """The calls with which a node catches up with the rest of the cluster."""
 
     async def read_index(self) -> int:
-        """An index that includes everything committed before the call.
+        """Return a log index that includes everything committed before the call.
 
         Raises a KingbusError if there is no leader.
         """
@@ -79,12 +80,12 @@ class KnowsReceiver(Protocol):
     """An identity that also knows the receiver's status."""
 
     async def receiver(self) -> ReceiverRow | None:
-        """The leader's receiver; None without a source."""
+        """Return the status of the leader's receiver, or None if there is no source."""
         ...
 
 
 class StartSearch:
-    """Finds the start of one dump. Without `reports` the cluster has all that there is."""
+    """Finds the start of one dump. If `reports` is None, the source is never consulted."""
 
     def __init__(
         self,
@@ -106,16 +107,16 @@ class StartSearch:
         self._arrived = trio.current_time()
         self._own_clock = SourceReport(clock=int(time.time()), asked_at=self._arrived)
         self._head_start: HeadStart | None = None
-        self._extra: GtidSet | None = None  # what the replica was last found to be ahead by,
-        self._seen_index = 0  # and where the log ended then
+        self._extra: GtidSet | None = None  # the GTIDs by which the replica was last ahead
+        self._seen_index = 0  # the log's last visible index at that check
         self._give_up_at = math.inf
         self._is_held = False
 
     async def wait(self, node: ClusterReads | None, seconds_max: float) -> Begin | None:
-        """Where to start; None for a non-blocking dump of an empty log.
+        """Wait until the dump can start, and return where; None for a non-blocking dump of no log.
 
-        Sends nothing until a heartbeat is due: a replica that gets an event before an error
-        reconnects at once, again and again.
+        Nothing is sent until a heartbeat is due, because a replica that gets an event before an
+        error reconnects at once, again and again.
         """
         is_current = False
         while True:
@@ -134,7 +135,7 @@ class StartSearch:
                     if is_current:
                         await self._hold(visible)
                     else:
-                        # The cluster may have another source since then.
+                        # This node may lag, and the cluster may have changed its source meanwhile.
                         is_current = await self._catch_up(node, seconds_max)
                 case Hold():
                     if self._request.non_blocking:
@@ -155,7 +156,9 @@ class StartSearch:
     # -- ahead of the whole cluster ---------------------------------------------------------
 
     def _judge(self, behind: Behind, seconds_max: float) -> None:
-        """Raise DumpRefusedError unless the replica is to wait."""
+        """Raise DumpRefusedError unless a replica that is ahead of the cluster should keep
+        waiting.
+        """
         if self._reports is None:
             raise behind.refusal
         state, now = self._relay.state, trio.current_time()
@@ -167,7 +170,7 @@ class StartSearch:
         prospect = self._head_start.prospect(behind.extra, report, state)
         if prospect is Prospect.NEVER:
             raise behind.refusal
-        # A client that wants the log only up to its end is not kept for a stalled relay.
+        # A non-blocking client does not wait indefinitely for a stalled relay.
         may_stay = prospect is Prospect.COMING and not self._request.non_blocking
         if may_stay or prospect is Prospect.PENDING:
             self._give_up_at = now + seconds_max
@@ -189,14 +192,16 @@ class StartSearch:
         return self._out.sent_at + max(period, POLL_SECONDS[0])
 
     async def _hold(self, visible: VisibleEnd) -> None:
-        """Keep the replica until the log has grown or it is time for the next check."""
+        """Keep the replica waiting until the log has grown or the next check is due."""
         self._progress.state = WAITING_FOR_SOURCE
         await self._keep_alive()
         with trio.move_on_at(min(self._beats_at, self._next_poll)):
             await self._relay.wait_beyond(visible)
 
     async def _keep_alive(self) -> None:
-        """Send a heartbeat if one is due. Replicas accept it only after the start of a dump."""
+        """Send a heartbeat if one is due, preceded once by the opening events that replicas
+        require.
+        """
         if trio.current_time() < self._beats_at:
             return
         if not self._is_held:
@@ -212,16 +217,18 @@ class StartSearch:
         await self._out.send([self.session.heartbeat()] if self.session.may_beat else [])
 
     async def _check_arrived(self, begin: Begin) -> None:
-        """Raise DumpRefusedError if what the replica waited for is not what it has.
+        """Raise DumpRefusedError if the transactions that arrived are not the replica's own.
 
-        Only its GTIDs or its position are known, but it cannot have had what was written later.
+        Only the replica's GTIDs or position are known. But a transaction that was written after the
+        replica connected cannot be one that the replica already had.
         """
         head_start, extra = self._head_start, self._extra
         if head_start is None or head_start.is_assured(self._relay.state):
             return
         if extra is None:
             what, written = f"file {begin.file.served_name}", begin.file.start.created
-            names_epoch = self._request.file_name != begin.file.served_name  # a rising name does
+            # a rising name implies the epoch
+            names_epoch = self._request.file_name != begin.file.served_name
             if not names_epoch and head_start.is_of_other_source(begin.file):
                 raise refused(errors.replaced_meanwhile(what))
         else:
@@ -234,7 +241,7 @@ class StartSearch:
             raise refused(errors.replaced_meanwhile(what))
 
     async def _answer(self) -> SourceReport | None:
-        """A report for which the source has answered, if there is one soon."""
+        """Return a report that the source has answered, or None after ANSWER_SECONDS_MAX."""
         assert self._reports is not None
         with trio.move_on_after(ANSWER_SECONDS_MAX):
             while True:
@@ -245,8 +252,11 @@ class StartSearch:
         return None
 
     async def _start(self, *, caught_up: bool) -> Begin | Behind | Hold:
-        """`DumpSession.start`. A MariaDB replica is also ahead in a domain that the log lacks
-        altogether, if the source has it.
+        """Decide where the dump starts, like `DumpSession.start`, but also use the source's
+        reports.
+
+        A MariaDB replica also counts as ahead if it has a GTID in a domain that the log lacks
+        altogether, and the source has that GTID.
         """
         found = self.session.start(self._relay.state, caught_up=caught_up)
         had = self._request.gtid_set
@@ -269,9 +279,10 @@ class StartSearch:
         return found
 
     def _after_skipped(self) -> Begin | None:
-        """The client's position, if it is the end of a new source that has written nothing yet.
+        """Return the client's position as the start if it is the end of a new source that is still
+        idle.
 
-        The log learns of that end a moment later, and not while a member is of an earlier version.
+        The log records that end a moment later, and never while a member runs an earlier version.
         """
         file = self._relay.state.file_named(self._request.file_name)
         if self._reports is None or file is None:
@@ -282,7 +293,7 @@ class StartSearch:
         return None
 
     async def _time_of(self, gtids: GtidSet) -> int:
-        """The time of the last of these transactions, which have just arrived; 0 if unknown."""
+        """Return the timestamp of the last of these newly arrived transactions, or 0 if unknown."""
         last: Row | None = None
         after, end = self._seen_index - 1, self._relay.state.visible.index
         while after < end and (rows := await self._relay.read_rows(after, ROWS, join_after=after)):
@@ -305,10 +316,10 @@ class StartSearch:
         return await refusal_at_start(self._relay, self._request, receiver)
 
     def _does_source_stay(self) -> bool:
-        """Whether a replica with the source's identity is known not to be a former primary.
+        """Return whether a replica with the source's identity is known not to be a former primary.
 
         A failover tool attaches the old primary before the relay has noticed the switchover. By
-        then that server is read-only, or another one answers as the source.
+        then that server is read-only, or another server answers as the source.
         """
         if self._reports is None:
             return True
@@ -320,7 +331,9 @@ class StartSearch:
         )
 
     async def _settled(self, begin: Begin) -> Begin:
-        """Choose between the two positions that a replica may really have."""
+        """Choose between the requested position and `begin.counted`, by where an event really
+        starts.
+        """
         if not begin.counted or await self._begins_event(begin.file, begin.position):
             return begin
         if await self._begins_event(begin.file, begin.counted):
@@ -331,7 +344,7 @@ class StartSearch:
         return begin
 
     async def _begins_event(self, file: FileRow, position: int) -> bool:
-        """Whether an event starts at this position, or the next one will."""
+        """Return whether an event starts at this position, or the next event to arrive will."""
         try:
             row = await self._relay.find_row(file, position)
             if row is None:
@@ -340,18 +353,18 @@ class StartSearch:
                 return position in {row.row.end_position, *(gap.end for gap in file.gaps)}
             batch = await self._relay.read_batch(row)
         except PurgedWhileReadingError:
-            return False  # the dump will notice that too
+            return False  # the dump will report the purge
         return batch.packet_at(position) is not None
 
     async def _catch_up(self, node: ClusterReads, seconds_max: float) -> bool:
-        """Wait until this node has applied everything committed; False without a leader."""
+        """Wait until this node has applied all committed entries. Return False if that fails."""
         visible = self._relay.state.visible
         self._give_up_at = min(self._give_up_at, trio.current_time() + seconds_max)
         with trio.move_on_at(self._give_up_at):
             try:
                 await node.wait_applied(await node.read_index())
             except KingbusError:
-                # Without a leader, what the replica needs may still arrive.
+                # Even without a leader, the entries that the replica needs may still arrive.
                 with trio.move_on_after(RETRY_SECONDS):
                     await self._relay.wait_beyond(visible)
             else:
@@ -360,8 +373,10 @@ class StartSearch:
 
 
 async def _learn_last_commit(node: ClusterReads) -> None:
-    """For a dump that ends where the log ends here: a follower that had no readers may not have
-    been told of the last commit yet. Without a leader, what it has is served.
+    """Catch up briefly with the leader before a non-blocking dump, which stops at this node's end.
+
+    A follower that had no readers may not know of the last commit yet. Without a leader, the node
+    serves the log that it has.
     """
     with trio.move_on_after(RETRY_SECONDS), suppress(KingbusError):
         await node.wait_applied(await node.read_index())

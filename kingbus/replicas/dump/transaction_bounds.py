@@ -17,9 +17,10 @@ _ROWS = 256
 async def start_around(
     relay: Readable, file: FileRow, row: Row, position: int
 ) -> tuple[int, int, int] | None:
-    """Entry, packet and position of the start of the transaction that has this position inside.
+    """Return the entry index, packet and position at which the transaction around `position`
+    starts.
 
-    None if the position, which is in `row`, is between transactions.
+    `position` must be in `row`. Return None if it lies between transactions.
     """
     batch = await relay.read_batch(row)
     packet = batch.packet_at(position)
@@ -52,7 +53,7 @@ async def _row_before(relay: Readable, file: FileRow, row: Row) -> Row:
 
 
 async def end_after(relay: Readable, row: Row, packet: int) -> int:
-    """The first position between transactions after this packet of a row."""
+    """Return the first position between transactions after this packet of an index row."""
     rows: list[Row] = []
     while True:
         batch = await relay.read_batch(row)
@@ -74,7 +75,9 @@ def unfilterable(
     *,
     by_gtid: bool,
 ) -> DumpRefusedError:
-    """The error for a transaction that ends at `end`, with the way past it."""
+    """Build the error for a transaction that cannot be filtered, with advice on how to get past
+    it.
+    """
     name, way = f"before {file}:{end}", f"start at position {end} of {file}"
     if transaction is not None and transaction[0]:
         name = format_gtid(*transaction)

@@ -34,9 +34,13 @@ _RETRIES: Final = 3
 async def side_effects_before(
     log: Readable, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
 ) -> SideEffects:
-    """Read up to `end`, an ordinal and a position. `pause` is called between the steps."""
+    """Collect the views and triggers that the log creates before `end`, a file ordinal and
+    position.
+
+    `pause` is called between the steps of the search.
+    """
     for _ in range(_RETRIES):
-        with suppress(PurgedWhileReadingError):  # retention takes the oldest file at any time
+        with suppress(PurgedWhileReadingError):  # the oldest file may be purged at any time
             return await _search(log, end, pause)
     return await _search(log, end, pause)
 

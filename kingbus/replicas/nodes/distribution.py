@@ -1,12 +1,12 @@
-"""Decides which node each replica should use, so that all nodes but the leader have equally many.
+"""Spreads replicas evenly over all nodes except the leader.
 
-A replica asks any node every five seconds, and moves at once. So all nodes must give the same
-answers, and no node may send a replica back: the answers depend only on which replicas are attached
-where, and as few replicas as possible move.
+A replica asks any node for the list of nodes every five seconds, and moves at once. So all nodes
+must give the same answers, and no node may send a replica back: the answers depend only on which
+replicas are attached where, and as few replicas as possible move.
 
-Among equal weights all replicas would choose the same node, so each gets an answer made for it.
-Its question has no uuid: replicas with the same address, process id and channel, as in containers,
-get the same answer and are not spread.
+Among nodes of equal weight all replicas would choose the same node, so each replica gets its own
+answer. The replica's query has no uuid. Replicas with the same address, process id and channel, as
+in containers, therefore get the same answer and are not spread.
 """
 
 import hashlib
@@ -17,21 +17,21 @@ from kingbus.sql.source_list import SourceNode
 
 
 class Spreading:
-    """Decides for one channel's replicas. Caches the last result, because many ask the same."""
+    """Assigns one channel's replicas to nodes, and caches the result until the nodes change."""
 
     def __init__(self) -> None:
         self._nodes: Sequence[SourceNode] = ()
         self._moves: Mapping[str, str] = {}
 
     def node_for(self, replica: str, nodes: Sequence[SourceNode]) -> str:
-        """The name of the node that the replica is to move to; empty if it may stay."""
+        """Return the name of the node to which the replica should move, or "" if it may stay."""
         if nodes != self._nodes:
             self._nodes, self._moves = nodes, moves(nodes)
         return self._moves.get(replica, "")
 
 
 def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
-    """The replicas that have to move, and the names of the nodes to which they go."""
+    """Return the replicas that have to move, each with the name of its new node."""
     can_take = [node for node in nodes if node.takes_replicas]
     takers = [node for node in can_take if not node.leads] or can_take
     if not takers or any(node.replicas is None for node in can_take):
@@ -53,7 +53,7 @@ def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
             moving += may_go
     found = {}
     for replica in moving:
-        if replica in alike:  # the same answer for all of them, independent of their number
+        if replica in alike:  # indistinguishable replicas all get the same answer
             found[replica] = max(takers, key=lambda node: _rank(f"{replica} {node.name}")).name
         else:
             found[replica] = max(room, key=lambda name: room[name])
@@ -62,13 +62,13 @@ def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
 
 
 def _alike(nodes: Sequence[SourceNode]) -> set[str]:
-    """Replicas that cannot be told apart, because they share one address."""
+    """Return the replicas that cannot be told apart, because they share one address."""
     count = Counter(replica for node in nodes for replica in node.replicas or ())
     return {replica for replica, times in count.items() if times > 1}
 
 
 def _in_order(replicas: Iterable[str]) -> list[str]:
-    """The replicas in an order that is equal on all nodes."""
+    """Sort the replicas into an order that is the same on all nodes."""
     return sorted(replicas, key=_rank)
 
 

@@ -1,12 +1,12 @@
-"""The members' information about each other's replicas: who is attached, and which node is leaving.
+"""Exchanges between members which replicas are attached where, and which nodes are leaving.
 
-For replicas that keep a list of the nodes, each node has to know the others. It sends every change
-to all of them, and receives theirs in the replies. A member's information is dropped once it is
-disconnected. In memory only.
+To serve replicas that keep a list of the nodes, each node has to know the state of the others. A
+node sends every change to all other members, and receives their state in the replies. The
+information is kept only in memory, and is dropped when its member disconnects.
 
 A listener that is being closed sends its replicas away first: the node announces that it is
-leaving, and waits until they are gone. A member that will be removed is asked to do the same. A
-node that cannot store new transactions announces that it is stuck.
+leaving, and waits until the replicas are gone. A member that will be removed is asked to do the
+same. A node that cannot store new transactions announces that it is stuck.
 """
 
 import json
@@ -27,7 +27,7 @@ CALL_METHOD: Final = "replicas"
 DRAIN_METHOD: Final = "drain"
 CALL_SECONDS_MAX: Final = 2.0
 POLL_SECONDS: Final = 1.0
-"""Between two checks for changes here."""
+"""The interval between checks for changes of this node's replicas and state."""
 LEAVE_SECONDS_MAX: Final = 6.0
 """How long a listener waits for its replicas to leave. They request the list every five seconds."""
 LEAVE_POLL_SECONDS: Final = 0.05
@@ -42,23 +42,23 @@ class Listener(Protocol):
     """One channel's listener on this node."""
 
     def attached(self) -> Sequence[str]:
-        """Every replica with a dump, as `Session.replica` has it."""
+        """Return the identifier (`Session.replica`) of each replica that has a dump."""
         ...
 
     def has_followers(self) -> bool:
-        """Whether a replica is attached that keeps a list of the nodes."""
+        """Return whether any attached replica keeps a list of the nodes, and can therefore move."""
         ...
 
     def can_send_away(self) -> bool:
-        """Whether another node accepts replicas."""
+        """Return whether another node accepts replicas."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class MemberReport:
-    """What one member reports: its replicas, and the channels whose listeners are closing.
+    """One member's report of its replicas, and of the channels whose listeners are closing.
 
-    Both by the channel's number. One that `is_stuck` stores nothing new.
+    Channels are given by number. A member that `is_stuck` cannot store new transactions.
     """
 
     replicas: Mapping[int, Sequence[str]] = field(default_factory=dict)
@@ -66,7 +66,7 @@ class MemberReport:
     is_stuck: bool = False
 
     def encode(self) -> bytes:
-        """The body of a call."""
+        """Encode the report as the JSON body of a call between members."""
         replicas = {str(channel): list(each) for channel, each in self.replicas.items() if each}
         fields = {"replicas": replicas, "leaving": sorted(self.leaving), "stuck": self.is_stuck}
         return json.dumps(fields).encode()
@@ -89,10 +89,11 @@ class MemberReport:
 
 
 class Neighbours:
-    """Run `run` in the member's nursery, and answer CALL_METHOD with `handle_call`.
+    """Keeps track of the replicas and listeners of all members.
 
-    `listeners` returns this node's listeners by channel number, `connected` the ids of the
-    connected members, `has_fault` whether this node cannot store new transactions.
+    Start `run` in the member's nursery, and answer CALL_METHOD with `handle_call`. `listeners`
+    returns this node's listeners by channel number, `connected` returns the ids of the connected
+    members, and `has_fault` returns whether this node is unable to store new transactions.
     """
 
     def __init__(
@@ -119,7 +120,9 @@ class Neighbours:
     # Queries -------------------------------------------------------------------------------------
 
     def replicas(self, member: int, channel: int) -> Sequence[str] | None:
-        """The replicas that are attached to a member; None if it has not reported them."""
+        """Return the replicas that are attached to a member, or None if it has not reported
+        them.
+        """
         if member == self._member_id:
             listener = self._listeners().get(channel)
             return listener.attached() if listener is not None else ()
@@ -127,14 +130,14 @@ class Neighbours:
         return None if report is None else report.replicas.get(channel, ())
 
     def is_leaving(self, member: int, channel: int) -> bool:
-        """Whether the member is about to close this channel's listener."""
+        """Return whether the member is about to close this channel's listener."""
         if member == self._member_id:
             return channel in self._own_leaving()
         report = self._heard.get(member)
         return report is not None and channel in report.leaving
 
     def is_stuck(self, member: int) -> bool:
-        """Whether the member cannot store new transactions, or could not a moment ago."""
+        """Return whether the member is unable to store new transactions, or recently was."""
         if member == self._member_id:
             return trio.current_time() < self._stuck_until
         report = self._heard.get(member)
@@ -177,22 +180,23 @@ class Neighbours:
     async def _tell(self, member: int, body: bytes) -> None:
         try:
             reply = await self._transport.call(member, CALL_METHOD, body, timeout=CALL_SECONDS_MAX)
-            # What the member sends by itself comes in order; a reply might overtake it.
+            # Use the reply only if the member has sent no report yet. Its own reports arrive in
+            # order, whereas a reply might be out of order.
             if reply.status == 200 and member not in self._heard:
                 self._heard[member] = MemberReport.decode(reply.body)
             # Any other status comes from an earlier version without this call.
             self._sent[member] = body
         except (KingbusError, ValueError, KeyError, TypeError, AttributeError) as error:
-            self._sent.pop(member, None)  # it may have arrived, so nothing is known
+            self._sent.pop(member, None)  # unknown whether the report arrived
             _log.debug("a member does not report its replicas", member=f"{member:x}", why=error)
 
     async def handle_call(self, caller: int, body: bytes) -> bytes:
-        """Process another member's report of its replicas."""
+        """Store another member's report of its replicas, and reply with this node's report."""
         await trio.lowlevel.checkpoint()
         self._heard[caller] = MemberReport.decode(body)
         own = self._own().encode()
         if self._sent.get(caller) != own:
-            self._sent.pop(caller, None)  # it may take this reply, or never get it
+            self._sent.pop(caller, None)  # the reply may be lost, so report again
         return own
 
     # Leaving -------------------------------------------------------------------------------------
@@ -208,7 +212,7 @@ class Neighbours:
     async def drain(self, member: int) -> None:
         """Make a member that will be removed send its replicas away.
 
-        Does not wait for one that does not answer.
+        A member that is not connected is skipped, and a failed call is only logged.
         """
         if member == self._member_id:
             await self.handle_drain_call(member, b"")
@@ -240,6 +244,8 @@ class Neighbours:
         return any(each.has_followers() and each.can_send_away() for each in listeners)
 
     def stay(self, channel: int) -> None:
-        """The channel's listener is closed, or stays open: replicas are accepted again."""
+        """Stop announcing that the channel's listener is leaving, since it has closed or stays
+        open.
+        """
         self._leaving.discard(channel)
         self._changed.set()

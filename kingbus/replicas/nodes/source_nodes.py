@@ -1,4 +1,4 @@
-"""The addresses at which the members serve a channel's replicas, from log and membership."""
+"""Lists the addresses at which the members serve a channel's replicas, from log and membership."""
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
@@ -14,11 +14,12 @@ from kingbus.sql.source_list import SourceNode
 from kingbus.state.relay_state import RelayState
 
 ALONE_SECONDS: Final = 15.0
-"""A node without a majority sends its replicas away for this long, so that they find a better one.
-If they still ask, there may be none, and they get what is stored.
+"""A node without a majority sends its replicas away for this long, so that they find a better node.
+If replicas still connect afterwards, there may be no better node, and they get the stored log.
 """
 RECHECK_SECONDS: Final = 600.0
-"""After this long they are sent away again: others may have a majority that this node cannot reach.
+"""A node without a majority sends its replicas away again after this time, because other nodes may
+have a majority that this node cannot reach.
 """
 
 
@@ -30,7 +31,7 @@ class Isolation:
         self._since: float | None = None
 
     def serves(self, *, has_majority: bool) -> bool:
-        """Whether it serves replicas now."""
+        """Return whether this node serves replicas now."""
         if has_majority:
             self._since = None
             return True
@@ -42,10 +43,11 @@ class Isolation:
 def listening(
     state: RelayState, cluster: Cluster, attributes: Mapping[int, MemberAttributes]
 ) -> Iterator[tuple[Member, Address]]:
-    """The members with a started listener, by name, and the address that replicas reach.
+    """Yield each member with a started listener, and the address at which replicas reach it.
 
-    That is the advertised one. Without it, a listener on all addresses is reached where the other
-    members reach the node. `attributes` are published by the members.
+    Members are sorted by name. The address is the one advertised in the member's `attributes`. If
+    there is none, a listener on all addresses is given the host at which the other members reach
+    the node.
     """
     for member in sorted(cluster, key=lambda each: each.name):
         server = state.servers.get(member.id)
@@ -62,7 +64,9 @@ def listening(
 
 
 def _advertised(attributes: MemberAttributes | None, channel: int) -> Address | None:
-    """The address that the member advertises for the channel; port 0 means the listener's port."""
+    """Return the address that the member advertises for the channel. Port 0 means the listener's
+    port.
+    """
     for each in attributes.advertised if attributes is not None else ():
         if each.channel == channel:
             return Address.parse(each.address)
@@ -70,7 +74,9 @@ def _advertised(attributes: MemberAttributes | None, channel: int) -> Address | 
 
 
 def _refuses(status: NodeStatus, member_id: int) -> bool:
-    """Whether the member's process has ended. It delays no replica, and may soon be back."""
+    """Return whether the member's process has ended. Such a member delays no replica, and may
+    return.
+    """
     peer = status.peers.get(member_id)
     return peer is not None and peer.facts is not None and peer.facts.is_down
 
@@ -84,10 +90,11 @@ def source_nodes(
     neighbours: Neighbours,
     isolation: Isolation,
 ) -> list[SourceNode]:
-    """The nodes at which `listening` finds a listener, with what this node knows about each.
+    """Return the nodes that have a started listener, each with its state as this node knows it.
 
-    Replicas leave a stuck node if there is a sound one; otherwise they get what is stored.
-    Only a majority expels a node, as in a group: the replicas of an isolated node need the others.
+    Replicas leave a stuck node if there is a healthy one; otherwise they get the stored log. Only a
+    majority marks a node as expelled, as in Group Replication, because the replicas of an isolated
+    node need the other nodes.
     """
     up = status.up
     voters = set(cluster.voters)

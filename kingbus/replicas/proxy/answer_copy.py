@@ -1,7 +1,7 @@
-"""Copies the source's answers to a client in blocks, without a look at their packets.
+"""Copies the source's answers to a client in blocks, without parsing their packets.
 
-So it does not know where an answer ends. That matters only before the relay answers something
-itself, since a client may send a command before it has read the last answer: see `settle`.
+The copy therefore does not know where an answer ends. That matters only before the relay answers a
+command itself, since a client may send a command before it has read the last answer: see `settle`.
 """
 
 import secrets
@@ -19,13 +19,20 @@ from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.statement_link import BLOCK_BYTES, StatementLink
 
 _UNREAD_SECONDS_MAX: Final = 28800.0
-"""The source's net_write_timeout decides how long a client may pause; this only frees its place."""
+"""How long a client may leave an answer unread before its connection is dropped. The source's
+net_write_timeout is the real limit; this one only frees the connection.
+"""
 _GATHER_SECONDS: Final = 0.004
-"""In a long result, waking for each of the source's writes would cost more than the copying."""
+"""The pause that lets the blocks of a long result accumulate. Waking for each of the source's
+writes would cost more than the copying.
+"""
 
 
 class AnswerCopy:
-    """From the first command that is passed on, until `settle`. `rests` is called after answers."""
+    """Copies answers to the client, from the first command that is passed on until `settle`.
+
+    `rests` is called whenever the source seems to have answered everything.
+    """
 
     def __init__(self, link: StatementLink, client: Stream, rests: Callable[[], None]) -> None:
         self._link = link
@@ -35,7 +42,7 @@ class AnswerCopy:
         self._ended = trio.Event()
         self._is_whole = True
         self._is_awaited = False
-        self._copied = 0  # since the last command
+        self._copied = 0  # bytes copied since the last command
 
     @property
     def is_idle(self) -> bool:
@@ -44,13 +51,15 @@ class AnswerCopy:
 
     @property
     def takes_error(self) -> bool:
-        """Whether the client waits for the start of an answer. Elsewhere it could take the bytes
-        of an error for part of a row.
+        """Whether an ERR packet can be sent now, because the client waits for the start of an
+        answer.
+
+        At any other time the client could take the error's bytes for part of a row.
         """
         return self._is_whole and self._is_awaited
 
     def expect_answer(self) -> None:
-        """The client has sent a command that has one."""
+        """Record that the client has sent a command that the source will answer."""
         self._is_awaited, self._copied = True, 0
 
     async def run(self) -> None:

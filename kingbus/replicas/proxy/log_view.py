@@ -1,7 +1,7 @@
-"""The relay's log as one session sees it in the source's statements and answers.
+"""Makes statements that are passed to the source show the relay's log instead of the source's.
 
-Applies `source_statements` and `source_answers` with the session's values, and asks the source what
-they need. Must not know the client's commands.
+This module applies `source_statements` and `source_answers` with one session's values, and queries
+the source for whatever they need. It must not depend on how the client's commands are dispatched.
 """
 
 import re
@@ -39,12 +39,16 @@ AMENDED: Final = frozenset(
 )
 _ANY_FILE: Final = "binlog.000001"
 _PURGED: Final = "@kingbus_gtid_purged"
-"""For prepared statements, which outlive a purge."""
+"""The user variable that stands for the relay's gtid_purged in prepared statements. A constant
+would be out of date after a purge.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Amendment:
-    """What to do for a statement besides sending it."""
+    """The extra work for a passed-on statement: variables to set before it, and an answer to
+    change.
+    """
 
     route: Route
     sql: str
@@ -53,15 +57,21 @@ class Amendment:
 
 
 class LogView:
-    """Its methods raise MySQLError. Those that wait need the source settled."""
+    """Rewrites one session's statements and the source's answers to show the relay's log.
+
+    The methods raise MySQLError. The async methods need the source to have answered all earlier
+    commands.
+    """
 
     def __init__(self, source: SourceSession, session: Session) -> None:
         self._source = source
         self._session = session
-        self._source_names: dict[str, str] = {}  # of the last position given, by served name
+        self._source_names: dict[str, str] = {}  # served name -> source's name, last position
 
     def has_given(self, sql: str) -> bool:
-        """Whether the statement names the file of the last position given."""
+        """Return whether the statement names the file of the last binlog position given to the
+        client.
+        """
         return any(name in sql for name in self._source_names)
 
     async def require_source_names(self) -> None:
@@ -71,14 +81,16 @@ class LogView:
             raise not_supported("a binlog position in a variable or in EXECUTE, after a failover")
 
     def rewritten(self, command: bytes, *, prepares: bool = False) -> bytes:
-        """COM_QUERY or COM_STMT_PREPARE with the relay's values in its text."""
+        """Return a COM_QUERY or COM_STMT_PREPARE command with the relay's values put into its
+        text.
+        """
         # ASCII can be compared with any column, but would give a user variable a narrower type.
         charset = "utf8mb4" if command[1:4].upper() == b"SET" else "ascii"
 
         def variable(name: str) -> str | None:
             variables = self._session.system_variables
             if name not in SEMI_SYNC_SWITCHES and name not in variables.names():
-                return None  # this flavor lacks it
+                return None  # this server flavor has no such variable
             value = variables.select(name)
             is_late = prepares and name == "gtid_purged"
             return f"CONVERT({_PURGED} USING ascii)" if is_late else constant(value, charset)
@@ -91,14 +103,16 @@ class LogView:
         )
 
     def amendment(self, sql: str, routed: Routed, command: bytes) -> Amendment | None:
-        """None if the answer to this rewritten command can be copied."""
+        """Return the extra work for a rewritten command, or None if its answer can simply be
+        copied.
+        """
         needs = _PURGED.encode() in command, FILE_PARAMETER.encode() in command
         if routed.route not in AMENDED and not any(needs):
             return None
         return Amendment(routed.route, sql if routed.route in AMENDED else "", *needs)
 
     async def spelled(self, command: bytes, routed: Routed) -> bytes:
-        """The command in the words that this source knows."""
+        """Translate a SHOW command into the syntax that this source accepts."""
         show = routed.statement
         if not isinstance(show, Show):
             return command
@@ -117,7 +131,9 @@ class LogView:
         return Dialect.of_server((await self._source.connected()).version).log_status
 
     async def set_variables(self, amendment: Amendment) -> None:
-        """Give a prepared statement the values that are true now."""
+        """Set the user variables that a prepared statement reads to their current values on the
+        source.
+        """
         link = await self._source.connected()
         if amendment.needs_purged:
             purged = constant(self._session.system_variables.select("gtid_purged"))
@@ -130,7 +146,7 @@ class LogView:
                 await link.ask(file_variables(served, name))
 
     async def amend(self, result: RawResult, amendment: Amendment) -> None:
-        """Change the source's answer in place."""
+        """Replace the source's values in `result` by the relay's, in place."""
         session, route, sql = self._session, amendment.route, amendment.sql
         if route in {Route.POSITION, Route.LOG_TABLE, Route.STATUS} and (
             places := source_answers.file_places(result, route, sql)
@@ -141,7 +157,8 @@ class LogView:
             case Route.POSITION if session.properties.gtid_mode != "ON":
                 source_answers.remove_gtids(result)
             case Route.STATUS:
-                # Debezium sets up the TLS of its dump from these.
+                # Debezium configures the TLS of its dump connection from these two status
+                # variables.
                 tls = dict(zip(("ssl_version", "ssl_cipher"), session.tls, strict=True))
                 source_answers.set_values(result, sql, tls)
             case Route.VARIABLES:
@@ -157,7 +174,10 @@ class LogView:
                 source_answers.use_old_names(result)
 
     async def with_later_files(self, held: ResultSet) -> ResultSet:
-        """Connectors take a position for purged if its file is not listed."""
+        """Add the source's newer binlog files to the relay's list, if the source is reachable.
+
+        Connectors assume that a position is purged if its file is not listed.
+        """
         try:
             if not await self._source.is_reachable():
                 return held

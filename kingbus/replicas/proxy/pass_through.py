@@ -34,15 +34,19 @@ _PASSED: Final = frozenset(
 _REFRESH_RESETS: Final = 0xC0
 """The flags of COM_REFRESH for RESET SLAVE and RESET MASTER."""
 _OWN_IDS: Final = range(1 << 31, (1 << 32) - 1)
-"""Of statements that the relay has prepared. A source counts from 1."""
+"""The ids of statements that the relay prepares itself. The source numbers its statements from 1,
+so the ids do not collide.
+"""
 _LAST_ID: Final = (1 << 32) - 1
-"""In MariaDB, the statement that was prepared last."""
+"""The statement id that in MariaDB stands for the statement that was prepared last."""
 _ID: Final = slice(1, 5)
 
 
 class PassThrough:
-    """`ask_relay` answers a statement as for any other user. `is_greeted` returns whether an id is
-    that of the greeting of a connection like this one.
+    """Routes each command of one client to the source or to the relay.
+
+    `ask_relay` answers a statement as for any other user. `is_greeted` returns whether a thread id
+    was given out by the relay to a connection whose statements pass through.
     """
 
     def __init__(
@@ -62,12 +66,15 @@ class PassThrough:
         self._view = LogView(source, session)
         self._database = session.database
         self._prepared = PreparedStatements()
-        self._amendments: dict[int, Amendment] = {}  # by the source's id, which limits them
+        self._amendments: dict[int, Amendment] = {}  # by the source's statement id
         self._last_id = _LAST_ID
         self._was_passed = False
 
     async def answer(self, event: Event) -> bytes | None:
-        """What to send to the client; None if the command is answered as for any other user."""
+        """Handle a command, and return the bytes for the client.
+
+        Return None if the command is to be answered as for any other user.
+        """
         try:
             data = await self._answer(event, self._protocol.take_command())
         except MySQLError as error:
@@ -108,7 +115,7 @@ class PassThrough:
 
     def _use(self, database: str) -> None:
         self._database = database
-        self._session.database = ""  # that of the login, which may not exist
+        self._session.database = ""  # forget the login's database; it may not exist
 
     async def _route(self, sql: str) -> Routed:
         if self._session.is_filtered and may_show_events(sql):
@@ -180,7 +187,8 @@ class PassThrough:
     # Prepared statements -------------------------------------------------------------------------
 
     async def _prepare(self, sql: str, command: bytes) -> bytes:
-        self._last_id = 0  # no statement has it, so a failure here does not revive an earlier one
+        # an unused id, so that a failure does not leave an earlier statement as the last
+        self._last_id = 0
         routed = await self._route(sql)
         is_own = self._is_own(sql, routed) and routed.route is not Route.PREVIOUS
         is_own = is_own or routed.route is Route.BOTH
@@ -195,7 +203,7 @@ class PassThrough:
             self._last_id = _LAST_ID
             return data
         await self._settle()
-        await self._view.set_variables(amendment)  # MySQL takes their types now
+        await self._view.set_variables(amendment)  # MySQL fixes their types at PREPARE
         command = await self._view.spelled(command, routed)
         payloads = await (await self.source.connected()).exchange(command)
         self._last_id = int.from_bytes(payloads[0][_ID], "little")
@@ -220,7 +228,7 @@ class PassThrough:
         await self._view.set_variables(amendment)
         if amendment.route not in AMENDED:
             return await self._pass_on(command)
-        # Without a cursor, as a server may always decide.
+        # Clear the cursor flag. A server may always decide to answer without a cursor.
         return await self._amended(command[: _ID.stop] + b"\0" + command[_ID.stop + 1 :], amendment)
 
     async def _of_own_statement(self, code: int, number: int) -> bytes:
@@ -231,7 +239,7 @@ class PassThrough:
         sql = self._prepared.text(number)
         if code == Command.STMT_EXECUTE:
             routed = await self._route(sql)
-            if isinstance(routed.statement, Set | Kill):  # OK is the same in text
+            if isinstance(routed.statement, Set | Kill):  # OK is the same in both protocols
                 return await self._query(sql, query_command(sql))
             return await self._own_answer(sql, routed, binary=True)
         if code == Command.STMT_FETCH:
@@ -244,7 +252,7 @@ class PassThrough:
     async def _own_answer(self, sql: str, routed: Routed, *, binary: bool = False) -> bytes:
         await self._settle()
         variables = self._session.system_variables
-        # In the source's place, the relay must not seem to be another server.
+        # When the relay answers instead of the source, it must report the source's identity.
         variables.overridden = self.source.identity() if routed.is_known else {}
         try:
             result = await self._ask_relay(sql)

@@ -1,4 +1,4 @@
-"""How any node logs in to a channel's present source for a user whose statements pass through."""
+"""Logs in to a channel's current source, from any node, for users whose statements pass through."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -21,13 +21,16 @@ from kingbus.servers.wire.tls import SourceContexts
 from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 15.0
-"""Unless the source has a `connect-timeout`. Connectors give up after 30 s, without a reason."""
+"""The time limit for a login, unless the source is configured with a `connect-timeout`. Connectors
+give up after 30 s without showing a reason.
+"""
 PROBE_SECONDS: Final = 10.0
-"""How long the result of `is_frozen` stands, for all sessions."""
+"""How long all sessions reuse the result of `is_frozen`."""
 _LOGINS_MAX: Final = 16
-"""The most logins at once.
+"""The most logins at the source that run at once.
 
-Each has a thread, and a silent source must not take those that the receiver needs.
+Each login takes a thread, and an unresponsive source must not use up the threads that the receiver
+needs.
 """
 _NAMES_SECONDS_MAX: Final = 5.0
 _CHECK_SECONDS: Final = 0.1
@@ -42,7 +45,9 @@ class SourceServer:
 
 
 def source_of(state: RelayState) -> SourceServer | None:
-    """The chosen source; None if there is none, or no server has answered at its address yet."""
+    """Return the chosen source, or None if there is none or no server has answered at its
+    address.
+    """
     config, choice, session = state.source_config, state.choice, state.source
     if config is None or not config.addresses:
         return None
@@ -54,10 +59,11 @@ def source_of(state: RelayState) -> SourceServer | None:
 
 
 class SourceAccess:
-    """For one channel. Its methods raise MySQLError.
+    """Opens connections to one channel's source. The methods raise MySQLError.
 
-    `changed` gives an event that is set when configuration is next applied, and `shown_name` the
-    name under which connectors see a file of the source that was last pulled from.
+    `changed` returns an event that is set when the next configuration change is applied.
+    `shown_name` returns the name under which connectors see a file of the source that the relay
+    last pulled from.
     """
 
     def __init__(
@@ -80,7 +86,7 @@ class SourceAccess:
         self._frozen: SourceServer | None = None
 
     def present(self) -> SourceServer:
-        """The source now."""
+        """Return the current source. Raises MySQLError if there is none or its history differs."""
         server = source_of(self._state())
         if server is None:
             raise source_unavailable("the relay has no source, or has not reached it yet")
@@ -89,21 +95,25 @@ class SourceAccess:
         return server
 
     def identity(self) -> dict[str, str | int]:
-        """`server_uuid` and `server_id` of the source that was last pulled from, if any."""
+        """Return `server_uuid` and `server_id` of the source that the relay last pulled from, if
+        any.
+        """
         session = self._state().source
         if session is None or not session.source_id:
             return {}
         return {"server_uuid": session.source_uuid, "server_id": session.source_id}
 
     def is_present(self, server: SourceServer) -> bool:
-        """Whether the relay's log still continues a snapshot of this server."""
+        """Return whether this server is still the source, with a history that matches the
+        relay's.
+        """
         state = self._state()
         return source_of(state) == server and state.differing.against(server.uuid) is None
 
     async def open(
         self, server: SourceServer, account: SourceAccount, traits: ClientTraits, seconds: float = 0
     ) -> StatementLink:
-        """Log in, within `seconds` if they are given."""
+        """Log in to `server` with `account`. `seconds`, if not 0, replaces the usual time limit."""
         config = self._state().source_config
         if config is None or source_of(self._state()) != server:
             raise source_unavailable(f"{server.address} is no longer the source")
@@ -130,7 +140,9 @@ class SourceAccess:
         return (config.connect_timeout if config else 0) or LOGIN_SECONDS_MAX
 
     async def is_frozen(self, server: SourceServer, account: SourceAccount) -> bool:
-        """Whether the server leaves a login unanswered. A refusal is a sign of life."""
+        """Return whether the server leaves a login unanswered. A refused login counts as an
+        answer.
+        """
         async with self._probing:
             if trio.current_time() >= self._probed_until:
                 deadline = trio.current_time() + self._login_seconds()
@@ -168,7 +180,11 @@ class SourceAccess:
     async def kill(
         self, server: SourceServer, account: SourceAccount, victim: StatementLink, what: str
     ) -> None:
-        """KILL QUERY or KILL CONNECTION, unless the source has restarted and reuses the id."""
+        """Run KILL QUERY or KILL CONNECTION for `victim` on the source.
+
+        Nothing is killed if the source has restarted since, because it may have reused the thread
+        id.
+        """
         link = await self.open(server, account, ClientTraits())
         try:
             age = trio.current_time() - victim.opened_at
@@ -181,7 +197,12 @@ class SourceAccess:
             link.close()
 
     async def served_names(self, server: SourceServer) -> Callable[[str], str]:
-        """What names this server's files. That is decided when the receiver first pulls from it."""
+        """Return a function that maps this server's binlog file names to the names that clients
+        see.
+
+        The names are decided when the receiver first pulls from the server, so this waits briefly
+        for that.
+        """
         with trio.move_on_after(_NAMES_SECONDS_MAX):
             while not self._has_pulled(server):
                 with trio.move_on_after(_CHECK_SECONDS):

@@ -1,4 +1,4 @@
-"""Puts the relay's names and values into the source's answers about the log. Pure."""
+"""Puts the relay's names and values into the source's answers about the log, without any I/O."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -12,10 +12,10 @@ from kingbus.sql.routes import Route
 
 _FILE_IN_JSON: Final = re.compile(rb'"binary_log_file": ?"(?:\./)?([^"]{1,512}+)"')
 _WHOLE_FILE: Final = re.compile(rb'"?(?:\./)?((?![\d.-]++"?$)[^"\s]{1,512}\.\d{6,}+)"?')
-"""The name of a binlog file, and no number with six decimal places."""
+"""Matches the name of a binlog file, but not a number with six decimal places."""
 _NAME_BYTES_MAX: Final = 512
 _OF_GTIDS: Final = 4
-"""The column of SHOW BINARY LOG STATUS."""
+"""The index of the Executed_Gtid_Set column of SHOW BINARY LOG STATUS."""
 
 _SECRET: Final = re.compile(rb"(PASSWORD|USING| AS) (?:'(?:[^'\\]|\\.)*'|0x\w+)", re.DOTALL)
 _IDENTIFIED: Final = re.compile(rb" IDENTIFIED .*?(?= REQUIRE | WITH GRANT | WITH MAX_|$)")
@@ -27,11 +27,13 @@ _LISTED_EARLIER: Final = re.compile(
 )
 
 Place = tuple[Row, int, slice]
-"""A row, a column, and a part of that value."""
+"""The location of a file name in a result: the row, the column index, and the slice of the
+value.
+"""
 
 
 def file_places(result: RawResult, route: Route, sql: str) -> list[Place]:
-    """Where an answer names the source's present file."""
+    """Find the locations in a result that name the source's current binlog file."""
     if route is Route.POSITION:
         cells = [(row, 0) for row in result.rows]
     elif route is Route.STATUS:
@@ -51,7 +53,9 @@ def file_places(result: RawResult, route: Route, sql: str) -> list[Place]:
 
 
 def rename_files(places: Sequence[Place], served_name: Callable[[str], str]) -> dict[str, str]:
-    """Returns the source's names by the served ones."""
+    """Replace the file names at `places` by served names, and return served name -> source's
+    name.
+    """
     names: dict[str, str] = {}
     for row, at, part in places:
         value = row[at] or b""
@@ -62,7 +66,10 @@ def rename_files(places: Sequence[Place], served_name: Callable[[str], str]) -> 
 
 
 def remove_gtids(status: RawResult) -> None:
-    """For a relay by position: Flink CDC would order events by a set that it never advances."""
+    """Blank the GTID set in a binlog status, for a relay that replicates by position.
+
+    Flink CDC would otherwise order events by a set that it never advances.
+    """
     for row in status.rows:
         row[_OF_GTIDS:] = [b"" for _ in row[_OF_GTIDS:]]
 
@@ -78,7 +85,10 @@ def set_values(result: RawResult, sql: str, values: Mapping[str, str | None]) ->
 
 
 def _values_of(result: RawResult, sql: str, name: str) -> list[tuple[Row, int]]:
-    """The cells of a variable's value. Without a column of names, the query has to name it."""
+    """Find the cells that hold the value of the variable `name`.
+
+    If the result has no column of variable names, the query itself has to name the variable.
+    """
     names, values = result.place_of("variable_name"), result.place_of("value", "variable_value")
     if values is None:
         return []
@@ -89,10 +99,10 @@ def _values_of(result: RawResult, sql: str, name: str) -> list[tuple[Row, int]]:
 
 
 def amend_account(result: RawResult, account: str, *, may_replicate: bool) -> None:
-    """SHOW GRANTS or SHOW CREATE USER, where it is about the session's account at the source.
+    """Rewrite the lines of SHOW GRANTS or SHOW CREATE USER about the session's source account.
 
-    The log is read at the relay, so the user's right there counts. The account's password is not
-    the user's to know.
+    The log is read at the relay, so REPLICATION SLAVE is shown according to the user's right there.
+    The account's password is hidden, because the user must not learn it.
     """
     own = re.compile(rb"(?: TO|^CREATE USER) [`'\"]%b[`'\"]@" % re.escape(account.encode()))
     is_first = True  # the second line about *.* has MySQL's dynamic privileges
@@ -101,7 +111,8 @@ def amend_account(result: RawResult, account: str, *, may_replicate: bool) -> No
         if not own.search(line):
             continue
         if line.startswith(b"CREATE"):
-            # Not left out: a dump of accounts would restore this one without a password.
+            # Mask the password instead of removing it. Otherwise a dump of accounts would restore
+            # this account without a password.
             row[0] = _SECRET.sub(rb"\1 '<secret>'", line)
             continue
         line = _IDENTIFIED.sub(b"", line)
@@ -121,7 +132,7 @@ def _privileges(granted: bytes, *, may_replicate: bool) -> bytes:
 
 
 def use_old_names(status: RawResult) -> None:
-    """Make SHOW SLAVE STATUS of SHOW REPLICA STATUS."""
+    """Rename the columns of SHOW REPLICA STATUS to those of SHOW SLAVE STATUS."""
     for column in status.columns:
         column.rename(old_name(column.label))
 
@@ -129,7 +140,7 @@ def use_old_names(status: RawResult) -> None:
 def with_later_files(
     held: ResultSet, at_source: ResultSet, served_name: Callable[[str], str]
 ) -> ResultSet:
-    """SHOW BINARY LOGS of the relay, continued to the source's end, in the source's columns."""
+    """Extend the relay's SHOW BINARY LOGS result to the source's end, with the source's columns."""
     newest = held.rows[-1][0] if held.rows else None
     later: list[Sequence[Value]] = []
     for name, size, *_ in reversed(at_source.rows):
@@ -137,7 +148,7 @@ def with_later_files(
         if later[-1][0] == newest:
             rows = [*held.rows[:-1], *reversed(later)]
             break
-    else:  # nobody knows yet with which file of a new source the relay will begin
+    else:  # it is not known yet with which file of a new source the relay will begin
         rows = [*held.rows, *later[:1]]
     count = len(at_source.columns)
     return ResultSet(columns=held.columns[:count], rows=[row[:count] for row in rows])

@@ -1,7 +1,8 @@
-"""The session at the source of a client whose statements pass through.
+"""Manages the session on the source for a client whose statements pass through.
 
-It begins with the first statement for the source, and is never replaced: the client would go on
-without its locks and its snapshot. So when it is lost, the client's connection ends too.
+The session begins with the first statement for the source. It is never replaced, because the client
+would go on without its locks and its snapshot. If the session is lost, the client's connection ends
+too.
 """
 
 import select
@@ -27,8 +28,9 @@ from kingbus.servers.wire.driver import ClientTraits
 _CHECK_SECONDS: Final = 1.0
 _KILL_SECONDS_MAX: Final = 2.0
 _BRIEF_SECONDS: Final = 2.0
-"""The limit of a login for a statement that can do without the source. Maxwell's library gives up
-if its dump has not begun within 3 s."""
+"""The time limit for a login when the relay could also answer the statement itself. Maxwell's
+library gives up if its dump has not begun within 3 s.
+"""
 _SETTINGS_BYTES_MAX: Final = 16 << 10
 _HUNG_UP: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 UNANSWERED: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
@@ -37,7 +39,10 @@ _T = TypeVar("_T")
 
 
 class SourceSession:
-    """Use it inside `run`. Methods raise MySQLError if the client may go on after it."""
+    """One client's session on the source. Call the other methods only while `run` is running.
+
+    They raise MySQLError for failures after which the client may continue.
+    """
 
     def __init__(
         self,
@@ -65,11 +70,13 @@ class SourceSession:
         self._next_try_at = float("-inf")
         self.link: StatementLink | None = None
         self.charset: Charset | None = None
-        """That of results at the last `settle`; None until a command has been passed on."""
+        """The character set of results at the last `settle`; None until a command has been passed
+        on.
+        """
 
     @property
     def is_copying(self) -> bool:
-        """Whether all that the source sends goes to the client."""
+        """Whether everything that the source sends is currently copied to the client."""
         return self._copy is not None
 
     @property
@@ -115,7 +122,8 @@ class SourceSession:
         if not self.is_busy:
             self._copy = None
         if not is_idle:
-            # A statement that sends nothing does not notice, and would keep its session's locks.
+            # Kill the session: a running statement that sends nothing does not notice the closed
+            # connection, and would keep its locks.
             with trio.move_on_after(_KILL_SECONDS_MAX, shield=True), suppress(KingbusError):
                 await self._kill("CONNECTION")
 
@@ -132,16 +140,16 @@ class SourceSession:
     # Connecting ----------------------------------------------------------------------------------
 
     def can_keep(self, setting: bytes) -> bool:
-        """Whether this command can wait until the session begins."""
+        """Return whether this SET command can be stored until the session on the source begins."""
         size = sum(map(len, self._settings)) + len(setting)
         return self.link is None and size <= _SETTINGS_BYTES_MAX
 
     def keep(self, setting: bytes) -> None:
-        """Send this command first when the session begins."""
+        """Store a SET command, to be sent first when the session on the source begins."""
         self._settings.append(setting)
 
     def forget_settings(self) -> None:
-        """The client has reset its connection."""
+        """Drop the stored SET commands, because the client has reset its connection."""
         self._settings.clear()
 
     @property
@@ -150,11 +158,13 @@ class SourceSession:
         return self._account().user
 
     def identity(self) -> dict[str, str | int]:
-        """The variables that name the source, as they were when the relay last pulled."""
+        """Return the source's `server_uuid` and `server_id`, as they were when the relay last
+        pulled.
+        """
         return self._access.identity()
 
     async def is_reachable(self) -> bool:
-        """Whether there is a session, after a brief attempt to begin one."""
+        """Return whether a session on the source exists, after a brief attempt to open one."""
         if self.link is None and trio.current_time() >= self._next_try_at:
             try:
                 opened = await self._open(_BRIEF_SECONDS)
@@ -165,7 +175,7 @@ class SourceSession:
         return self.link is not None
 
     async def connected(self) -> StatementLink:
-        """The connection, which is opened if there is none."""
+        """Return the connection to the source, opening it if necessary."""
         if self.link is None:
             await self._begin(*await self._open())
         self._check_source()
@@ -237,7 +247,7 @@ class SourceSession:
         while True:
             await trio.sleep(_CHECK_SECONDS)
             is_frozen = is_overdue() and await self._access.is_frozen(server, self._account())
-            if is_frozen and is_overdue():  # the answer may have come meanwhile
+            if is_frozen and is_overdue():  # the answer may have arrived meanwhile
                 raise SourceUnreachableError(
                     f"{server.address} has sent nothing for {link.silent_seconds:.0f} s, "
                     "and does not answer a new login"
@@ -261,7 +271,7 @@ class SourceSession:
         self._connection.doing(SLEEP, now=self._session.clock())
 
     async def finish(self) -> None:
-        """Before a dump, which must not wait for a source that has nothing more to send."""
+        """Stop copying answers before a dump begins, without waiting long for an idle source."""
         if self._copy is not None and self._copy.is_idle:
             with trio.move_on_after(_CHECK_SECONDS):
                 await self.settle()
@@ -271,12 +281,16 @@ class SourceSession:
             await self.settle()
 
     async def settle(self) -> None:
-        """Wait until the relay may send to the client, and ask the source, by itself."""
+        """Wait until all passed-on commands are answered, so that the relay may use both
+        connections.
+        """
         if self._copy is not None:
             self.charset = await self._copy.settle()
             self._copy = None
 
     async def served_names(self) -> Callable[[str], str]:
-        """What gives the relay's name for a file of this session's source."""
+        """Return a function that maps the source's binlog file names to the names that clients
+        see.
+        """
         assert self._server is not None
         return await self._access.served_names(self._server)

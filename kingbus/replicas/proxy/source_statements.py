@@ -1,7 +1,7 @@
-"""Rewrites a statement for the source, where it reads something that only the relay knows. Pure.
+"""Rewrites statements for the source that read values which only the relay knows.
 
 The source then computes the answer, with its own types and errors. Columns keep the names that the
-client's text would have given them.
+client's text would have given them. This module does no I/O.
 """
 
 import re
@@ -16,12 +16,16 @@ from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Kind, Token, tokens_of
 
 _NOTABLE: Final = (*LOG_VARIABLES, "user_privileges", "binlog_gtid_pos")
 _EDITS_MAX: Final = 32
-"""Each may insert a GTID set."""
+"""The most replacements in one statement. Each replacement may insert a long GTID set."""
 _EVALUATED: Final = frozenset({"SELECT", "SET", "DO", "WITH", ""})
-"""First words. A view or a routine must not keep what is true now."""
+"""The first words of statements that may be rewritten. Definitions of views and routines are not,
+because they would keep the current values for good.
+"""
 
 FILE_PARAMETER: Final = "REPLACE(CONCAT(@kingbus_mark, ?), @kingbus_served, @kingbus_file)"
-"""Makes the source's name of a served one; see `file_variables`."""
+"""An SQL expression that converts a parameter from a served file name to the source's name; see
+`file_variables`.
+"""
 _PRIVILEGES: Final = (
     "(SELECT GRANTEE, TABLE_CATALOG, PRIVILEGE_TYPE, IS_GRANTABLE"
     " FROM information_schema.USER_PRIVILEGES"
@@ -52,7 +56,7 @@ _BEFORE_OPERAND: Final = re.compile(
 )
 
 _Edit = tuple[int, int, str]
-"""The characters to replace, and their replacement."""
+"""A replacement in a statement's text: the start offset, the end offset and the new text."""
 
 
 def rewritten(
@@ -62,7 +66,11 @@ def rewritten(
     source_names: Mapping[str, str],
     may_replicate: bool,
 ) -> bytes:
-    """`variable` gives the SQL for one of `LOG_VARIABLES`; `source_names` are by served name."""
+    """Return the statement with the relay's variables, file names and privileges substituted.
+
+    `variable` returns the SQL for one of `LOG_VARIABLES`. `source_names` maps served file names to
+    the source's names.
+    """
     if len(text) > STATEMENT_CHARS_MAX:
         return text
     # Bytes that are not UTF-8 come back as they were.
@@ -90,18 +98,20 @@ def rewritten(
 
 
 def constant(value: Value, charset: str = "ascii") -> str:
-    """A value as SQL that means the same in every sql_mode and character set."""
+    """Format a value as SQL that means the same in every sql_mode and character set."""
     if not isinstance(value, str):
         return "NULL" if value is None else str(value)
     if re.fullmatch(r"[\w\s,:.-]*", value, re.ASCII):
-        # Unlike a literal, it ignores case under any collation, as a system variable does.
+        # Unlike a literal, CONVERT ignores case under any collation, as a system variable does.
         return f"CONVERT('{value}' USING {charset})"
     return f"_utf8mb4 X'{value.encode().hex()}'"
 
 
 def file_variables(served: str, name: str) -> str:
-    """The SET for `FILE_PARAMETER`. Once names differ, a mark spoils all others: the source could
-    have another file of such a name.
+    """Build the SET statement for the user variables that `FILE_PARAMETER` reads.
+
+    If the served name differs from the source's, a prefix makes all other names invalid, because
+    the source could have a different file of such a name.
     """
     mark = "" if served == name else ":"
     values = {"mark": mark, "served": mark + served, "file": name}
@@ -117,7 +127,7 @@ def _of_variables(
             continue
         is_target = is_set and (at == 1 or tokens[at - 1].text == ",")
         is_target = is_target and tokens[at + 1].text in {"=", ":="}
-        # They are all global, which the source has to say.
+        # These variables are all global. Leave @@session.x unchanged, for the source to refuse.
         if not is_target and token.scope != "session" and (value := variable(token.text)):
             yield token.start, token.end, value
 
@@ -142,7 +152,9 @@ def _of_privileges(tokens: Sequence[Token]) -> Iterator[_Edit]:
 
 
 def _labels(sql: str, tokens: Sequence[Token], edits: Sequence[_Edit]) -> Iterator[_Edit]:
-    """An alias for each changed column that has none: servers name it after its text."""
+    """Yield an alias for each changed column that has none, since servers name it after its
+    text.
+    """
     for first, last in _columns(tokens):
         start, end = tokens[first].start, tokens[last].end
         if any(start <= at < end for at, _, _ in edits) and not _is_alias(tokens, last):
@@ -150,8 +162,8 @@ def _labels(sql: str, tokens: Sequence[Token], edits: Sequence[_Edit]) -> Iterat
 
 
 def _columns(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
-    """The first and last token of each column of each SELECT."""
-    starts: list[int | None] = [None]  # of the column being read, at each depth
+    """Yield the indexes of the first and last token of each column of each SELECT."""
+    starts: list[int | None] = [None]  # the current column's first token, by depth
     for at, token in enumerate(tokens):
         operator = token.text if token.kind is Kind.OPERATOR else ""
         is_clause = token.is_word(*_CLAUSES) and tokens[at - 1].text != "."
@@ -170,7 +182,7 @@ def _columns(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
 
 
 def _is_alias(tokens: Sequence[Token], at: int) -> bool:
-    """Whether the last token of a column is a name that follows a whole expression, or AS."""
+    """Return whether a column's last token is an alias: a name after AS or a whole expression."""
     last, before = tokens[at], tokens[at - 1]
     if last.kind not in {Kind.WORD, Kind.QUOTED, Kind.STRING} or last.is_word("END"):
         return False

@@ -1,6 +1,6 @@
 """The binlog server: listens for MySQL clients and runs one task for each connection.
 
-`client` answers them. Must not know Raft or storage.
+The module `client` answers the clients. This module must not depend on Raft or storage.
 
 The tasks::
 
@@ -42,17 +42,20 @@ from kingbus.security.revocations import Revocations
 from kingbus.sql.queries import ServerProperties
 
 THREAD_ID_BITS = 26
-"""Each channel has its own range of thread ids of this size, because a connection keeps its id when
-it moves to another channel. If an id is in use there anyway, the login is refused; the next one
-gets another id."""
+"""Each channel has its own range of thread ids with this many bits, because a connection keeps its
+id when it moves to another channel. If the id is in use there anyway, the login is refused, and the
+next login gets another id.
+"""
 
 CONNECTIONS_MAX = REPLICAS_MAX
-"""Lower if the limit of open files requires it."""
+"""The most connections of clients. The limit of open files may lower it."""
 
 BEGIN_SECONDS_MAX = 2.0
-"""How long to wait for `run`."""
+"""How long `start` waits for `run` to begin."""
 PASSWORD_CHECKS_MAX = 2
-"""Each takes 16 MiB and 50 ms of a core, so more at once would only use memory."""
+"""The most password checks at once. Each takes 16 MiB and 50 ms of a core, so more would only use
+memory.
+"""
 
 _BEYOND_SOURCE_IDS = 1 << 30
 
@@ -60,20 +63,21 @@ _log = get_logger("binlog_server")
 
 
 def first_thread_id(channel: int) -> int:
-    """The start of a channel's range.
+    """Return the start of a channel's range of thread ids.
 
-    Only the default channel, whose connections may move, needs one of its own.
+    Named channels may share a range. Only the default channel, whose connections may move to other
+    channels, needs its own.
     """
     ranges = 1 << (32 - THREAD_ID_BITS)
     return (1 + (channel - 1) % (ranges - 1) if channel else 0) << THREAD_ID_BITS
 
 
 class ChannelLimiters:
-    """The limits of connections for all channels of a node.
+    """The connection limits for all channels of a node.
 
     The default channel has one limiter and the named channels share another, so that neither can
-    take all places while there are enough open files. With fewer files, the first to come gets a
-    place.
+    take all connections while there are enough open files. With fewer files, connections are
+    admitted in the order of arrival.
     """
 
     def __init__(self, limits: PortLimits) -> None:
@@ -82,7 +86,7 @@ class ChannelLimiters:
         self._named = ConnectionLimiter("replicas", limits.replicas, shared)
 
     def of(self, channel_name: str) -> ConnectionLimiter:
-        """The limiter of a channel; the name of the default channel is empty."""
+        """Return the limiter of a channel. The name of the default channel is empty."""
         return self._named if channel_name else self._default
 
 
@@ -114,26 +118,34 @@ class BinlogServer:
         tell_members: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         source_access: SourceAccess | None = None,
     ) -> None:
-        """`channel` is the number of the channel that `properties` and `dumper` belong to. Servers
-        that share a `limiter` share its limits on connections.
+        """Create the server for channel number `channel`, to which `properties` and `dumper`
+        belong.
+
+        Servers that share a `limiter` share its limits on connections.
         """
         self.channel = channel
         self.server_of = server_of
         """Returns the server of another channel, for users that are bound to that channel."""
         self.has_identity = has_identity
-        """Waits a moment for the server id and uuid of a new cluster."""
+        """Waits briefly for a new cluster's server id and uuid, and returns whether they are
+        known.
+        """
         self.knows_accounts = knows_accounts
-        """Waits a moment for a node that is catching up."""
+        """Waits briefly for this node to catch up, and returns whether it knows the user
+        accounts.
+        """
         self.gone = gone
         """Returns the error for replicas when there is nothing to read any more."""
         self.tell_members = tell_members
-        """Tells the other members what `take_left` has."""
+        """Reports the dumps that have ended (see `take_left`) to the other members."""
         self.source_access = source_access
         self.passes_through = False
         """Whether any user's statements go to the source."""
         self._handed_over: set[Connection] = set()
         self.recovered: set[str] = set()
-        """Users of recoveries whose server has left with everything, until a caller takes note."""
+        """The recovery users whose server has received everything and disconnected. A caller
+        collects and removes them.
+        """
         self.properties = properties
         self.dumper = dumper
         self.rsa_key = rsa_key
@@ -180,16 +192,16 @@ class BinlogServer:
 
     @property
     def is_running(self) -> bool:
-        """Whether it listens."""
+        """Whether the server is listening."""
         return self._listening is not None
 
     @property
     def address(self) -> Address | None:
-        """The address it listens on, with the real port."""
+        """The address on which the server listens, with the actual port."""
         return self._address
 
     def problems(self) -> Iterator[Problem]:
-        """What an operator should know."""
+        """Return the problems with connection limits that an operator should know about."""
         return self._limiter.problems()
 
     async def start(self, address: Address) -> Address:
@@ -264,12 +276,15 @@ class BinlogServer:
         return self.asking_context if is_asking else self.ssl_context
 
     def set_users(self, users: Collection[ServerUser]) -> None:
-        """Replace the users. `standing` describes the effect on those that are logged in."""
+        """Replace the users. `session_rights` describes the effect on clients that are logged
+        in.
+        """
         self.users.replace(users)
         before, self.passes_through = self.passes_through, any(user.queries for user in users)
         if self.passes_through and not before:
-            # Drivers send KILL on a new connection, which may reach another node. The id must not
-            # be that of a snapshot there, nor that of a session at the source.
+            # Jump to a random, high range of thread ids. Drivers send KILL on a new connection,
+            # which may reach another node. The id must not match a connection that takes a snapshot
+            # there, nor a session on the source.
             skipped = _BEYOND_SOURCE_IDS + secrets.randbits(THREAD_ID_BITS - 2)
             self.connections.skip_thread_ids(skipped)
         self._end_refused()
@@ -281,8 +296,9 @@ class BinlogServer:
             self._end_refused()
 
     def note_handed_over(self, connection: Connection) -> None:
-        """Another channel's server has taken over this connection; it ends when either server
-        stops.
+        """Remember a connection that another channel's server has taken over.
+
+        The connection ends when either server stops.
         """
         self._handed_over.add(connection)
 
@@ -291,27 +307,29 @@ class BinlogServer:
         self.connections.end_overtaken(is_held)
 
     def reading(self) -> Iterator[tuple[str, str]]:
-        """Replica uuid and current file of every running dump."""
+        """Yield the replica uuid and current file of every running dump."""
         return self.connections.reading()
 
     def take_left(self) -> list[Departure]:
-        """The last dump of each replica that has ended since the last call."""
+        """Return and forget the dumps that ended since the last call, keeping each replica's last
+        dump.
+        """
         return self.connections.take_left()
 
     def replicas(self) -> Collection[ReplicaStatus]:
-        """Every replica with a running dump."""
+        """Return the status of every replica that has a running dump."""
         return self.connections.replicas()
 
     def attached(self) -> Sequence[str]:
-        """Every replica with a running dump, as `Session.replica` has it."""
+        """Return the identifier (`Session.replica`) of every replica that has a running dump."""
         return [session.replica for session in self.connections.reading_sessions()]
 
     def has_followers(self) -> bool:
-        """Whether a replica is attached that keeps a list of the nodes."""
+        """Return whether any attached replica keeps a list of the nodes, and can therefore move."""
         return any(session.keeps_list for session in self.connections.reading_sessions())
 
     def can_send_away(self) -> bool:
-        """Whether another node accepts replicas."""
+        """Return whether another node accepts replicas."""
         nodes = self.properties.source_nodes()
         return any(node.takes_replicas and not node.is_asked for node in nodes)
 
@@ -331,7 +349,7 @@ class BinlogServer:
             metrics.SERVER_CONNECTIONS.dec()
 
     async def _refuse(self, stream: trio.SocketStream) -> None:
-        """Too many connections: MySQL sends this error in place of a greeting."""
+        """Refuse a client with "Too many connections", which MySQL sends in place of a greeting."""
         error = encode_err(too_many_connections(), with_sqlstate=False)
         await stream.send_all(encode_payload(error, 0)[0])
         await part(stream)

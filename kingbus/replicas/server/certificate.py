@@ -29,7 +29,7 @@ KEY_BITS: Final = 2048
 VALID: Final = timedelta(days=3650)
 RENEWED_BEFORE: Final = timedelta(days=30)
 CLOCKS_APART: Final = timedelta(days=1)
-"""Certificates are valid from this much earlier, for clients with slow clocks."""
+"""Certificates are backdated by this much, for clients with slow clocks."""
 
 KEY_PURPOSE: Final = "server-certificate-key"
 LOGIN_KEY_PURPOSE: Final = "server-login-key"
@@ -46,11 +46,15 @@ class MadeCertificate:
 
     @classmethod
     def make(cls, now: datetime) -> Self:
-        """The first certificate; takes about 0.2 s of a core."""
+        """Generate the cluster's first certificate and its keys. This takes about 0.2 s of a
+        core.
+        """
         return cls._signed(now, number=1, login_key=_pem(_new_key()))
 
     def renewed(self, now: datetime) -> Self:
-        """The next certificate, with the same login key, which clients may have in a file."""
+        """Generate the next certificate. The login key stays, since clients may have it in a
+        file.
+        """
         return self._signed(now, number=self.number + 1, login_key=self.login_key)
 
     @classmethod
@@ -73,7 +77,7 @@ class MadeCertificate:
         return cls(number=number, certificate=text, key=_pem(key), login_key=login_key)
 
     def is_due(self, now: datetime) -> bool:
-        """Whether it is time for the next certificate."""
+        """Return whether the certificate expires soon enough to be renewed."""
         return now > self.x509.not_valid_after_utc - RENEWED_BEFORE
 
     @property
@@ -87,7 +91,9 @@ class MadeCertificate:
         return self.x509.fingerprint(hashes.SHA256())
 
     def sealed(self, secret: ClusterSecret) -> ServerCertificate:
-        """The form in the log."""
+        """Return the form that is stored in the log, with both keys encrypted by the cluster's
+        secret.
+        """
         return ServerCertificate(
             number=self.number,
             certificate=self.certificate,
@@ -97,7 +103,7 @@ class MadeCertificate:
 
     @classmethod
     def opened(cls, stored: ServerCertificate, secret: ClusterSecret) -> Self:
-        """A certificate read from the log. Raises WrongKeyError."""
+        """Decrypt a certificate that was read from the log. Raises WrongKeyError."""
         return cls(
             number=stored.number,
             certificate=stored.certificate,
@@ -106,10 +112,10 @@ class MadeCertificate:
         )
 
     def context(self, *, old_clients: bool) -> ssl.SSLContext:
-        """The TLS context of a server. Raises SecretError.
+        """Create a server's TLS context with this certificate. Raises SecretError.
 
-        `old_clients` adds TLS 1.0 and 1.1 for MySQL 5.6: its clients try TLS whenever it is
-        offered, and fail if the versions do not fit.
+        `old_clients` adds TLS 1.0 and 1.1 for MySQL 5.6, whose clients try TLS whenever it is
+        offered, and fail if the versions do not match.
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         if old_clients:
@@ -149,7 +155,7 @@ class LoginKey:
         return self._keys[0].public_pem
 
     def decrypt(self, ciphertext: bytes) -> bytes | None:
-        """The decrypted bytes, or None if they were encrypted with another key."""
+        """Decrypt with the current or the previous key. Return None if neither key fits."""
         found = (key.decrypt(ciphertext) for key in self._keys)
         return next((plain for plain in found if plain is not None), None)
 

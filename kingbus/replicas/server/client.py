@@ -66,13 +66,13 @@ IDLE_SECONDS_MAX = 28800.0
 REASON_SECONDS_MAX = 30.0
 """How long an idle client can still learn why its session at the source has ended."""
 TELL_SECONDS_MAX = 2.0
-"""The limit for telling the other members of a refusal."""
+"""The time limit for reporting a refused dump to the other members."""
 
 _log = get_logger("binlog_server")
 
 
 class Client:
-    """Runs one connection."""
+    """Serves one client connection, from the greeting to the end of its commands or its dump."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class Client:
         return self._login.server
 
     async def run(self) -> None:
-        """The whole life of the connection; the caller closes the socket."""
+        """Serve the connection until it ends. The caller closes the socket."""
         try:
             with self._connection.scope:
                 await self._live()
@@ -120,7 +120,7 @@ class Client:
             await self._farewell(error)
 
     async def _farewell(self, error: MySQLError) -> None:
-        """Send the last packet, unless it would become part of an answer of the source."""
+        """Send a final error to the client, unless it would land inside an answer of the source."""
         if self._passing is None or self._passing.source.takes_error:
             await self._wire.farewell(error)
 
@@ -154,7 +154,10 @@ class Client:
             return None
 
     async def _is_asked(self) -> bool:
-        """Wait a little for a command: clients show an error only if it is the answer to one."""
+        """Wait briefly for a command, and return whether the client now expects an answer.
+
+        Clients show an error only if it is the answer to a command.
+        """
         with trio.move_on_after(REASON_SECONDS_MAX):
             if self._protocol.phase is Phase.COMMAND and not self._wire.is_sending:
                 await self._command()
@@ -174,7 +177,9 @@ class Client:
         at_login = login.queries
 
         def account() -> SourceAccount:
-            """A new cluster key seals the password again."""
+            """Return the account with its current sealed password, which a new cluster key
+            changes.
+            """
             now = self.server.users.since(login)
             return now.queries if now and now.queries and now.queries == at_login else at_login
 
@@ -197,7 +202,8 @@ class Client:
             if passing is None or not passing.source.is_busy:
                 self._connection.doing(SLEEP, now=self.server.clock())
             event: Event | None = None
-            # A result may take longer, and the source's own wait_timeout ends the copying.
+            # No idle limit applies while answers are copied: a result may take longer, and the
+            # source's own wait_timeout ends the copying.
             is_copying = passing is not None and passing.source.is_copying
             with trio.move_on_after(math.inf if is_copying else IDLE_SECONDS_MAX):
                 event = await self._command()
@@ -298,7 +304,7 @@ class Client:
 
     async def _dump(self, command: BinlogDump | BinlogDumpGtid) -> None:
         """Serve a dump command to its end. The connection is closed after it in any case."""
-        # Other programs with the same attributes do not register.
+        # Programs other than servers may have the same connection attributes, but do not register.
         is_server = self._login.is_server and self._connection.registered is not None
         try:
             self._session.require(REPLICATION, privilege="REPLICATION SLAVE")
@@ -311,7 +317,8 @@ class Client:
             return
         self._login.note_attempt(is_refused=False)
         if request.file_name == PROBE_FILE:
-            # Such a dump is no replica's: it must not end the server's real dump, nor be recorded.
+            # This is kingbus's own trial login. It must not end the server's real dump, nor be
+            # recorded.
             await self._farewell(fatal_dump_error("The trial login of kingbus has succeeded"))
             return
         self._protocol.begin_dump(command)
@@ -338,6 +345,6 @@ class Client:
 
 
 def _shown(sql: str) -> str:
-    """A statement's text for SHOW PROCESSLIST; empty if it may contain a password."""
+    """Return a statement's text for SHOW PROCESSLIST, or "" if it may contain a password."""
     first = sql.lstrip()[:6].upper()
     return sql[: INFO_CHARACTERS_MAX + 1] if first.startswith(("SHOW", "SELECT")) else ""

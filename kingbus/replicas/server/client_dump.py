@@ -35,7 +35,9 @@ _log = get_logger("binlog_server")
 
 
 class ClientDump:
-    """One dump, up to the last event. `Client` then ends the stream."""
+    """Runs one dump on a client's connection, up to the last event. `Client` then ends the
+    stream.
+    """
 
     def __init__(
         self,
@@ -59,7 +61,7 @@ class ClientDump:
 
     @property
     def next_sequence(self) -> int:
-        """The number of the packet that ends the stream."""
+        """The sequence number for the packet that ends the stream."""
         return self._dump.progress.next_sequence
 
     @contextmanager
@@ -99,9 +101,10 @@ class ClientDump:
             measured.forget(dump.label)
 
     async def run(self) -> bool:
-        """Send events until the dump ends. Raises the MySQLError for the client.
+        """Send events until the dump ends. Raises the MySQLError that is to be sent to the client.
 
-        False if nothing may follow, because the client has disconnected or received half a packet.
+        Return False if no more packets may be sent, because the client has disconnected or has
+        received half a packet.
         """
         dump, sink = self._dump, SendingSink(self._stream)
         failure: MySQLError | None = None
@@ -116,7 +119,7 @@ class ClientDump:
                 except MySQLError as error:
                     failure = error
                 except CorruptRecordError:
-                    # After any error but 1236, a replica reconnects and shows nothing.
+                    # Use error 1236. After any other error a replica reconnects and shows nothing.
                     failure = fatal_dump_error(
                         "The log of this relay node is damaged, see `kingbus status`. Use another "
                         "node, or start the replica again after the repair"
@@ -153,7 +156,11 @@ class ClientDump:
         return finished
 
     def _overtaken(self) -> MySQLError:
-        """Error 1236 stops a replica for good, so it is only sent if the file is really purged."""
+        """Build the error for a dump that a purge has ended.
+
+        Error 1236 stops a replica for good, so it is used only if the file can really no longer be
+        served.
+        """
         at, request = self._dump.progress, self._dump.request
         if any(name == at.file for name, _ in self._server.properties.binlog_files()):
             return internal_error("the log was purged during the dump; try again later")

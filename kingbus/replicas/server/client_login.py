@@ -38,14 +38,17 @@ from kingbus.security.requirement import Secured, secured
 from kingbus.sql.queries import Session
 
 LOGIN_SECONDS_MAX = 10.0
-"""MySQL's connect_timeout."""
+"""The time limit for a login, like MySQL's connect_timeout."""
 
 
 _log = get_logger("binlog_server")
 
 
 class ClientLogin:
-    """The login of one connection. `server` is the one that has it now; see `_hand_over`."""
+    """Performs the login of one connection.
+
+    `server` is the binlog server that currently owns the connection; see `_hand_over`.
+    """
 
     def __init__(
         self, server: ServerContext, connection: Connection, wire: ClientWire, slot: Slot
@@ -55,16 +58,19 @@ class ClientLogin:
         self._wire = wire
         self._protocol = wire.protocol
         self._slot = slot
-        self.is_server = False  # by its attributes, it may be one
+        self.is_server = False  # whether its attributes look like a server's
         self._is_prompt = False
         self._replica = ""
         self._tool_process = ""  # only for a tool that repeats its refused logins
         self.user = ""
-        self._owes_password = False  # its scramble was not accepted
+        self._owes_password = False  # whether the full password was requested
         self._delayed_seconds = 0.0
 
     async def run(self) -> bool:
-        """Whether the client is logged in. Raises ClientGoneError and ProtocolError."""
+        """Perform the login, and return whether it succeeded.
+
+        Raises ClientGoneError and ProtocolError.
+        """
         try:
             with trio.move_on_after(LOGIN_SECONDS_MAX):
                 return await self._authenticate()
@@ -213,7 +219,7 @@ class ClientLogin:
         elif self._protocol.capabilities & NEWER_FORMS:
             raise internal_error(f"user {login.name} has changed during the login; connect again")
         else:
-            session.database = database  # the source judges it, if it is ever needed
+            session.database = database  # checked by the source, if it is ever needed
 
     async def _delay(self, seconds: float) -> None:
         """Wait until this login has been delayed by `seconds` in all."""
@@ -230,7 +236,7 @@ class ClientLogin:
             self.server.attempts.note(host, is_refused=is_refused, now=trio.current_time())
 
     def _count_failure(self, user: str, **more: str) -> float:
-        """Returns the seconds by which the answer is to be delayed."""
+        """Count and log a failed login, and return the seconds by which to delay the answer."""
         host = self._connection.host
         metrics.SERVER_LOGIN_FAILURES.inc()
         self.note_attempt(is_refused=True)
@@ -246,7 +252,9 @@ class ClientLogin:
         )
 
     async def _refuse_unchecked(self) -> bool:
-        """Refuse a tool's repeated login at once. No password is tested, so it is no guess."""
+        """Refuse a tool's repeated login without delay, which is safe since no password is
+        tested.
+        """
         metrics.SERVER_LOGIN_FAILURES.inc()
         error = access_denied(self.user, self._connection.host, using_password=True)
         await self._wire.farewell(error)
@@ -264,14 +272,17 @@ class ClientLogin:
     async def _event(self) -> Event:
         while isinstance(event := await self._wire.event(), Send):
             if self._protocol.phase is Phase.FULL_AUTH:
-                # This request already tells a client that its guess was wrong.
+                # Delay the request for the full password, which already reveals that a guess was
+                # wrong.
                 self._owes_password = True
                 await self._delay(self.server.failed_logins.penalty(self._connection.host))
             await self._wire.send(event.data)
         return event
 
     def _hand_over(self, login: ServerUser) -> bool:
-        """Pass the connection to the channel that the user is bound to; False without one."""
+        """Move the connection to the channel that the user is bound to. Return False if that
+        fails.
+        """
         server, connection = self.server, self._connection
         bound = login.channel
         if bound == server.channel or (not bound and connection.end is None):
@@ -285,5 +296,5 @@ class ClientLogin:
         return True
 
     def check(self) -> None:
-        """Raises MySQLError if the login is no longer valid."""
+        """Raise MySQLError if the login is no longer valid."""
         check_login(self._connection, self.server)

@@ -35,7 +35,7 @@ ANSWER_SECONDS_MAX = 60.0
 """MySQL's net_write_timeout, for answers; dumps have a longer one, see `streams`."""
 
 FAREWELL_SECONDS_MAX = 1.0
-"""The limit for sending the last packet of a connection that is being closed."""
+"""The time limit for sending the last packet of a connection that is being closed."""
 
 
 class ClientGoneError(Exception):
@@ -43,7 +43,7 @@ class ClientGoneError(Exception):
 
 
 class ClientWire:
-    """The login replaces `stream` when TLS or compression begins."""
+    """A client's byte stream and protocol state. The login wraps `stream` in TLS or compression."""
 
     def __init__(
         self, server: ServerContext, connection: Connection, stream: trio.SocketStream
@@ -72,14 +72,17 @@ class ClientWire:
             raise ClientGoneError
 
     async def farewell(self, error: MySQLError) -> None:
-        """Send the last packet of a connection, if the client still reads."""
+        """Send an error as the last packet of the connection, if the client still reads."""
         if self.is_sending:
-            return  # it would become part of an answer
+            return  # the error would land inside an unfinished answer
         with trio.move_on_after(FAREWELL_SECONDS_MAX, shield=True):
             await self.stream.send_all(self.protocol.send_error(error))
 
     async def event(self) -> Event:
-        """The next event; the caller has to perform a `Send`. Raises ClientGoneError."""
+        """Read until the protocol has an event, and return it. Raises ClientGoneError.
+
+        If the event is a `Send`, the caller has to send its data.
+        """
         while isinstance(event := self.protocol.next_event(), Wait):
             assert event is NEED_DATA, "an answer is owed"
             data = await self.stream.receive_some(RECEIVE_BYTES)
@@ -90,12 +93,14 @@ class ClientWire:
 
 
 def greeted_plugin(flavor: str) -> str:
-    """The login plugin in the greeting: MariaDB's clients may not have MySQL's default."""
+    """Return the login plugin for the greeting. MariaDB's clients may lack MySQL's default."""
     return MYSQL_NATIVE_PASSWORD if flavor == MARIADB else CACHING_SHA2_PASSWORD
 
 
 def greeted_version(version: str) -> str:
-    """The version in the greeting: MariaDB 10 adds a prefix that old replicas can read."""
+    """Return the version for the greeting, with the prefix that MariaDB 10 adds for old
+    replicas.
+    """
     version = plain(version, VERSION_CHARACTERS_MAX)
     read = version_of(version)
     is_prefixed = read.is_mariadb and read.numbers[:1] == (10,)

@@ -1,4 +1,4 @@
-"""What a connection uses of the binlog server that accepted it. `BinlogServer` implements it."""
+"""Defines the interface through which a connection uses its binlog server (`BinlogServer`)."""
 
 import ssl
 from collections.abc import Awaitable, Callable
@@ -31,7 +31,9 @@ class Dumper(Protocol):
 
 
 class ServerContext(Protocol):
-    """What all connections of one channel share. `BinlogServer` documents the attributes."""
+    """The state that all connections of one channel share. `BinlogServer` documents the
+    attributes.
+    """
 
     channel: int
     properties: ServerProperties

@@ -1,4 +1,4 @@
-"""Makes a dump request of a client's dump command and the user variables it has set."""
+"""Builds a dump request from a client's dump command and the user variables that it has set."""
 
 from kingbus.binlog.gtid import GtidsHad
 from kingbus.binlog.header import FIRST_POSITION
@@ -15,7 +15,7 @@ from kingbus.texts import plain
 def sender_of(
     command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool
 ) -> DumpRequest:
-    """Who asks, without what is asked for: all that is known if `request_of` fails."""
+    """Build a request that only identifies the client, for recording a failure of `request_of`."""
     return DumpRequest(
         kind="position",
         non_blocking=_is_non_blocking(command),
@@ -26,15 +26,16 @@ def sender_of(
 
 
 def _is_non_blocking(command: BinlogDump | BinlogDumpGtid) -> bool:
-    """Without a server id a dump never waits for more, whatever the flag says."""
+    """Return whether the dump stops at the end of the log. With server id 0 it always does."""
     return bool(command.flags & DumpFlag.NON_BLOCK) or command.server_id == 0
 
 
 def request_of(
     command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool = False
 ) -> DumpRequest:
-    """What the command asks for; `is_server` as in DumpRequest. Raises MySQLError if that cannot be
-    served.
+    """Build the request for a dump command. Raises MySQLError if the command cannot be served.
+
+    `is_server` is described in DumpRequest.
     """
     properties = session.properties
     variables = session.user_variables

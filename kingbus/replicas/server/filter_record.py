@@ -1,4 +1,4 @@
-"""Keeps a server that reads with a filter on record, so that it never becomes the source."""
+"""Records that a server reads with a table filter, so that it never becomes the source."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -18,7 +18,10 @@ RENEW_SECONDS: Final = 1.0
 async def record_filter(
     connection: Connection, request: DumpRequest, nursery: trio.Nursery
 ) -> None:
-    """Returns once the dump may begin. `nursery` must end with it. Raises MySQLError."""
+    """Record a filtered replica before its dump begins, and keep renewing the record.
+
+    `nursery` runs the renewal, and must end with the dump. Raises MySQLError.
+    """
     login, session = connection.login, connection.session
     if login is None or session is None or not (login.tables and request.is_server):
         return

@@ -41,19 +41,19 @@ from kingbus.state.relay_state import RelayState
 from kingbus.state.rising_names import RisingNames
 
 UNKNOWN_VERSION = "8.4.0-kingbus"
-"""In the greeting while no source is known. Replicas of all versions accept it."""
+"""The version in the greeting while no source is known. Replicas of all versions accept it."""
 
 
 @cache
 def derive_server_id(cluster_id: int) -> int:
-    """A cluster's server id, between 2^30 and 2^31: operators rarely choose ids in that range."""
+    """Derive a cluster's server id, between 2^30 and 2^31, a range that operators rarely use."""
     digest = hashlib.sha1(b"kingbus server id" + cluster_id.to_bytes(8, "big"))  # noqa: S324
     return int.from_bytes(digest.digest()[:4], "big") & 0x3FFFFFFF | 0x40000000
 
 
 @cache
 def derive_server_uuid(cluster_id: int) -> str:
-    """A cluster's server uuid."""
+    """Derive a cluster's server uuid from its cluster id."""
     digest = hashlib.sha1(b"kingbus server uuid" + cluster_id.to_bytes(8, "big"))  # noqa: S324
     return str(uuid.UUID(bytes=digest.digest()[:16], version=5))
 
@@ -91,7 +91,9 @@ class ClusterIdentity:
         return self.server_uuid_of(self._state().source_config)
 
     def reported(self, source: str) -> tuple[str, int]:
-        """The host and port that are reported to this source; see `reported_address`."""
+        """Return the host and port that the relay registers with this source; see
+        `reported_address`.
+        """
         return reported_address(
             self._state().servers, 0, hostname=socket.gethostname(), source=source
         )
@@ -102,11 +104,13 @@ class ClusterIdentity:
         return self._derived_uuid
 
     def server_id_of(self, config: SourceConfig | None) -> int:
-        """The server id with a configuration, which need not be the current one."""
+        """Return the cluster's server id under `config`, which need not be the current
+        configuration.
+        """
         return (config.server_id if config is not None else 0) or self._derived_id
 
     def server_uuid_of(self, config: SourceConfig | None) -> str:
-        """The server uuid with a configuration."""
+        """Return the cluster's server uuid under `config`, which need not be the current one."""
         return (config.server_uuid if config is not None else "") or self._derived_uuid
 
 
@@ -133,16 +137,16 @@ class ServedBefore(Protocol):
     """Files that are served from the archive after they were purged from the log."""
 
     def files(self) -> Sequence[FileRow]:
-        """The files before the log's oldest, oldest first."""
+        """Return the archived files that precede the log's oldest file, oldest first."""
         ...
 
     def purged(self) -> GtidSet:
-        """The transactions before all of them."""
+        """Return the GTIDs of the transactions that precede all archived files."""
         ...
 
 
 def _error_number(status: ReceiverStatus) -> int:
-    """A replica's error number: 2003 while it retries, 13117 if it needs an operator."""
+    """Return the error number for SHOW REPLICA STATUS: 2003 while retrying, 13117 once stopped."""
     if not status.error:
         return 0
     return 13117 if status.status == "error" else 2003
@@ -176,9 +180,11 @@ class ServedProperties(ClusterIdentity):
         advertised: Callable[[], Address | None] = lambda: None,
         drawn: Callable[[], int] = int,
     ) -> None:
-        """`others` returns the properties of the other visible channels, by name, `source_nodes`
-        the nodes that serve this channel's replicas, and `advertised` where replicas reach this
-        one's listener, if that is configured.
+        """Create the properties of one channel.
+
+        `others` returns the properties of the other visible channels, by name. `source_nodes`
+        returns the nodes that serve this channel's replicas. `advertised` returns the address at
+        which replicas reach this node's listener, if one is configured.
         """
         self._advertised = advertised
         self.channel_name = channel_name
@@ -195,19 +201,23 @@ class ServedProperties(ClusterIdentity):
         self._until_purge = until_purge
         self.semi_sync = semi_sync
         self.before: ServedBefore | None = None
-        """Set if there is an archive."""
+        """The files that are served from the archive; None if there is no archive."""
         self.hostname = hostname
         self.rising_names: Callable[[], RisingNames] | None = None
-        """Set for a client that is shown these in place of the served names."""
+        """Provides file names with ever-increasing numbers, for a client that is shown them instead
+        of the served names.
+        """
 
     def with_rising_names(self) -> "ServedProperties":
-        """The properties for a connector, whose dumps then have these names too."""
+        """Return a copy for a connector, which sees file names with ever-increasing numbers."""
         shown = copy(self)
         shown.rising_names = lambda: self._state().rising_names
         return shown
 
     def name_of_source_file(self, name: str) -> str:
-        """The rising name of a file of the newest session's source; it need not have arrived."""
+        """Return the name that connectors see for a file of the latest source, even before it
+        arrives.
+        """
         state = self._state()
         return state.rising_names.at_source(state.epoch, name)
 
@@ -229,14 +239,16 @@ class ServedProperties(ClusterIdentity):
         return self.hostname if own.is_wildcard else own.host, own.port
 
     def reported(self, source: str) -> tuple[str, int]:
-        """The cluster's listeners, this node's first."""
+        """Return the host and port to register with this source, preferring this node's
+        listener.
+        """
         own, servers = self._own_address(), dict(self._state().servers)
         if own is not None:
             servers[0] = ServerConfig(started=True, address=str(own))  # not the id of any member
         return reported_address(servers, 0, hostname=self.hostname, source=source)
 
     def node_for(self, replica: str) -> str:
-        """The node that a replica should move to."""
+        """Return the name of the node to which a replica should move, or "" if it may stay."""
         return self._spreading.node_for(replica, self.source_nodes())
 
     @property
@@ -265,7 +277,7 @@ class ServedProperties(ClusterIdentity):
         return "ON_PERMISSIVE" if has_gtids else source.gtid_mode or "OFF"
 
     def _has_gtids(self) -> bool:
-        """Whether the newest file has transactions with GTIDs."""
+        """Return whether the newest file has transactions with GTIDs."""
         state = self._state()
         if not state.files:
             return False
@@ -292,19 +304,21 @@ class ServedProperties(ClusterIdentity):
         return address.port if address is not None else 0
 
     def gtid_executed(self) -> str:
-        """The visible transactions, on one line."""
+        """Return the GTID set of the visible transactions, on one line."""
         return str(self._state().executed)
 
     def gtid_binlog_pos(self) -> str:
-        """The last visible transaction of each MariaDB domain."""
+        """Return the GTID of the last visible transaction of each MariaDB domain."""
         return str(self._state().mariadb_position)
 
     def gtid_binlog_state(self) -> str:
-        """The last visible transaction of each server in each MariaDB domain."""
+        """Return the GTID of the last visible transaction of each server in each MariaDB domain."""
         return state_text(self._state().executed, self._state().mariadb_position)
 
     def primary_ids(self) -> list[int]:
-        """The ids of the MariaDB servers that have been a source, or have written a transaction."""
+        """Return the ids of the MariaDB servers that have been a source or have written a
+        transaction.
+        """
         state = self._state()
         found = {split_key(key)[1] for key in state.executed.uuids() if is_key(key)}
         ids = (each.rpartition("-")[2] for each in state.source_uuids)
@@ -314,7 +328,7 @@ class ServedProperties(ClusterIdentity):
         )
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
-        """The transactions before a position; None if no event of the log begins there."""
+        """Return MariaDB's GTID position at a file position, or None if no event begins there."""
         state = self._state()
         row = state.file_named(file) if file else next(iter(state.files), None)
         if row is None or position > row.end_position:
@@ -326,7 +340,7 @@ class ServedProperties(ClusterIdentity):
         return None if found is None else str(found)
 
     def gtid_purged(self) -> str:
-        """The transactions that a replica needs and that cannot be served, on one line."""
+        """Return, on one line, the GTIDs that a replica needs but that can no longer be served."""
         return str(self._purged())
 
     def _purged(self) -> GtidSet:
@@ -335,27 +349,29 @@ class ServedProperties(ClusterIdentity):
         return purged.subtract(given_up) if (given_up := state.given_up) else purged
 
     def variable(self, name: str) -> str | None:
-        """The source's value of a variable."""
+        """Return the source's value of a system variable, or None if it is not known."""
         source = self._state().source
         return source.variables.get(name) if source is not None else None
 
     def binlog_files(self) -> Sequence[tuple[str, int]]:
-        """File names as clients see them, with visible sizes, oldest first."""
+        """Return the file names as clients see them, with their visible sizes, oldest first."""
         before = self.before.files() if self.before is not None else ()
         return [(self._name_of(row), row.end_position) for row in (*before, *self._state().files)]
 
     def visible_position(self) -> tuple[str, int] | None:
-        """File and position of the visible end."""
+        """Return the file and position of the visible end, or None if there is no file."""
         state = self._state()
         return (self._name_of(state.files[-1]), state.visible.position) if state.files else None
 
     def bytes_until_purge(self, file: str) -> int | None:
-        """Bytes that can still be written before this file is purged; None if it is not stored."""
+        """Return how many bytes can be written before this file is purged; None if it is not
+        stored.
+        """
         row = self._state().file_named(file)
         return None if row is None else self._until_purge(row.first_index)
 
     async def receiver(self) -> ReceiverRow | None:
-        """The receiver's status for SHOW REPLICA STATUS."""
+        """Return the receiver's status for SHOW REPLICA STATUS, or None if there is no source."""
         status = await self._receiver()
         state = self._state()
         config, source = state.source_config, state.source
@@ -384,17 +400,17 @@ class ServedProperties(ClusterIdentity):
         )
 
     def as_of(self, end: LogEnd) -> "ServedProperties":
-        """The properties as if the newest transaction were the one at `end`."""
+        """Return a view of the properties in which the log stops at `end`."""
         return _PropertiesAsOf(self, end)
 
     async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[Note]:
-        """PURGE BINARY LOGS."""
+        """Perform PURGE BINARY LOGS, and return the notes for the client."""
         return await self._purge(to=to, before=before)
 
     async def binlog_events(
         self, file: str, position: int, offset: int, limit: int
     ) -> Sequence[BinlogEventRow] | None:
-        """Events for SHOW BINLOG EVENTS."""
+        """Read the rows for SHOW BINLOG EVENTS, with the file names that this client sees."""
         events = await read_binlog_events(self._relay, file, position, offset, limit)
         if not events or self.rising_names is None:
             return events
@@ -412,10 +428,10 @@ class ServedProperties(ClusterIdentity):
 
 
 class _PropertiesAsOf(ServedProperties):
-    """For a client that sees the log as it was at `end`; everything else comes from `live`.
+    """The properties for a client that sees the log as it was at `end`.
 
-    Semi-sync is not offered, because nobody at the source may wait for a server that is being
-    recovered.
+    Everything else comes from `live`. Semi-sync is not offered, because no commit on the source may
+    wait for a server that is being recovered.
     """
 
     def __init__(self, live: ServedProperties, end: LogEnd) -> None:

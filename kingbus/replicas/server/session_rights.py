@@ -16,7 +16,9 @@ from kingbus.replicas.server.context import ServerContext
 
 
 def check_login(connection: Connection, server: ServerContext) -> None:
-    """Before a statement: update the user's rights. Raises if the login is no longer valid."""
+    """Refresh the session's rights before a statement. Raises MySQLError if the login is
+    invalid.
+    """
     session, login = connection.session, connection.login
     assert session is not None
     assert login is not None
@@ -32,7 +34,7 @@ def check_login(connection: Connection, server: ServerContext) -> None:
 
 
 def refusal_of_dump(connection: Connection, server: ServerContext) -> MySQLError | None:
-    """Why the connection's user may no longer read this channel; None if they may."""
+    """Return the error that ends a dump whose user may no longer read this channel, or None."""
     assert connection.login is not None
     user = _user_now(connection, connection.login, server)
     if user is None:
@@ -49,7 +51,7 @@ def _changed(user: ServerUser, option: str) -> MySQLError:
 def _user_now(
     connection: Connection, login: ServerUser, server: ServerContext
 ) -> ServerUser | None:
-    """The user's present state; None if the connection may no longer belong to them."""
+    """Return the user's current account, or None if the connection may no longer use it."""
     user = server.users.since(login)
     if user is None or user.channel not in {0, server.channel}:
         return None

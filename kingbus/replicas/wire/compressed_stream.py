@@ -1,9 +1,10 @@
-"""A connection with compressed frames, after both sides have agreed on them.
+"""Compresses a connection's data into MySQL's compressed frames, once both sides have agreed.
 
-Small frames are compressed on the event loop, large ones in a thread, since compressing releases
-the interpreter lock. Must not know packets.
+Small frames are compressed on the event loop, and large ones in a thread, since compressing
+releases the interpreter lock. This module must not depend on the packets inside the frames.
 
-Packets and their numbers are the same inside the frames, so no other module knows of them.
+Compression does not change the packets or their sequence numbers, so no other module needs to know
+about frames.
 """
 
 from typing import Final
@@ -14,10 +15,14 @@ from kingbus.mysql.compression import BytesLike, Codec, FrameReader, encode_fram
 from kingbus.replicas.wire.streams import Stream, direct
 
 AT_ONCE_BYTES: Final = 16 << 10
-"""Compressed on the event loop: about 0.03 ms, less than the switch to a thread takes."""
+"""Data up to this size is compressed on the event loop. That takes about 0.03 ms, less than the
+switch to a thread.
+"""
 
 COMPRESSING_MAX: Final = 4
-"""Threads for all connections together; more would only compete for the cores."""
+"""The most compression threads for all connections together. More would only compete for the
+cores.
+"""
 
 _threads = trio.CapacityLimiter(COMPRESSING_MAX)
 
@@ -39,7 +44,9 @@ class CompressedStream:
         self._sequence = 0
 
     def answer_follows(self) -> None:
-        """The next data sent is an answer, so its frames are numbered after the received ones."""
+        """Number the next frames after the received ones, because the next data sent is an
+        answer.
+        """
         self._sequence = self._reader.next_sequence
 
     @property
@@ -62,7 +69,7 @@ class CompressedStream:
         return self._direct.send_at_once(frame)
 
     async def send_rest(self) -> None:
-        """Send what `send_at_once` did not."""
+        """Send the data that `send_at_once` could not send without waiting."""
         data, self._for_thread = self._for_thread, b""
         await (self.send_all(data) if data else self._direct.send_rest())
 
@@ -79,7 +86,7 @@ class CompressedStream:
             await self._stream.send_all(frame)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        """The content of the next frame, of any size; empty at the end of the stream.
+        """Return the content of the next frame, of any size, or b"" at the end of the stream.
 
         Raises ProtocolError for a malformed frame.
         """

@@ -1,8 +1,9 @@
-"""TLS on a replica's connection, on the server's side.
+"""Implements the server's side of TLS on a replica's connection.
 
-trio's own TLS has to wait even where the socket has room. This one can also send at once, which is
-what counts where a thousand replicas get the same transaction. Nothing is sent while something is
-received: replies of TLS 1.3 are queued, and sent before the next data.
+trio's own TLS stream always goes through the event loop, even if the socket has free space. This
+stream can also send without waiting, which matters when a thousand replicas get the same
+transaction. Receiving never sends anything: replies of TLS 1.3 are queued, and sent before the next
+data.
 """
 
 import ssl
@@ -15,12 +16,12 @@ import trio
 from kingbus.replicas.wire.streams import FINISH_SECONDS_MAX, Stream, socket_of, taken_at_once
 
 TLS_BYTES: Final = 512 << 10
-"""Encrypted at once. Covers everything that a dump sends at once except the largest packets, of
-which each connection would hold two copies, one of them until it is closed.
+"""The most bytes that are encrypted at once. This covers every send of a dump except the largest
+packets, of which each connection would otherwise hold two copies, one of them until it is closed.
 """
 
 RECEIVED_BYTES: Final = 16 << 10
-"""Decrypted at once: a whole record."""
+"""The most bytes that are decrypted at once: one whole TLS record."""
 
 
 class SecureStream:
@@ -30,7 +31,9 @@ class SecureStream:
     """
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, *, unread: bytes) -> None:
-        """`unread` is what has already been read of the client's hello."""
+        """Wrap `stream`. `unread` is the part of the client's hello that was already read from
+        it.
+        """
         self._stream = stream
         self._socket = socket_of(stream)
         self._came, self._leaves = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -56,8 +59,8 @@ class SecureStream:
                 break
         if self.tls.version() != "TLSv1.3":
             await self.send_rest()
-        # Otherwise these are session tickets. They go with the first answer, because not every
-        # client reads before it has asked for something.
+        # With TLS 1.3 the pending bytes are session tickets. They are sent with the first answer,
+        # because not every client reads before it has asked for something.
 
     async def _take(self) -> None:
         data = await self._stream.receive_some(RECEIVED_BYTES)
@@ -68,13 +71,13 @@ class SecureStream:
 
     @property
     def sends_at_once(self) -> bool:
-        """Whether there is a socket below."""
+        """Whether sending without waiting is possible, which needs a plain socket underneath."""
         return self._socket is not None
 
     takes_files = sends_at_once
 
     def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
-        """See `streams.SendsAtOnce`."""
+        """Encrypt and send without waiting. Return False if `send_rest` has to finish."""
         self._encrypt(data)
         if self._socket is None:
             return False
@@ -86,12 +89,12 @@ class SecureStream:
         return False
 
     async def send_rest(self) -> None:
-        """Send what is encrypted and has not left yet."""
+        """Send the encrypted bytes that are still pending."""
         if leaves := self._leaves.read():
             await self._stream.send_all(leaves)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """After a cancellation nothing more can be sent."""
+        """Encrypt and send all of `data`. After a cancellation nothing more can be sent."""
         view = memoryview(data)
         for start in range(0, len(view), TLS_BYTES):
             self._encrypt(view[start : start + TLS_BYTES])
@@ -106,7 +109,9 @@ class SecureStream:
             raise trio.BrokenResourceError(f"TLS: {error}") from error
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Empty at the end of the stream, whether or not the client has announced it."""
+        """Return decrypted bytes, or b"" at the end of the stream, with or without a
+        close_notify.
+        """
         await trio.lowlevel.checkpoint()
         while True:
             try:
@@ -119,16 +124,17 @@ class SecureStream:
                 raise trio.BrokenResourceError(f"TLS: {error}") from error
 
     async def aclose(self) -> None:
-        """Close at once, as MySQL does."""
+        """Close the connection without a TLS shutdown, as MySQL does."""
         await self._stream.aclose()
 
 
 async def accept_tls(
     stream: Stream, context: ssl.SSLContext, *, unread: bytes
 ) -> tuple[SecureStream, tuple[str, str, Mapping[str, Any] | None]]:
-    """TLS over a stream, with the protocol, the cipher and what `SSLSocket.getpeercert` says.
+    """Perform the server's TLS handshake, and return the secure stream and what was negotiated.
 
-    Raises trio.BrokenResourceError if the handshake fails.
+    The latter is the protocol version, the cipher, and the client's certificate as
+    `SSLSocket.getpeercert` returns it. Raises trio.BrokenResourceError if the handshake fails.
     """
     secure = SecureStream(stream, context, unread=unread)
     await secure.shake_hands()

@@ -1,7 +1,7 @@
-"""Sends packets to replicas; a send that is cancelled still completes its last packet.
+"""Sends packets to replicas, so that even a cancelled send completes its last packet.
 
-A dump writes to a `SendingSink`; `replicas.secure_stream` adds TLS. Must not know the protocol,
-only that each buffer contains whole packets.
+A dump writes to a `SendingSink`; `secure_stream` adds TLS. This module must not depend on the MySQL
+protocol. It assumes only that each buffer contains whole packets.
 """
 
 import errno
@@ -19,21 +19,26 @@ from kingbus.storage.errors import StorageError
 from kingbus.syscalls import read_cached
 
 SEND_SECONDS_MAX = 600.0
-"""The limit for a buffer of up to 16 MiB. A replica that needs longer hangs, or its link is slower
-than 28 kB/s, so its connection is closed."""
+"""The time limit for sending a buffer of up to 16 MiB. A replica that needs longer either hangs or
+has a link slower than 28 kB/s, so its connection is closed.
+"""
 
 FINISH_SECONDS_MAX = 1.0
-"""The limit for the rest of a buffer when a dump is ended. The error packet with the reason has to
-follow a whole packet."""
+"""The time limit for sending the rest of a buffer when a dump is ended. The error packet with the
+reason can only follow a whole packet.
+"""
 
 TURN_BYTES = 1 << 20
-"""Sent before other tasks run. Takes about 0.3 ms, from a file or from memory."""
+"""How many bytes are sent before other tasks get to run. That takes about 0.3 ms, from a file or
+from memory.
+"""
 
 AT_ONCE_BYTES_MAX = 64 << 10
 """The largest buffer that `SendingSink.send` sends without letting other tasks run."""
 
 PIECE_BYTES = 384 << 10
-"""Read from a file and encrypted at once: a third of a batch, which stays in the processor's cache.
+"""How many bytes are read from a file and encrypted at once: a third of a batch, which stays in the
+processor's cache.
 """
 
 SAMPLE_BYTES = 64 << 10
@@ -55,28 +60,32 @@ class SendsAtOnce(Protocol):
 
     @property
     def sends_at_once(self) -> bool:
-        """Whether `send_at_once` can send anything here."""
+        """Whether `send_at_once` can send anything on this connection."""
         ...
 
     @property
     def takes_files(self) -> bool:
-        """Whether packets may come from a file unread, in pieces of any size."""
+        """Whether packets may be sent straight from a file, in pieces that ignore packet
+        boundaries.
+        """
         ...
 
     def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
-        """Send the data as far as the socket takes it. If False, `send_rest` has to come next."""
+        """Send as much as the socket accepts. Return False if bytes remain for `send_rest`."""
         ...
 
     async def send_rest(self) -> None: ...
 
 
 def socket_of(stream: Stream) -> trio.socket.SocketType | None:
-    """The socket, if what is sent to the stream goes there unchanged."""
+    """Return the stream's socket, or None if the stream changes the data, as TLS does."""
     return stream.socket if isinstance(stream, trio.SocketStream) else None
 
 
 def taken_at_once(connection: trio.socket.SocketType, data: bytes | bytearray | memoryview) -> int:
-    """Send without waiting; returns how many bytes were sent. Errors are left to the next send."""
+    """Send without waiting, and return how many bytes were sent. Errors are left to the next
+    send.
+    """
     try:
         return os.write(connection.fileno(), data)
     except OSError:
@@ -140,7 +149,7 @@ class SendingSink:
         self._direct = direct(stream)
         self._sending: trio.CancelScope | None = None
         self._seconds_max = SEND_SECONDS_MAX
-        self._sent_at_once = 0  # since other tasks last ran
+        self._sent_at_once = 0  # bytes sent since other tasks last ran
         self.is_broken = False
 
     @property
@@ -162,14 +171,14 @@ class SendingSink:
 
     @property
     def sends_at_once(self) -> bool:
-        """Whether a small buffer may leave without waiting."""
+        """Whether a small buffer can be sent without waiting."""
         return self._direct.sends_at_once
 
     def send_at_once(self, buffer: bytes | bytearray | memoryview) -> bool:
-        """Send a small buffer as far as the socket takes it: all of it, unless the socket is full.
+        """Send a small buffer without waiting. Return False if bytes remain; then call `send_rest`.
 
-        If False, `send_rest` has to come next. Where a thousand replicas wait for each transaction,
-        waiting costs more than sending.
+        Bytes remain only if the socket is full. When a thousand replicas get each transaction, a
+        trip through the event loop costs more than the sending.
         """
         self.is_broken = True
         self._sent_at_once += len(buffer)
@@ -178,7 +187,7 @@ class SendingSink:
         return not self.is_broken
 
     async def send_rest(self) -> None:
-        """Send what `send_at_once` did not; waits as `send` does."""
+        """Send the bytes that `send_at_once` left over, waiting as `send` does."""
         await self._whole(self._direct.send_rest)
 
     @property
@@ -187,9 +196,10 @@ class SendingSink:
         return self._direct.takes_files
 
     async def send_file(self, packets: PacketFile, in_thread: InThread) -> None:
-        """Send packets from a file; only possible if it `takes_files`.
+        """Send packets from a file. Call this only if `takes_files` is true.
 
-        Also raises the KingbusErrors of opening the file; then nothing was sent.
+        Besides the errors of `send`, this raises a KingbusError if the file cannot be opened.
+        Nothing was sent then.
         """
         assert self.takes_files
         connection = self.connection
@@ -218,8 +228,10 @@ class SendingSink:
         await trio.lowlevel.checkpoint_if_cancelled()
 
     def hurry(self) -> None:
-        """The dump is being ended: limit the time for the current buffer, and for the second part
-        of a packet that is sent in two.
+        """Shorten the time limit for sending, because the dump is being ended.
+
+        The shorter limit applies to the current buffer, and to the second part of a packet that is
+        sent in two parts.
         """
         self._seconds_max = FINISH_SECONDS_MAX
         if self._sending is not None:
@@ -228,7 +240,7 @@ class SendingSink:
 
 
 class _FromFile:
-    """Packets in a file that are being sent; `close` it."""
+    """The base class for sending a range of packets from a file. Call `close` afterwards."""
 
     def __init__(self, packets: PacketFile) -> None:
         self.has_begun = False
@@ -255,9 +267,9 @@ class _FromFile:
 
 
 class _ThroughMemory(_FromFile):
-    """Sends packets from a file to a stream that has to encrypt them; they are not looked at.
+    """Sends packets from a file to a stream that has to encrypt them, without parsing them.
 
-    What is in the page cache is read on the event loop, everything else in a thread.
+    Data in the page cache is read on the event loop, and all other data in a thread.
     """
 
     def __init__(self, packets: PacketFile, stream: Stream) -> None:
@@ -267,7 +279,7 @@ class _ThroughMemory(_FromFile):
         self._count = 0
 
     async def run(self, in_thread: InThread) -> None:
-        """Send all of them."""
+        """Read and send all the packets, piece by piece."""
         while self._left:
             if not self._read(may_block=False):
                 await in_thread(partial(self._read, may_block=True))
@@ -275,7 +287,7 @@ class _ThroughMemory(_FromFile):
             await self._stream.send_all(self._piece[: self._count])
 
     def _read(self, *, may_block: bool) -> bool:
-        """Read the next piece, or its beginning; False if that would block and must not."""
+        """Read the next piece, or its beginning. Return False if that would block and must not."""
         try:
             self._open(may_block=may_block)
             room = self._piece[: self._left]
@@ -286,7 +298,7 @@ class _ThroughMemory(_FromFile):
         except OSError as error:
             if may_block:
                 raise StorageError(f"cannot read packets of a segment: {error}") from error
-            return False  # also on a file system without this flag
+            return False  # also if the file system cannot read without blocking
         return may_block or self._count > 0
 
 
@@ -304,7 +316,7 @@ class _BySendfile(_FromFile):
         self._connection = connection
 
     async def run(self, in_thread: InThread) -> None:
-        """Send all of them."""
+        """Send all the packets, waiting whenever the socket is full."""
         while True:
             if self._is_in_memory():
                 is_full = self._send(min(self._left, TURN_BYTES))
@@ -317,18 +329,18 @@ class _BySendfile(_FromFile):
                 await trio.lowlevel.wait_writable(self._connection)
 
     def _is_in_memory(self) -> bool:
-        """Whether the next part is in the page cache, judging by samples."""
+        """Return whether the next part of the file is in the page cache, judging by samples."""
         try:
             self._open(may_block=False)
             end = self._offset + min(self._left, TURN_BYTES)
             for at in (*range(self._offset, end, SAMPLE_BYTES), end - 1):
                 read_cached(self._file, _SAMPLE, at)
         except OSError:
-            return False  # also on a file system without this call; the thread reports real errors
+            return False  # also if the check is unsupported; the thread reports real errors
         return True
 
     def _send_rest(self) -> bool:
-        """Send all that the socket takes, in a thread; returns whether the socket is full."""
+        """Send as much as the socket accepts, and return whether it is full. Runs in a thread."""
         self._open(may_block=True)
         is_full = self._send(self._left)
         if not self._left:
@@ -336,7 +348,7 @@ class _BySendfile(_FromFile):
         return is_full
 
     def _send(self, size: int) -> bool:
-        """Send up to `size` bytes; returns whether the socket is full."""
+        """Send up to `size` bytes, and return whether the socket is full."""
         try:
             while size:
                 sent = os.sendfile(self._connection.fileno(), self._file, self._offset, size)
@@ -356,4 +368,4 @@ class _BySendfile(_FromFile):
 
 
 _SAMPLE = bytearray(1)
-"""Samples are read into this buffer and ignored."""
+"""The buffer for the one-byte reads that test the page cache. Its content is never used."""
