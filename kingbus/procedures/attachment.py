@@ -1,4 +1,6 @@
-"""The statements that attach a replica to the whole cluster. Pure."""
+"""Builds the SQL statements that attach a replica to all nodes of the cluster. This module does no
+I/O.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -8,14 +10,17 @@ from kingbus.inputs.addresses import Address
 from kingbus.servers.dialect import Dialect, quoted
 
 GROUP_TYPE: Final = "GroupReplication"
-"""The only type that MySQL supports."""
+"""The only type of managed source group that MySQL's asynchronous connection failover supports."""
 WEIGHTS: Final = (60, 80)
-"""The weights of nodes that a replica should leave, and of the others: it moves to a larger
-weight."""
+"""The failover weight of nodes that a replica should leave, and the weight of all other nodes. A
+replica moves to a node with a larger weight.
+"""
 
 
 def best_first(sources: ReplicaSourcesData) -> list[SourceNodeData]:
-    """The nodes for a new replica: those that stay up, and of them the followers."""
+    """Sort the nodes by suitability for a new replica: live nodes that are not leaving come first,
+    and followers come before the leader.
+    """
     return sorted(
         sources["nodes"],
         key=lambda node: (not node["up"] or node.get("leaving", False), node["leader"]),
@@ -23,9 +28,10 @@ def best_first(sources: ReplicaSourcesData) -> list[SourceNodeData]:
 
 
 def next_node(sources: ReplicaSourcesData, address: str) -> Address | None:
-    """The live node for a replica that cannot reach the node at `address`.
+    """Choose another live node for a replica that cannot reach the node at `address`.
 
-    Repeated moves try each node in turn. None if there is no other, or `address` is not a node's.
+    Repeated calls go through all nodes in address order. Returns None if no other node is live, or
+    if `address` does not belong to a node.
     """
     nodes = {str(Address(host=node["host"], port=node["port"])): node for node in sources["nodes"]}
     if nodes.pop(address, None) is None:
@@ -35,8 +41,12 @@ def next_node(sources: ReplicaSourcesData, address: str) -> Address | None:
 
 
 def moving(dialect: Dialect, channel: str, node: Address) -> tuple[str, str, str]:
-    """Stop a channel without a source list, change only its node, and start it. It needs GTIDs."""
-    thread = "" if dialect.is_mariadb else "IO_THREAD"  # so that MySQL keeps its relay log
+    """Build the statements that stop a replication channel, point it at `node`, and start it again.
+
+    They are meant for a channel that has no failover source list. The channel must use GTIDs.
+    """
+    # MySQL keeps its relay log if only the I/O thread stops
+    thread = "" if dialect.is_mariadb else "IO_THREAD"
     place = f"TO MASTER_HOST={quoted(node.host)}, MASTER_PORT={node.port}"
     return (
         dialect.on_channel(dialect.stop, channel, thread),
@@ -57,9 +67,11 @@ def attaching(
     net_timeout: int | None = None,
     moves: bool = True,
 ) -> list[str]:
-    """Replicate from this node. If it `moves` and has source lists, it follows the others too.
+    """Build the statements that make a server replicate from `node`.
 
-    Without a `channel` the statements name none, which MySQL refuses if it has several.
+    If `moves` is set and the server supports failover source lists, the server also learns the
+    other nodes and fails over to them. Without `channel`, the statements name no channel, which
+    MySQL refuses if the server has several channels.
     """
     moves &= dialect.has_source_lists
     attach = dialect.attach(node.host, node.port, user, password, tls=tls, moves=moves)
@@ -79,7 +91,9 @@ def attaching(
 def listing(
     channel: str, group_name: str, node: Address, *, weights: tuple[int, int] = WEIGHTS
 ) -> str:
-    """Write the statement with which a channel learns all nodes of the relay from this one."""
+    """Build the statement that makes a replication channel discover all nodes of the relay through
+    `node`.
+    """
     return (
         "SELECT asynchronous_connection_failover_add_managed("
         f"{quoted(channel)}, '{GROUP_TYPE}', {quoted(group_name)}, "
@@ -88,12 +102,14 @@ def listing(
 
 
 def _demotion(primary_ids: list[int]) -> str:
-    """The statement that adds what a former MariaDB primary wrote to its gtid_slave_pos.
+    """Build the statement that adds a former MariaDB primary's own transactions to its
+    gtid_slave_pos.
 
-    Otherwise it would ask for its own transactions, skip them, and hide those that the relay never
-    received. It does nothing on any other server: an ordinary replica would lose its position over
-    a local write, and the variable cannot be set while another connection replicates. That is why
-    MASTER_DEMOTE_TO_SLAVE, which 10.10 added, is not used.
+    Otherwise the server would request its own transactions, skip them, and hide the transactions
+    that the relay never received. The statement does nothing on any other server: an ordinary
+    replica would lose its position because of a local write, and the variable cannot be set while
+    another connection replicates. For these reasons MASTER_DEMOTE_TO_SLAVE, which MariaDB 10.10
+    added, is not used.
     """
     ids = ", ".join(str(int(each)) for each in primary_ids)
     return (

@@ -1,4 +1,6 @@
-"""Finds tables that a copy lacks, which its GTIDs do not show. It is no comparison of all rows."""
+"""Finds tables that are missing or empty in a copy of the source, which the copy's GTIDs would not
+reveal. This module does not compare all rows.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -20,13 +22,17 @@ _TABLES: Final = (
 
 
 def tables_at(server: Server) -> dict[Table, str]:
-    """List the tables of users with their engines, which is "" for a view."""
+    """Map each table outside the system schemas to its storage engine. The engine of a view is
+    "".
+    """
     rows = server.rows(_TABLES, seconds=_SECONDS_MAX)
     return {Table(schema, name): engine or "" for schema, name, engine in rows}
 
 
 def suspects(copy: Server, source: Server) -> dict[Table, object]:
-    """Find the tables that are missing or empty only in the copy, with the source's first row."""
+    """Find the tables that are missing or empty in the copy but not at the source, and map each to
+    its first row at the source.
+    """
     found: dict[Table, object] = {}
     for table, engine in tables_at(source).items():
         if engine in {"", "MEMORY", "FEDERATED"} or (own := _first_row(copy, table)):
@@ -37,14 +43,17 @@ def suspects(copy: Server, source: Server) -> dict[Table, object]:
 
 
 def still_lacking(copy: Server, source: Server, found: Mapping[Table, object]) -> list[Table]:
-    """Check the suspects again, once the copy has applied what the source had then."""
+    """Return the tables from `found` that the copy still lacks.
+
+    Call this after the copy has applied all transactions that the source had when `suspects` ran.
+    """
     lacking = []
     for table, row in found.items():
         own = _first_row(copy, table)
         differs = own != row if row else own is None
         if (
             differs and own is not _LOCKED and _first_row(source, table) == row
-        ):  # otherwise it has changed meanwhile
+        ):  # otherwise the source's table has changed meanwhile
             lacking.append(table)
     return lacking
 

@@ -1,4 +1,6 @@
-"""The loop of every failover: takes turns until the work is done or the time is over."""
+"""The polling loop of failovers and other procedures, which repeats a step until the work is done
+or the deadline passes.
+"""
 
 import time
 from collections.abc import Callable
@@ -21,11 +23,15 @@ class TimeIsOverError(KingbusError):
 
 
 class NotReadyError(KingbusError):
-    """The time is over, and the relay keeps its source."""
+    """The deadline passed before the failover could happen, so the relay keeps its current
+    source.
+    """
 
 
 class Loop:
-    """Waits for up to `seconds` in all. `report` receives a line now and then."""
+    """A polling loop with an overall deadline of `seconds`. During a long wait, `report`
+    periodically receives a progress line.
+    """
 
     def __init__(
         self,
@@ -52,15 +58,18 @@ class Loop:
         self._give_up_at = max(self._give_up_at, time.monotonic() + seconds)
 
     def note_step(self) -> None:
-        """Begin a new wait, with short pauses."""
+        """Record that the work has advanced, so that the next wait starts with short pauses
+        again.
+        """
         self._stepped_at = time.monotonic()
         self._report_at = self._stepped_at + self._quiet
 
     def run(self, turn: Callable[[], str | None]) -> None:
-        """Call `turn` until it returns None.
+        """Call `turn` repeatedly until it returns None.
 
-        It returns "" to be called again at once, or else a text that says what it is waiting for.
-        The loss of a member or of the leader is waited out. Raises TimeIsOverError.
+        `turn` returns "" to be called again at once, or a description of what it is waiting for.
+        The loop retries if a member is unreachable or the cluster has no leader. Raises
+        TimeIsOverError at the deadline.
         """
         while True:
             try:
@@ -75,7 +84,9 @@ class Loop:
                 self.wait(why)
 
     def wait(self, why: str) -> None:
-        """Pause once. Raises TimeIsOverError."""
+        """Sleep until the next poll, and report `why` if a progress line is due. Raises
+        TimeIsOverError if the deadline has passed.
+        """
         now = time.monotonic()
         if now >= self._give_up_at:
             raise TimeIsOverError(why)

@@ -1,4 +1,4 @@
-"""The member of the cluster that a procedure asks."""
+"""The interface through which a procedure sends admin API requests to a member of the cluster."""
 
 from typing import TYPE_CHECKING, Protocol
 
@@ -14,14 +14,18 @@ class Member(Protocol):
 
     @property
     def api(self) -> "AdminClient":
-        """The member to ask now."""
+        """The API client of the member that is currently in use."""
 
     def change(self) -> bool:
-        """Switch to a member that answers; False if none does."""
+        """Switch to another member that answers. Return False if no member answers."""
 
 
 def outlasts(member: Member, error: "AdminApiError") -> bool:
-    """Whether to retry: there is no leader, or the member is lost and another one answers."""
+    """Return whether a failed request should be retried, switching to another member if possible.
+
+    A retry makes sense if the cluster has no leader, or if this member is unreachable and another
+    member answers.
+    """
     if error.status not in {NO_REPLY, UNAVAILABLE}:
         return False
     return member.change() or error.status == UNAVAILABLE

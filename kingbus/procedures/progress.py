@@ -6,7 +6,9 @@ from typing import Protocol
 
 
 class Update(Protocol):
-    """Changes what a bar shows, as `Progress.update` of rich does."""
+    """A callback that updates a progress bar, with the signature of `Progress.update` in the rich
+    library.
+    """
 
     def __call__(
         self,
@@ -20,7 +22,9 @@ class Update(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """The progress: the applied part of `transactions` and `size` bytes."""
+    """How many transactions and bytes a server has applied, out of a total of `transactions` and
+    `size`.
+    """
 
     transactions: int
     transactions_applied: int
@@ -34,13 +38,15 @@ class Progress:
         )
 
     def seconds_left(self, seconds: float) -> int | None:
-        """The estimate after this many seconds; None while there is too little data."""
+        """Estimate the remaining time, given that `seconds` have elapsed. Return None while there
+        is too little data.
+        """
         if not self.size_applied or seconds < 1:
             return None
         return round(seconds * max(0, self.size - self.size_applied) / self.size_applied)
 
 
 def phase(bar: Update, description: str, total: int) -> Callable[[int], None]:
-    """Begin a phase of the bar; returns what advances it."""
+    """Restart the progress bar for a new phase, and return a function that advances the bar."""
     bar(description=description, total=total, completed=0)
     return lambda amount: bar(advance=amount)

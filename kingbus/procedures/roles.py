@@ -1,4 +1,6 @@
-"""Reads a server's entry in the record, and refuses servers that must not become replicas."""
+"""Looks up a server in the relay's record of instances, and refuses servers that must not become
+replicas.
+"""
 
 from contextlib import closing, suppress
 from http import HTTPStatus
@@ -20,7 +22,9 @@ from kingbus.texts import shell_word
 
 
 def entries(member: Member, channel: str) -> list[Instance]:
-    """List the recorded instances; none if the member or its leader is too old to have a record."""
+    """List the recorded instances. The list is empty if the member or its leader runs a version
+    that does not record instances.
+    """
     try:
         return [Instance.of(e) for e in member.api.get_instances(channel=channel, compare=False)]
     except AdminApiError as error:
@@ -30,13 +34,17 @@ def entries(member: Member, channel: str) -> list[Instance]:
 
 
 def entry_at(member: Member, channel: str, address: str) -> Instance:
-    """Find the entry of an address; a blank one if there is none."""
+    """Return the recorded instance at `address`, or a blank instance if the address is not
+    recorded.
+    """
     found = (each for each in entries(member, channel) if each.address == address)
     return next(found, Instance(address=address))
 
 
 def check_not_source(status: SyncerStatusData, facts: Facts) -> None:
-    """Raises KingbusError for the source, under whatever address, and during a promotion."""
+    """Raise KingbusError if the server is the source, under any address, or is currently being
+    promoted.
+    """
     last, address = status.get("promotion"), facts.address
     if last is not None and last["state"] in OPEN and address == last["candidate"]:
         raise KingbusError(f"{address} is being promoted", hint="kingbus source status")
@@ -56,7 +64,9 @@ def check_not_in_group(facts: Facts) -> None:
 def check_newcomer(
     member: Member, channel: str, account: Account, server: Server, facts: Facts
 ) -> None:
-    """Raises KingbusError if the server cannot replicate beside the recorded ones."""
+    """Raise KingbusError if a new server cannot replicate alongside the recorded instances, for
+    example because its server id is taken.
+    """
     address, status = facts.address, member.api.get_binlog_syncer_status(channel=channel)
     for name in {each["name"] for each in member.api.get_channels() if each["source"]} - {channel}:
         if is_source(member.api.get_binlog_syncer_status(channel=name), facts):

@@ -29,14 +29,16 @@ from kingbus.servers.server import Account, Server
 
 WAIT_SECONDS: Final = 30.0
 LAG_SECONDS_MAX: Final = 1
-"""A relay that is further behind would make the first commits wait until it has caught up."""
+"""The most that the relay may lag when semi-sync is enabled. With more lag, the first commits would
+wait until the relay has caught up.
+"""
 WARNING_SECONDS_MAX: Final = 3.0
 """How long the command waits for the relay to notice its new privilege."""
 _PRIVILEGES: Final = "SELECT grantee, privilege_type FROM information_schema.user_privileges"
 
 
 def source_of(status: SyncerStatusData) -> str:
-    """The address of the relay's source. Raises KingbusError."""
+    """Return the address of the relay's source. Raises KingbusError if no source is stored."""
     if address := status["current_addr"] or status["mysql_addr"]:
         return address
     raise KingbusError("no source is stored", hint="store one first: kingbus source set")
@@ -45,7 +47,11 @@ def source_of(status: SyncerStatusData) -> str:
 def switch_on(
     member: Member, channel: str, account: Account, report: Callable[[str], None]
 ) -> list[str]:
-    """Returns notes once the relay says that commits are safe. Raises KingbusErrors."""
+    """Enable semi-sync at the relay and the source, and wait until the relay reports that commits
+    are safe.
+
+    Returns notes for the operator. Raises KingbusError on failure.
+    """
 
     def status() -> SyncerStatusData:
         return member.api.get_binlog_syncer_status(channel=channel)
@@ -54,7 +60,7 @@ def switch_on(
         now, semi_sync = status(), server.semi_sync()
         if now["status"] == "running" and semi_sync is not None and semi_sync.clients:
             if semi_sync.clients > semi_sync.needed:
-                # An acknowledgement that arrives could then be another replica's.
+                # With surplus semi-sync replicas, an acknowledgement might not come from the relay.
                 waiting = replace(
                     semi_sync, settings={**semi_sync.settings, "enabled": "ON"}, is_waiting=True
                 )
@@ -92,7 +98,7 @@ def switch_on(
         raise KingbusError(
             "the receiver is stopped, so commits would wait", hint="kingbus source start"
         )
-    if "commits_are_safe" not in before:  # the last wait would never end
+    if "commits_are_safe" not in before:  # an older leader would never report safe commits
         raise KingbusError(
             "this needs a later version of kingbus than the leader runs",
             hint="upgrade every member first",
@@ -113,7 +119,8 @@ def switch_on(
             wait_until(member, attached, report)
             prove_acknowledgement(server, undo, report)
             undo.pop_all()
-        # Before the long timeout, since a GRANT that waits for the relay blocks every login.
+        # Grant before setting the long timeout, since a GRANT that waits for the relay blocks every
+        # login.
         is_granted = _grant_reserved_connection(server, before["mysql_user"], report)
         settings = protect(server)
         wait_until(member, safe, report)
@@ -135,7 +142,7 @@ def switch_on(
 
 def _note_start(member: Member, channel: str, source: Facts) -> None:
     """Record the source's start time, so that a guard that starts later recognizes a restart."""
-    with suppress(AdminApiError):  # a guard records it too
+    with suppress(AdminApiError):  # a guard also records the start time
         body: EditInstance = {"address": source.address, "started": source.started}
         member.api.put_instances(body, channel=channel)
 
@@ -163,9 +170,11 @@ def accounts_named(server: Server, user: str) -> list[Grants]:
 
 
 def _grant_reserved_connection(server: Server, user: str, report: Callable[[str], None]) -> bool:
-    """Let the relay's accounts log in at a full source. Returns whether all are known to have that.
+    """Grant the relay's accounts the privilege to log in when the source has reached
+    max_connections.
 
-    The nodes may log in from different hosts, so every account of that name counts.
+    Returns whether all accounts are known to have the privilege. The nodes may log in from
+    different hosts, so every account named `user` is included.
     """
     dialect, own = server.dialect(), [str(row[0]) for row in server.rows("SHOW GRANTS")]
     name = reserved_connection.least_privilege(dialect)
@@ -189,13 +198,17 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
 
 
 def protect(server: Server) -> dict[str, str]:
-    """Make a source's commits wait for the relay. Returns the variables that were set."""
+    """Enable semi-sync at a source with the safe settings, so that its commits wait for the relay.
+    Returns the variables that were set.
+    """
     if (state := look(server)).semi_sync is None:
-        # Setting `super_read_only` again would look like an operator's wish.
+        # Leave `super_read_only` off afterwards: setting it again would look as if an operator had
+        # made the server read-only.
         server.perform(statements.installing(state))
         state = look(server)
     assert state.semi_sync is not None, "the plugin is installed"
-    # The secondaries of a group would stop applying if they waited.
+    # The secondaries of a replication group would stop applying if they waited for a semi-sync
+    # replica.
     wanted = SAFE_SETTINGS | ({"wait_no_replica": "OFF"} if state.is_in_group else {})
     settings = {name: wanted[name] for name in state.semi_sync.settings if name in wanted}
     server.perform(statements.switching_on(state, settings))
@@ -203,7 +216,7 @@ def protect(server: Server) -> dict[str, str]:
 
 
 def is_source(status: SyncerStatusData, state: Facts) -> bool:
-    """Whether this server is the relay's source, under whatever address."""
+    """Return whether the server is the relay's source, judged by its address or its UUID."""
     retired = {old["server_uuid"] for old in status.get("retired", ())}
     is_pulled = (status.get("source_uuid") or "").lower() == state.uuid
     return state.address == source_of(status) or (is_pulled and state.uuid not in retired)

@@ -1,7 +1,9 @@
-"""`kingbus source semi-sync off`: the emergency exit, to go on without the relay.
+"""`kingbus source semi-sync off`: the emergency exit, which lets the source commit without the
+relay.
 
-The relay and the guards are warned first, so that no failover relies on semi-sync any longer. The
-commits that are stuck are ended before semi-sync is switched off, which would confirm them.
+The relay and the guards are warned first, so that no failover relies on semi-sync any longer.
+Sessions with stuck commits are killed before semi-sync is switched off, because switching it off
+would confirm those commits to their clients.
 """
 
 import time
@@ -27,7 +29,7 @@ from kingbus.servers.server import Account, Server
 from kingbus.state.choice import written_by
 
 STUCK_SECONDS: Final = 1.0
-"""Commits are stuck if none is acknowledged for so long."""
+"""Waiting commits count as stuck if no commit is acknowledged for this long."""
 ANSWER_SECONDS: Final = 10.0
 _NO_CONNECTION: Final = (
     "the server keeps one connection for a user with CONNECTION_ADMIN or SUPER: close the session "
@@ -46,15 +48,19 @@ _STILL_ASKS: Final = (
 
 
 class _UntoldError(KingbusError):
-    """The relay has not taken the change, as when its leader steps down."""
+    """The relay has not accepted the change of its semi-sync setting, for example because its
+    leader stepped down.
+    """
 
 
 def switch_off(
     member: Member, channel: str, account: Account, address: str, report: Callable[[str], None]
 ) -> list[str]:
-    """At the source, or the server at `address`, which needs one connection and no relay.
+    """Switch semi-sync off at the server at `address`, or at the relay's source if `address` is
+    empty.
 
-    Returns notes, and raises KingbusErrors.
+    With an address, this needs only one database connection and works while the relay is down.
+    Returns notes for the operator, and raises KingbusError on failure.
     """
     asked = in_background(lambda: member.api.get_binlog_syncer_status(channel=channel))
     try:
@@ -69,7 +75,7 @@ def switch_off(
         server.attempt(f"DO GET_LOCK('{exit_notice.LOCK}', 0)")
         notice_until = time.monotonic() + exit_notice.NOTICE_SECONDS
         is_stuck = _is_stuck(server)
-        if not is_stuck:  # so there is a moment to learn whether it is still the source
+        if not is_stuck:  # there is time to ask if the server is still the source
             wait([asked], timeout=STUCK_SECONDS)
             is_stuck = _is_stuck(server)
         known = asked.result() if asked.done() and not asked.exception() else None
@@ -81,7 +87,7 @@ def switch_off(
             is_told = known is not None and _warn_relay(member, channel, known, state)
         except AdminApiError as error:
             raise _was_replaced(address, rejoin) from error
-        if not is_told:  # even if a restart has switched it off, since the operator opens it next
+        if not is_told:  # warn guards even if semi-sync is off: writes resume next
             time.sleep(max(0.0, notice_until - time.monotonic()))
             is_stuck = is_stuck or _is_stuck(server)
         _release(server, state, is_stuck=is_stuck)
@@ -115,9 +121,10 @@ def _check_is_no_replica(server: Server, state: Facts) -> None:
     """Refuse a read-only server that replicates. A source is read-only too after a restart."""
     links = []
     if state.guards:
-        with suppress(ServerRefusedError):  # the user may not see them
+        with suppress(ServerRefusedError):  # the user may lack the privilege to list channels
             links = [link for link in server.replica_status() if link.applies]
-    # A source's leftover channel may run too, but it has not connected since the start.
+    # A source may have a leftover channel running too, but such a channel has not connected since
+    # the server started.
     has_written = bool(written_by(state.uuid, state.executed))
     if links := [link for link in links if link.source_id or not has_written]:
         raise KingbusError(
@@ -128,7 +135,8 @@ def _check_is_no_replica(server: Server, state: Facts) -> None:
 
 
 def _warn_relay(member: Member, channel: str, status: SyncerStatusData, state: Facts) -> bool:
-    """Record that commits are no longer safe; False if the relay has not taken that.
+    """Record in the relay's log that commits are no longer safe. Return False if the request
+    failed.
 
     Raises AdminApiError if the relay has just changed to another source.
     """
@@ -172,9 +180,10 @@ def _untold(error: KingbusError) -> str:
 
 
 def _log_in(server: Server) -> Facts:
-    """Log in and read the facts, trying again while the server has no free connection.
+    """Log in and read the server's state, retrying while the server has no free connection.
 
-    Each client that a full server turns away holds the reserved connection for a moment.
+    Retrying helps because each client that a full server rejects occupies the reserved connection
+    for a moment.
     """
     give_up_at = time.monotonic() + ANSWER_SECONDS
     while True:
@@ -194,9 +203,10 @@ def _log_in(server: Server) -> Facts:
 
 
 def _release(server: Server, state: Facts, *, is_stuck: bool) -> None:
-    """Switch semi-sync off at the server, after ending any stuck commits.
+    """Switch semi-sync off at the server, after killing the sessions of any stuck commits.
 
-    A commit that begins during this is confirmed, as are all after it.
+    A commit that begins while this function runs is confirmed to its client, like all later
+    commits.
     """
     needs = rights.SWITCH + (rights.END_COMMITS if is_stuck else ())
     try:
@@ -214,7 +224,9 @@ def _release(server: Server, state: Facts, *, is_stuck: bool) -> None:
 
 
 def _check_before_ending(server: Server, state: Facts) -> None:
-    """Try the privileges to switch and to see all sessions, since SHOW GRANTS may hang."""
+    """Check that the user may switch semi-sync and see all sessions, by running harmless
+    statements. SHOW GRANTS is avoided because it may hang.
+    """
     assert state.semi_sync is not None, "commits wait for it"
     timeout = state.semi_sync.variable("timeout")
     server.perform([f"SET GLOBAL {timeout} = @@GLOBAL.{timeout}", "SHOW ENGINE INNODB STATUS"])

@@ -20,7 +20,9 @@ from kingbus.servers.semi_sync import CONNECT_DIRECTLY, SemiSync
 from kingbus.servers.server import Server
 
 TIMEOUT_MILLISECONDS: Final = 1000
-"""Applications wait this long, once, if no acknowledgement arrives."""
+"""The semi-sync timeout during the trial. If no acknowledgement arrives, applications wait this
+long, once.
+"""
 TRIAL_SECONDS: Final = 5.0
 PAUSE_SECONDS: Final = 0.1
 
@@ -34,7 +36,9 @@ _MAY_COMMIT: Final = (
 def undo_after_failure(
     undo: ExitStack, put_back: Callable[[], None], what: str, report: Callable[[str], None]
 ) -> None:
-    """Have `undo` call `put_back`, whose own failure is reported and hides no other error."""
+    """Register `put_back` on the `undo` stack to restore the settings of `what`. A failure of
+    `put_back` is only reported, so that it cannot hide the original error.
+    """
 
     def attempt() -> None:
         try:
@@ -48,17 +52,19 @@ def undo_after_failure(
 
 
 def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str], None]) -> None:
-    """Return once an acknowledgement has released a commit; otherwise raise KingbusError.
+    """Verify that an acknowledgement from the relay releases a commit at the source, or raise
+    KingbusError.
 
-    The caller has seen that a commit needs the relay's acknowledgement. `undo` gets what puts the
-    source's settings back. A source that holds its commits already keeps its timeout, since a
-    shorter one could confirm commits that the relay lacks.
+    The caller must have checked that commits depend on the relay's acknowledgement. A callback that
+    restores the source's settings is pushed onto `undo`. If the source already waits for
+    acknowledgements, its timeout is kept, since a shorter timeout could confirm commits that the
+    relay lacks.
     """
     state = look(server)
     before = state.semi_sync
     assert before is not None, "the plugin is installed"
     if before.is_enabled and not before.is_waiting:
-        state.require(_MAY_COMMIT)  # only a commit that times out would restore that state
+        state.require(_MAY_COMMIT)  # only a timed-out commit restores the asynchronous state
     if not (before.is_enabled and before.is_waiting):
         trial, back = _switching(state, before)
         undo_after_failure(undo, lambda: server.perform(back), "the source", report)
@@ -98,6 +104,7 @@ def _switching(state: Facts, before: SemiSync) -> tuple[list[str], list[str]]:
         f"{timeout} {TIMEOUT_MILLISECONDS}",
         statements.switch(before, "ON"),
     ]
-    # A source that had fallen back stays so: switching it off and on would make commits wait again.
+    # A source that had fallen back to asynchronous replication is left enabled: switching semi-sync
+    # off and on would make commits wait again.
     back = [*([] if before.is_enabled else [off]), f"{timeout} {before.settings['timeout']}"]
     return trial, back

@@ -1,7 +1,7 @@
-"""The reasons for which a server is not moved under the relay. Pure.
+"""The checks that refuse to move a server under the relay. This module does no I/O.
 
-No advice here erases a replica that works. Only a server without a channel for the source's
-transactions is told to take a new copy.
+No hint in this module erases a working replica. Only a server without a channel for the source's
+transactions is advised to take a new copy.
 """
 
 from collections.abc import Collection
@@ -32,8 +32,9 @@ def check_all(
 ) -> None:
     """Raise KingbusError unless the server can safely get the source's transactions from the relay.
 
-    `channel` is the one that brings them now, and it `stays` if it needs no change. `again` is the
-    operator's command, for advice. A server that needs a new copy raises InexactRewindError.
+    `channel` is the replication channel that delivers them now, and `stays` means that this channel
+    needs no change. `again` is the operator's command line, for use in hints. Raises
+    InexactRewindError if the server needs a new copy.
     """
     if channel is None:
         _check_restored(survey)
@@ -56,7 +57,9 @@ def check_all(
 
 
 def _check_restored(survey: Survey) -> None:
-    """Check a server that has no channel for the source's transactions."""
+    """Refuse a server without a channel for the source's transactions if it is not a copy of the
+    source, or follows a diverged copy.
+    """
     facts, known = survey.facts, survey.history.gtids
     had = _applied(survey)
     if known and not had.overlaps(known):
@@ -92,7 +95,9 @@ def _check_strict_mode(survey: Survey) -> None:
 
 
 def _ahead_in_log(survey: Survey) -> str:
-    """Name a MariaDB server's own GTIDs whose numbers the source has yet to use."""
+    """Return, as text, the GTIDs that a MariaDB server has written itself with sequence numbers
+    that the source has not reached yet.
+    """
     domains = Position.of(survey.history.gtids).last
     ahead = Position.of(survey.foreign).beyond(survey.position or Position({}))
     return str(Position({each: end for each, end in ahead.last.items() if each in domains}))
@@ -138,10 +143,10 @@ def must_drain(survey: Survey, channel: Channel | None) -> bool:
 
 
 def _check_gtids_are_complete(survey: Survey, channel: Channel) -> None:
-    """Refuse a MySQL replica by file and position whose GTID set has holes.
+    """Refuse a MySQL server that replicates by file and position and has gaps in its GTID set.
 
-    That happens if it was loaded without `gtid_purged`. With auto-positioning it would ask for old
-    transactions that are already in its tables.
+    Such gaps arise if the server was loaded without `gtid_purged`. With auto-positioning, the
+    server would request old transactions that are already in its tables.
     """
     had = survey.facts.executed.union(channel.seen)
     holes = survey.history.gtids.subtract(had)
@@ -163,7 +168,9 @@ def _check_gtids_are_complete(survey: Survey, channel: Channel) -> None:
 
 
 def _check_domains(survey: Survey) -> None:
-    """Refuse a MariaDB server whose sources share a domain, which has only one position."""
+    """Refuse a MariaDB server whose sources share a GTID domain, because the server keeps only one
+    position per domain.
+    """
     domains = Position.of(survey.history.gtids).last.keys()
     for other in (each for each in survey.channels if each.origin is Origin.OTHER):
         if shared := sorted(domains & Position.of(other.gtids).last.keys()):
@@ -175,7 +182,9 @@ def _check_domains(survey: Survey) -> None:
 
 
 def _check_relay_is_current(survey: Survey, channel: Channel | None) -> None:
-    """Refuse to trade a working channel for a relay that would send nothing."""
+    """Refuse to replace a working channel while the relay's receiver is not running, or while the
+    relay is behind the server.
+    """
     relay, address = survey.relay, survey.facts.address
     if channel is not None and channel.link.receives == "Yes" and relay.status != "running":
         why = f": {relay.error}" if relay.error else ""
@@ -253,9 +262,10 @@ def _check_nothing_is_cut_off(survey: Survey, channel: Channel) -> None:
 
 
 def _check_relay_has_the_rest(survey: Survey, channel: Channel | None) -> None:
-    """Refuse unless the relay can send everything that the server has not applied.
+    """Refuse the move unless the relay can send every transaction that the server has not applied.
 
-    Its relay log does not count: a change of the source, or a restart, may discard it.
+    Transactions in the server's relay log do not count, because a change of source or a restart may
+    discard that log.
     """
     facts, applied = survey.facts, _applied(survey)
     if must_drain(survey, channel):
@@ -286,7 +296,9 @@ def _check_relay_has_the_rest(survey: Survey, channel: Channel | None) -> None:
 
 
 def _unknown_position(survey: Survey) -> str:
-    """Name the part of a MariaDB position that the relay would not find in its log."""
+    """Return, as text, the part of a MariaDB server's GTID position that the relay would not find
+    in its log.
+    """
     known = survey.history.gtids.union(survey.relay.executed)
     domains, ends = Position.of(known).last, survey.position.last if survey.position else {}
     return ",".join(
@@ -297,7 +309,9 @@ def _unknown_position(survey: Survey) -> str:
 
 
 def _applied(survey: Survey) -> GtidSet:
-    """Return the transactions after which the server would continue."""
+    """Return the GTIDs that the server counts as applied when it requests transactions from a
+    source.
+    """
     if survey.position is None:
         return survey.facts.executed
     return GtidSet.parse(str(survey.position))

@@ -41,11 +41,15 @@ _MANAGED: Final = (
 
 
 class Move:
-    """Changes one server's channels. Each method adds to `undo` what takes its change back."""
+    """Changes one server's replication channels. Each method pushes a callback onto `undo` that
+    reverts its change.
+    """
 
     def __init__(self, server: Server, undo: ExitStack) -> None:
         self.is_final = False
-        """Whether the channel stays at the relay whatever fails, because its password is gone."""
+        """Whether the channel must stay pointed at the relay even after a failure, because its
+        previous password could not be saved.
+        """
         self._server = server
         self._dialect = server.dialect()
         self._undo = undo
@@ -65,7 +69,9 @@ class Move:
         self._on(self._dialect.start, link.name)
 
     def halt(self, plan: Plan) -> None:
-        """Stop as little of the planned channel as a change of its source needs."""
+        """Stop only those threads of the planned channel that must stop before its source can
+        change.
+        """
         if plan.channel is None:
             return
         link = plan.channel.link
@@ -93,7 +99,9 @@ class Move:
             time.sleep(_POLL_SECONDS)
 
     def set_position(self, wanted: Position, domains: frozenset[int]) -> None:
-        """Make a MariaDB server continue at this position in the `domains` of the relay."""
+        """Set a MariaDB server's gtid_slave_pos to `wanted` in the relay's GTID `domains`, and keep
+        its position in all other domains.
+        """
 
         def present() -> Position:
             return Position.parse(self._server.rows("SELECT @@GLOBAL.gtid_slave_pos")[0][0])
@@ -118,9 +126,10 @@ class Move:
     def point(
         self, name: str, route: Route, login: tuple[str, str] | None, *, group_name: str
     ) -> None:
-        """Point a halted or new channel at the relay, and start it.
+        """Point a stopped or new replication channel at the relay, and start it.
 
-        With the relay's `group_name`, a server that has source lists also follows the other nodes.
+        If the relay's `group_name` is given, a server that supports failover source lists also
+        learns the other nodes.
         """
         server, dialect = self._server, self._dialect
         moves = bool(group_name) and dialect.has_source_lists
@@ -128,7 +137,8 @@ class Move:
         new = settings.to_relay(dialect, old, route.node, login, tls=route.tls, moves=moves)
         if halted.applies and settings.FAILOVER in new:
             self._postponed = {each: new.pop(each) for each in (settings.FAILOVER, "RETRY_COUNT")}
-            new["RETRY_COUNT"] = "86400"  # until then it has no other node to go to
+            # until `finish`, the channel has no other node to fail over to
+            new["RETRY_COUNT"] = "86400"
         password = settings.password_of(server, name) if old and login else None
         if moves:
             self._replace_source_list(halted, route, group_name)
@@ -145,10 +155,11 @@ class Move:
         self._on(dialect.start, name)
 
     def finish(self, name: str) -> bool:
-        """Switch the channel's failover between nodes on or off; False if `point` has done so.
+        """Switch the channel's automatic failover between nodes on or off. Return False if `point`
+        has already done so.
 
-        MySQL discards the relay log for that. So it comes last, when the move can no longer fail
-        and the relay is known to send those transactions again.
+        MySQL discards the relay log for this change. So the change comes last, when the move can no
+        longer fail and the relay is known to send the discarded transactions again.
         """
         if not self._postponed:
             return False
@@ -166,7 +177,9 @@ class Move:
         self._server.ask(settings.changing(dialect, name, options), seconds=STOP_SECONDS_MAX)
 
     def _replace_source_list(self, halted: ReplicaStatus, route: Route, group_name: str) -> None:
-        """List the relay as the channel's only source. An old entry would lead away from it."""
+        """Make the relay the only entry in the channel's failover source list. An old entry would
+        lead the channel away from the relay.
+        """
         server, name = self._server, halted.name
         channel = quoted(name)
         listed: list[tuple[object, ...]] = []

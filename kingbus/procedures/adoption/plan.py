@@ -1,4 +1,6 @@
-"""Turns the facts about a server into the list of changes that attach it to the relay. Pure."""
+"""Turns the observed state of a server into the list of changes that attach it to the relay. This
+module does no I/O.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -40,7 +42,9 @@ class Step(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wish:
-    """What the operator has asked for. `command` is the command line, for advice."""
+    """The options that the operator gave to `instance add`. `command` is the command line, for use
+    in hints.
+    """
 
     command: str
     may_promote: bool = True
@@ -51,10 +55,12 @@ class Wish:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The changes, each with a description that continues "would".
+    """The changes that attach a server to the relay, each with a description that a dry run prints
+    after "would".
 
-    `channel` brings the source's transactions now; without one, a channel `name` is created.
-    `tls` are the settings to add to the channel's own.
+    `channel` is the replication channel that delivers the source's transactions now. If there is
+    none, a channel called `name` is created. `tls` holds the settings to add to the channel's own
+    TLS settings.
     """
 
     changes: Mapping[Step, str]
@@ -89,7 +95,8 @@ def plan(survey: Survey, entry: Instance, wish: Wish, *, has_events: bool = Fals
     stays = channel is not None and not _must_be_pointed(channel, wish)
     check_all(survey, channel, again=wish.command, may_promote=wish.may_promote, stays=stays)
     name = channel.link.name if channel else free_name(facts, survey.channels)
-    # The user of a channel to the relay may have a list of tables, which a new one would lack.
+    # Keep the user of a channel that already leads to the relay: that user may be limited to
+    # certain tables, and a new user would not be.
     keeps_login = (
         channel is not None
         and channel.origin is Origin.RELAY

@@ -1,8 +1,9 @@
-"""Proves that a server can reach the relay, verify it and log in, before its channel is moved.
+"""Proves that a server can reach the relay, verify its certificate and log in, before the server's
+channel is moved.
 
-Only the server itself can show that, so it connects through a temporary channel. That channel asks
-for a file that does not exist. It therefore never gets a transaction, even if a killed command
-leaves it behind and the server starts it after a restart.
+Only the server itself can prove this, so it connects through a temporary replication channel. That
+channel requests a binlog file that does not exist. The channel therefore never gets a transaction,
+even if a killed command leaves it behind and the server starts it after a restart.
 """
 
 import time
@@ -33,14 +34,18 @@ CONNECT_SECONDS_MAX: Final = 10.0
 NEW_USER_SECONDS: Final = 2.5
 """How long a refused login is retried, because a follower may not know a new user yet."""
 ACCEPTED_SECONDS: Final = 1.5
-"""A login that stays this long without an error has the right to replicate."""
+"""If a connection lasts this long without an error, its user is taken to have the right to
+replicate.
+"""
 _NO_FILE: Final = {"LOG_FILE": quoted(PROBE_FILE), "LOG_POS": "4"}
 _POLL_SECONDS: Final = 0.03
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Route:
-    """A way to the relay: the node, and the TLS settings to add to those of the channel."""
+    """How a server reaches the relay: the node's address, and the TLS settings to add to the
+    channel's own settings.
+    """
 
     node: Address
     tls: Mapping[str, str]
@@ -71,9 +76,11 @@ class Probe:
     def prove(
         self, server: Server, facts: Facts, link: ReplicaStatus | None, tls: Mapping[str, str]
     ) -> Route:
-        """Find a node at which the server can log in with the options of `link`, plus `tls`.
+        """Find a node at which the server can log in with the options of the channel `link`, plus
+        the settings in `tls`.
 
-        MySQL 5.7 with only one possible channel has to lend that channel's receiver for a moment.
+        If a MySQL 5.7 server can have only one channel, the test briefly uses that channel's I/O
+        thread.
         """
         failures: list[str] = []
         # MariaDB allows only one channel for an address, so the probe must take another node.
@@ -85,7 +92,8 @@ class Probe:
                 route = Route(node=node, tls=tls)
                 if (other := taken.get(str(node))) is not None:
                     if link is not None and other.name == link.name and self._is_at_relay(link):
-                        # This channel is at the relay already, and the change can be undone.
+                        # This channel already leads to the relay, and the change can be undone, so
+                        # no test is needed.
                         return Route(node=node, tls={"SSL": "1", **tls} if link.lacks_tls else tls)
                     why = other.receive_error or "one of its channels uses that address already"
                     failures.append(f"{node}: {why}")
@@ -115,7 +123,7 @@ class Probe:
         try:
             yield login
         finally:
-            with suppress(KingbusError):  # the next run takes it over
+            with suppress(KingbusError):  # the next run reuses a leftover user
                 self._relay.drop_user(prefix, facts.server_id)
 
     def _try(
@@ -194,7 +202,9 @@ class Probe:
             time.sleep(_POLL_SECONDS)
 
     def _failure(self, facts: Facts, link: ReplicaStatus) -> str:
-        """Say why a probe's status does not prove a login at this relay; "" if it does."""
+        """Return why a probe's status does not prove a login at this relay, or "" if the login is
+        proven.
+        """
         peer = peer_of(link, is_mariadb=facts.dialect.is_mariadb)
         if peer and peer not in self._relay.state().own:
             return f"another server or another channel of the relay answers there ({peer})"

@@ -1,7 +1,8 @@
-"""Runs `kingbus instance add`: checks, proves the login, and only then changes the server.
+"""Runs `kingbus instance add`: checks the server, proves its login at the relay, and only then
+changes the server.
 
-Every change registers how it is taken back. If a step fails or the command is interrupted, those
-are run in reverse. A repeated run finishes the work of a command that was killed.
+Every change registers a callback that reverts it. If a step fails or the command is interrupted,
+the callbacks run in reverse order. A repeated run finishes the work of a command that was killed.
 """
 
 import time
@@ -66,7 +67,9 @@ _LOCK_WAIT_TIMEOUT: Final = 1205
 
 
 class Adoption:
-    """One run. All methods block, and raise KingbusErrors. `report` gets a line for each step."""
+    """One run of `kingbus instance add`. All methods block and raise KingbusError. `report`
+    receives a line for each step.
+    """
 
     def __init__(
         self, member: Member, options: RejoinOptions, report: Callable[[str], None]
@@ -128,7 +131,9 @@ class Adoption:
 
     @contextmanager
     def _refusing(self) -> Iterator[None]:
-        """Add to a refusal that nothing was changed, and to a lost cause the way to rebuild."""
+        """Complete the errors raised in the block: add "Nothing was changed" to a refusal, or the
+        way to rebuild a server that needs a new copy.
+        """
         try:
             yield
         except InexactRewindError as error:
@@ -155,8 +160,9 @@ class Adoption:
                 if time.monotonic() >= deadline:
                     raise
                 time.sleep(0.5)
-        # The leader answers this only for a role that may also record the server later. Foreign
-        # transactions on MariaDB would pass for a different history.
+        # The leader answers this comparison only for a role that may also record the server later,
+        # so it checks the permission too. On MariaDB, transactions from other servers would look
+        # like a different history, so that error is ignored.
         may_differ = survey.foreign and survey.facts.dialect.is_mariadb
         with suppress(InexactRewindError) if may_differ else nullcontext():
             Comparison(self._member, self._request, self._options.account).check_rows_agree()
@@ -193,7 +199,9 @@ class Adoption:
             )
 
     def _check_tables(self, survey: Survey, planned: Plan) -> None:
-        """Refuse a partial copy as a candidate, as far as that can be told before the move."""
+        """Refuse to make a server a candidate if it lacks tables of the source, as far as that can
+        be determined before the move.
+        """
         facts, link = survey.facts, planned.link
         if facts.filters or (link and (link.filters or link.delay)):
             return  # no promotion takes such a server in any case
@@ -210,7 +218,7 @@ class Adoption:
         """Let the server catch up, and refuse it if it still lacks the suspected tables."""
         with self._source() as source:
             catch_up(self._member, self._server, look(source).executed, self._report)
-            source.close()  # that may have outlasted its wait_timeout
+            source.close()  # the wait may have outlasted the connection's wait_timeout
             lacking = contents.still_lacking(self._server, source, self._suspects)
         self._suspects = {}
         if lacking:
@@ -224,7 +232,9 @@ class Adoption:
         return closing(self._options.account.at(self._relay.state().source, login_seconds=3.0))
 
     def _prove(self, survey: Survey, planned: Plan, *, is_dry: bool) -> Route | None:
-        """Prove the login at the relay; None if the channel stays as it is."""
+        """Prove that the server can log in at the relay, and return the route. Return None if the
+        channel needs no change, or a dry run must skip the test.
+        """
         if planned.changes.keys().isdisjoint({Step.POINT, Step.REJOIN}):
             return None
         facts = survey.facts
@@ -290,7 +300,7 @@ class Adoption:
         self._finish(facts, planned)
 
     def _take_back(self, undo: ExitStack, move: Move) -> str:
-        """Undo the changes, and say in which state that leaves the server."""
+        """Undo the changes, and return a sentence that describes the server's resulting state."""
         self._server.close()  # the failure may have interrupted a statement
         try:
             undo.close()
@@ -302,7 +312,9 @@ class Adoption:
 
     @contextmanager
     def _marking(self) -> Iterator[None]:
-        """Keep guards from promoting a recorded server that turns out to lack tables."""
+        """Mark a recorded server as wiped if the block finds that it lacks tables, so that no guard
+        promotes it.
+        """
         try:
             yield
         except _LacksTablesError:
@@ -311,14 +323,18 @@ class Adoption:
             raise
 
     def _switch_semi_sync_off(self, facts: Facts, undo: ExitStack) -> None:
-        """Switch it off until the next start; `_finish` makes that last."""
+        """Switch semi-sync off at the server until its next restart. `_finish` later makes the
+        change permanent.
+        """
         if facts.semi_sync is not None and facts.semi_sync.is_enabled:
             undo.callback(self._server.ask, statements.switch(facts.semi_sync, "ON"))
             self._server.ask(statements.switch(facts.semi_sync, "OFF"))
             self._report(f"switched semi-sync off at {self._address}")
 
     def _make_read_only(self, facts: Facts, undo: ExitStack) -> None:
-        """Make it read-only without ending a session, and hold up others for a second at most."""
+        """Make the server read-only without killing any session. Each attempt blocks other writers
+        for at most a second.
+        """
         server = self._server
         undo.callback(lambda: server.perform(statements.restoring(look(server), Before.of(facts))))
         for _ in range(READ_ONLY_TRIES):
@@ -361,7 +377,9 @@ class Adoption:
             self.notes.append(TOOLS)
 
     def _forget(self, facts: Facts, move: Move) -> None:
-        """Tell the relay not to keep files for a replica that has been pointed back."""
+        """Remove the replica from the relay's list after its channel was pointed back, so that the
+        relay keeps no files for it.
+        """
         deadline = time.monotonic() + FORGET_SECONDS_MAX
         while not move.is_final and time.monotonic() < deadline:
             try:
@@ -369,7 +387,7 @@ class Adoption:
                     {"uuid": facts.uuid}, channel=self._options.channel
                 )
             except AdminApiError as error:
-                if error.status == HTTPStatus.CONFLICT:  # it still counts as attached
+                if error.status == HTTPStatus.CONFLICT:  # the relay still sees it attached
                     time.sleep(0.5)
                     continue
             return
@@ -389,7 +407,9 @@ class Adoption:
         return login
 
     def _take_position(self, survey: Survey, planned: Plan, move: Move) -> None:
-        """Check and set a MariaDB position, which is exact only once the channel has halted."""
+        """Check and set a MariaDB server's GTID position, which is exact only after the channel has
+        stopped.
+        """
         channel, known = planned.channel, survey.history.gtids
         link = move.status(planned.name) if channel else None
         if planned.drains:
@@ -476,4 +496,4 @@ class Adoption:
 
 
 class _LacksTablesError(KingbusError):
-    """A server that was to be a candidate lacks tables of the source."""
+    """A server that should become a promotion candidate lacks tables of the source."""

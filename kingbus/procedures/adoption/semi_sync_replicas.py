@@ -24,9 +24,11 @@ def acknowledges(server: Server) -> bool:
 
 @contextmanager
 def receivers_paused(server: Server, *, but: str | None = None) -> Iterator[None]:
-    """Stop the receivers of a semi-sync replica meanwhile, `but` that of one channel.
+    """Stop the I/O threads of a semi-sync replica while the block runs, except the thread of the
+    channel named `but`.
 
-    The appliers go on, so the relay logs stay. Other servers are not touched.
+    The appliers keep running, so the relay logs are kept. A server that is not a semi-sync replica
+    is left unchanged.
     """
     dialect = server.dialect()
     links = server.replica_status() if acknowledges(server) else []

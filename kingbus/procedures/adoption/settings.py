@@ -17,7 +17,9 @@ from kingbus.servers.server import Server
 Options = dict[str, str]
 
 FAILOVER: Final = "CONNECTION_AUTO_FAILOVER"
-"""The option with which a channel moves between the nodes of its source list."""
+"""The CHANGE REPLICATION SOURCE option with which a channel fails over between the nodes of its
+source list.
+"""
 
 _VERIFIES_BY_DEFAULT: Final = (11, 4)
 _TEXTS: Final = {
@@ -37,7 +39,9 @@ _NUMBERS: Final = {
     "USE_GTID": "using_gtid",
     "HEARTBEAT_PERIOD": "replica_heartbeat_period",
 }
-"""With `_TEXTS`, the options and their columns in SHOW REPLICA STATUS."""
+"""Maps the unquoted connection options to their columns in SHOW REPLICA STATUS. `_TEXTS` does the
+same for quoted options.
+"""
 _CONFIGURATION: Final = (
     "SELECT * FROM performance_schema.replication_connection_configuration WHERE channel_name = {}"
 )
@@ -64,7 +68,7 @@ def options_of(server: Server, name: str) -> Options:
         for column, value in row.items()
         if value is not None
     }
-    # The files count even while TLS is off, because the move may switch it on.
+    # Read the TLS file options even while TLS is off, because the move may switch TLS on.
     allowed = {column: "Yes" for column in row if column.endswith("_SSL_Allowed")}
     options = tls_options(ReplicaStatus.of(row | allowed).tls) | {"SSL": str(int(bool(link.tls)))}
     options |= {
@@ -81,7 +85,9 @@ def options_of(server: Server, name: str) -> Options:
 
 
 def password_of(server: Server, name: str) -> str | None:
-    """Read a channel's password as SQL, where the server keeps it in a table; otherwise None."""
+    """Read a channel's password as a quoted SQL string. Return None if the server does not keep the
+    password in a readable table.
+    """
     query = "SELECT user_password FROM mysql.slave_master_info WHERE channel_name = %s"
     with suppress(ServerRefusedError):  # MariaDB has no such table
         for (password,) in server.rows(query, (name,)):
@@ -100,14 +106,14 @@ def to_relay(
 ) -> Options:
     """Return the options that point a channel with the `old` options at a node of the relay.
 
-    Without a `login`, the channel keeps its user and password. `tls` is added to its TLS settings.
-    If it `moves`, it follows the relay's other nodes too.
+    Without `login`, the channel keeps its user and password. `tls` is added to the channel's TLS
+    settings. If `moves` is set, the channel also fails over to the relay's other nodes.
     """
     user, password = login or ("", "")
     options = dialect.attach_options(node.host, node.port, user, password, tls=tls, moves=moves)
     if login is None:
         del options["USER"], options["PASSWORD"]
-    if not old and dialect.is_mariadb:  # it remembers TLS options after RESET SLAVE ALL
+    if not old and dialect.is_mariadb:  # MariaDB keeps TLS options after RESET SLAVE ALL
         has_own_defaults = dialect.version >= _VERIFIES_BY_DEFAULT
         cleared = {} if has_own_defaults else {"SSL": "0", "SSL_VERIFY_SERVER_CERT": "0"}
         options = cleared | dict.fromkeys(("SSL_CA", "SSL_CERT", "SSL_KEY"), "''") | options
@@ -115,7 +121,7 @@ def to_relay(
         options.setdefault(FAILOVER, "0")
     for name in ("AUTO_POSITION", FAILOVER):
         if name in old and old[name] == options.get(name):
-            del options[name]  # MySQL would demand that the applier is stopped too
+            del options[name]  # setting this option would require stopping the applier
     if old.get("PUBLIC_KEY_PATH", "''") != "''":
         options["PUBLIC_KEY_PATH"] = "''"  # that file has the key of the former upstream
     if float(old.get("HEARTBEAT_PERIOD", 0)):
@@ -126,7 +132,9 @@ def to_relay(
 def restoring(
     dialect: Dialect, old: Mapping[str, str], new: Mapping[str, str], position: tuple[str, int]
 ) -> Options:
-    """Return the options that undo the `new` ones. A channel by file continues at `position`."""
+    """Return the options that revert the `new` options to the `old` values. A channel that
+    replicates by file and position continues at `position`.
+    """
     options = {name: old[name] for name in (*new, "HEARTBEAT_PERIOD") if name in old}
     if FAILOVER in new:
         options.setdefault(FAILOVER, "0")

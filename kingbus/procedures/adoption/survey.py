@@ -1,4 +1,6 @@
-"""Reads everything on which the move of a server depends. Changes nothing."""
+"""Reads all the state on which moving a server under the relay depends. This module changes nothing
+at any server.
+"""
 
 import time
 from contextlib import closing, suppress
@@ -36,11 +38,11 @@ _POLL_SECONDS: Final = 0.05
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
-    """A server, its channels and the relay, read in this order.
+    """The observed state of a server, its replication channels and the relay, read in this order.
 
     `foreign` are the server's transactions that neither the relay nor its source has. `purged` are
-    those that the relay can no longer send. The sets of tables are None where they were not needed,
-    or could not be read.
+    the transactions that the relay can no longer send. The sets of tables are None if they were not
+    needed or could not be read.
     """
 
     facts: Facts
@@ -50,7 +52,9 @@ class Survey:
     foreign: GtidSet = field(default_factory=GtidSet)
     purged: GtidSet = field(default_factory=GtidSet)
     position: Position | None = None
-    """MariaDB: where the server would continue. None if only draining its relay log can tell."""
+    """On MariaDB, the GTID position from which the server would continue. None if the position is
+    known only after the relay log has been applied.
+    """
     acknowledges: bool = False
     """Whether the server is a semi-sync replica."""
     is_strict: bool = False
@@ -60,7 +64,7 @@ class Survey:
 
 
 class Surveyor:
-    """Makes surveys of one server. All methods block, and raise KingbusErrors."""
+    """Collects a `Survey` of one server. All methods block and raise KingbusError."""
 
     def __init__(self, member: Member, relay: Relay, account: Account, channel: str) -> None:
         self._member = member
@@ -85,7 +89,8 @@ class Surveyor:
         if facts.dialect.is_mariadb:
             position = self.position(server, kept.link if kept else None, known)
             had.update(GtidSet.parse(str(position or "")))
-        # The relay may be about to get what the server has had from the source a moment earlier.
+        # The server may have received transactions from the source a moment before the relay, so
+        # wait for the relay.
         relay = self._await_relay(facts, had.only(known.uuids()), relay)
         status = self._member.api.get_binlog_server_nodes(channel=self._channel)
         purged = GtidSet.parse(status.get("purged_gtid_set", str(relay.purged)))
@@ -110,7 +115,9 @@ class Surveyor:
         )
 
     def at_position(self, survey: Survey, position: Position) -> Survey:
-        """Bring a survey up to the position at which a MariaDB replica has halted since."""
+        """Return the survey updated to the GTID position at which a MariaDB replica has stopped
+        since.
+        """
         relay = self._await_relay(
             survey.facts,
             GtidSet.parse(str(position)).only(survey.history.gtids.uuids()),
@@ -120,7 +127,9 @@ class Surveyor:
         return replace(survey, position=position, relay=relay, history=history)
 
     def _ask_source(self, source: Server, relay: RelayState) -> tuple[bool, GtidSet, str]:
-        """Return whether the source answers, its GTIDs with those of the relay, and its place."""
+        """Return whether the source answers, the union of its GTIDs and the relay's, and the
+        source's own host name and port.
+        """
         known = relay.executed.subtract(relay.given_up)
         try:
             return True, known.union(executed_at(source)), place_of(source)
@@ -140,9 +149,9 @@ class Surveyor:
     def position(
         self, server: Server, link: ReplicaStatus | None, known: GtidSet
     ) -> Position | None:
-        """Find the GTID position from which a MariaDB server must continue; see `Survey`.
+        """Find the GTID position from which a MariaDB server must continue; see `Survey.position`.
 
-        `link` is its channel for the source's transactions, if it has one.
+        `link` is the server's channel for the source's transactions, if it has such a channel.
         """
         applied, with_log = _mariadb_positions(server, known)
         if link is not None and not link.is_by_gtid:
@@ -152,10 +161,11 @@ class Surveyor:
     def _position_by_file(
         self, link: ReplicaStatus, applied: Position, known: GtidSet
     ) -> Position | None:
-        """Ask a channel's upstream which GTID position its file position is.
+        """Ask a channel's upstream server to convert the channel's file position to a GTID
+        position.
 
-        `gtid_slave_pos` does not tell. Whenever such a channel connects, MariaDB sets that variable
-        to what has been received, although the applier may be far behind.
+        `gtid_slave_pos` cannot be used. Whenever a channel without GTIDs connects, MariaDB sets
+        that variable to the received position, although the applier may be far behind.
         """
         with (
             suppress(ServerError),

@@ -1,7 +1,9 @@
-"""Estimates how long a replica needs for what it has received and not yet applied. Pure.
+"""Estimates how long a replica needs to apply the transactions in its relay log. This module does
+no I/O.
 
-`Seconds_Behind_Source` only tells how old the transaction is that the replica applies now. After a
-burst of writes it reads a few seconds, although the rest may take minutes.
+`Seconds_Behind_Source` gives only the age of the transaction that the replica is applying now.
+After a burst of writes it shows a few seconds, although the remaining transactions may take
+minutes.
 """
 
 from collections import deque
@@ -16,13 +18,15 @@ MEASURE_SECONDS: Final = 5.0
 
 
 class Backlog:
-    """Follows one replica from look to look."""
+    """Measures the apply rate of one replica over successive polls."""
 
     def __init__(self) -> None:
         self._applied: deque[tuple[float, int]] = deque()
 
     def seconds(self, facts: Facts, now: float) -> int:
-        """Take in a look, and return the estimate; 0 if there is no backlog or no rate yet."""
+        """Record a poll of the replica, and estimate the seconds needed to apply its backlog.
+        Return 0 if there is no backlog or no measured rate yet.
+        """
         received = facts.executed.copy()
         for link in facts.links:
             received.update(link.received or GtidSet())

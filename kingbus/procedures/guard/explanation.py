@@ -13,14 +13,18 @@ from kingbus.procedures.member import Member
 
 REPEAT_SECONDS: Final = 1.0
 ANSWER_SECONDS_MAX: Final = 30.0
-"""This is long, because after a timeout the client that the promotion shares may change members."""
+"""The timeout for sending the reasons. It is long because a timeout could make the API client,
+which the promotion shares, switch to another member.
+"""
 
 
 @contextmanager
 def explaining(member: Member, channel: str, body: ExplainChoice) -> Iterator[None]:
-    """Send the reasons from a thread, every second while the block runs and once after it.
+    """Send the reasons for a guard's choice to the leader from a background thread, every second
+    while the block runs and once afterwards.
 
-    The repetition is for a new leader, in case the last one has died before it wrote the journal.
+    The repetition informs a new leader, in case the previous leader died before it wrote the
+    journal.
     """
     ended = threading.Event()
 
@@ -38,7 +42,9 @@ def explaining(member: Member, channel: str, body: ExplainChoice) -> Iterator[No
 
 
 def _send(member: Member, channel: str, body: ExplainChoice) -> bool:
-    """Send the reasons once. Return false if the member or the leader is too old for them."""
+    """Send the reasons once. Return False if the member or the leader runs a version that does not
+    accept them.
+    """
     try:
         member.api.post_binlog_syncer_guard_reasons(
             body, channel=channel, seconds=ANSWER_SECONDS_MAX

@@ -1,6 +1,7 @@
-"""What a guard does next: `decide` for the failover, `tend` for each server. Pure.
+"""Decides what a guard does next: `decide` covers the failover, and `tend` covers each server. This
+module does no I/O.
 
-The first rule that matches counts. Each procedure checks everything again, and the leader refuses a
+The first rule that matches wins. Each procedure checks everything again, and the leader refuses a
 guard's promotion unless the source is lost and its commits were safe.
 """
 
@@ -32,15 +33,19 @@ class Do(Enum):
     FENCE = auto()
     REJOIN = auto()
     MOVE = auto()
-    """Point a replica that cannot reach its node at another one."""
+    """Point a replica that cannot reach its node at another node."""
     NOTE_START = auto()
-    """Record that it has taken up its role since its start. Later changes are an operator's."""
+    """Record that the server has assumed its role since its last start. Later changes at the server
+    are attributed to an operator.
+    """
     NOTE_WIPE = auto()
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """`target` is the candidate. `why` is the reason that a lost source is not replaced."""
+    """A guard's decision about the failover. `target` is the candidate to promote, and `why` is the
+    reason why a lost source is not replaced.
+    """
 
     do: Do
     target: str = ""
@@ -55,7 +60,9 @@ def decide(
     is_patient: bool = False,
     failed: Collection[str] = (),
 ) -> Action:
-    """Decide on the failover. `failed` are the candidates whose promotion has just failed."""
+    """Decide whether to promote a candidate, call off a promotion, or keep watching. `failed` lists
+    the candidates whose promotion has just failed.
+    """
     record = view["promotion"]
     state, begun = (record["state"], record["candidate"]) if record else ("", "")
     is_lost = view["reach"] == "lost"
@@ -66,12 +73,12 @@ def decide(
         return Action(Do.WATCH, why=obstacle if is_lost else "")
     if state == SWITCHED and not is_lost and begun not in failed:
         return Action(Do.PROMOTE, begun)
-    if state == SWITCHED and ready:  # the candidate has died, or cannot be opened
+    if state == SWITCHED and ready:  # the candidate died, or cannot be made writable
         return Action(Do.PROMOTE, ready[0])
     if state == BEGUN and is_lost and begun in ready:
         return Action(Do.PROMOTE, begun)
     if state == CALLING_OFF or (state == BEGUN and view["reach"] != "unknown"):
-        return Action(Do.CALL_OFF)  # refused while somebody is still at work
+        return Action(Do.CALL_OFF)  # refused while the promotion is still running
     if not is_lost:
         return Action(Do.WATCH)
     if not ready:
@@ -84,7 +91,9 @@ def decide(
 def choose(
     view: GuardViewData, judgements: Sequence[Judgement], *, cool_down: float
 ) -> tuple[list[str], str]:
-    """The candidates that would replace the source now, the best first; or else the obstacle."""
+    """Return the candidates that could replace the source now, the best first. If there are none,
+    the second value says why.
+    """
     since = view["seconds_since_failover"]
     if view["obstacle"]:
         return [], view["obstacle"]
@@ -123,9 +132,13 @@ def tend(
     ours: frozenset[str],
     before: Facts | None = None,
 ) -> Do:
-    """Decide on one server. `ours` name the relay and its sources; `before` is the last look."""
+    """Decide which step keeps one server in its recorded role.
+
+    `ours` contains the addresses and identities of the relay and its sources. `before` is the
+    server's state at the previous poll.
+    """
     record = view["promotion"]
-    if entry.identity not in {"", facts.uuid}:  # a stranger
+    if entry.identity not in {"", facts.uuid}:  # another server now has this address
         return Do.WATCH
     if entry.role == SEEDING or entry.is_wiped or facts.is_in_group:
         return Do.WATCH
@@ -142,7 +155,7 @@ def tend(
         do = Do.WATCH
     else:
         do = _tend_replica(entry, facts, ours)
-        # Only while the source is well, so that a move does not hold up a failover.
+        # Move a replica only while the source is healthy, so that the move cannot delay a failover.
         may_move = view["reach"] == "heard" and not (is_promoting or entry.held)
         links = [link for link in stuck_links(facts) if link.address != view["source"]]
         if do is Do.WATCH and may_move and any(leads_to(link, ours) for link in links):
@@ -164,11 +177,11 @@ def _tend_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do:
     is_found_in_use = facts.is_writable and not entry.started
     if view.get("semi_sync") and not is_found_in_use and _lacks_protection(facts):
         return Do.PROTECT
-    if view["reach"] != "heard":  # the relay pulls only from a source that has all its commits
+    if view["reach"] != "heard":  # the relay pulls only from a source that has lost no commits
         return Do.WATCH
     if facts.is_writable or read_only.is_operators(entry, facts):
         return Do.NOTE_START if is_new_start else Do.WATCH
-    if entry.suspect:  # it may have lost rows in a crash, although it has all GTIDs
+    if entry.suspect:  # the server may have lost rows in a crash, although it has all GTIDs
         return Do.WATCH
     is_told = "semi_sync" in view  # a leader of 0.3.0 does not say whether commits must wait
     return Do.OPEN if is_told and not facts.loading else Do.WATCH
@@ -186,9 +199,11 @@ def _is_standby(view: GuardViewData, facts: Facts) -> bool:
 
 def _tend_lost_source(entry: Instance, facts: Facts) -> Do:
     if entry.started not in {0, facts.started}:
-        # A rewind empties the set for a moment too, but records the start first.
+        # An empty GTID set after a restart means a wipe. A rewind also empties the set for a
+        # moment, but records the start time first.
         return Do.REJOIN if facts.executed else Do.NOTE_WIPE
-    # A rejoin waits for a load. This one is a client's, from its time as the source.
+    # A rejoin waits until a data import has ended. But this session is an application that is still
+    # writing to the old source, so fence the server.
     is_in_use = facts.loading and facts.is_writable and facts.executed != facts.purged
     return Do.FENCE if is_in_use else Do.REJOIN
 
@@ -217,7 +232,9 @@ def _tend_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
 
 
 def stuck_links(facts: Facts) -> list[ReplicaStatus]:
-    """The running channels that cannot reach their only address, and can safely be moved now."""
+    """List the running channels that cannot reach their only source address, and can safely be
+    moved to another node now.
+    """
     dialect = facts.dialect
     if dialect.has_source_lists or facts.backup_lock or facts.is_applier_blocked:
         return []
@@ -229,13 +246,16 @@ def stuck_links(facts: Facts) -> list[ReplicaStatus]:
 
 
 def _was_reset(before: Facts, facts: Facts) -> bool:
-    """Whether a running server's GTIDs were reset or set by hand, as for loading a dump."""
+    """Return whether a running server's GTIDs were reset or set by hand, as happens when a dump is
+    loaded.
+    """
     if (before.uuid, before.started) != (facts.uuid, facts.started):
         return False
     if beyond(facts, before.executed, facts.executed):  # a rewind removes only its own
         had, has = (written_by_others(each.uuid, each.executed) for each in (before, facts))
         return has < had or not facts.executed
-    # A dump sets the GTIDs at once, so no look may have seen them missing.
+    # Loading a dump resets and sets the GTIDs in quick succession, so no poll may have seen them
+    # missing.
     is_stopped = bool(before.links) and not any(link.applies for link in facts.links)
     is_set = before.purged != facts.purged == facts.executed
     return is_stopped and is_set and "super_read_only" not in facts.guards

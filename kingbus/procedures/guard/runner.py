@@ -1,4 +1,6 @@
-"""A guard's loop: reports to the leader, asks `rule`, and runs the procedure that it names."""
+"""The main loop of a guard, which reports to the leader, asks the module `rule` what to do, and
+runs the chosen procedure.
+"""
 
 import threading
 import time
@@ -39,8 +41,10 @@ _NOT_ALLOWED: Final = frozenset({400, 401, 403, 404, 405})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuardOptions:
-    """`promotion` and `rejoin` lack only the server's address. Without `candidates`, the record
-    says which servers may be promoted.
+    """The settings of a guard.
+
+    `promotion` and `rejoin` are complete except for the server's address. If `candidates` is empty,
+    the relay's record of instances says which servers may be promoted.
     """
 
     name: str
@@ -77,9 +81,13 @@ class Guard:
         self._unrecorded = list(options.candidates)
         self._view: GuardViewData | None = None
         self._idle_until = 0.0
-        """Until when the watchers may act on the view."""
+        """The monotonic time until which the watcher threads may act on the leader's latest
+        view.
+        """
         self._lost: tuple[str, float] | None = None
-        """The source that is lost, and since when."""
+        """The address of the lost source, and the monotonic time at which this guard first saw it
+        lost.
+        """
         self._failed: dict[str, float] = {}
         """When the promotion of each candidate may be tried again."""
         self._said: dict[str, str] = {}
@@ -87,7 +95,9 @@ class Guard:
         self._ended = threading.Event()
 
     def run(self) -> None:
-        """Watch until KeyboardInterrupt. Raises AdminApiError if the relay does not let it in."""
+        """Watch the channel until KeyboardInterrupt. Raises AdminApiError if the relay rejects the
+        guard's first report.
+        """
         try:
             while self._crash is None:
                 self._turn()
@@ -132,7 +142,7 @@ class Guard:
         except AdminApiError as error:
             if self._view is None and error.status in _NOT_ALLOWED:
                 raise
-            self._lost = None  # it may answer while this guard cannot know
+            self._lost = None  # the source may return while this guard cannot see it
             self._say("relay", f"the relay: {error.explain()}")
             self._note_absence()
             if error.status in _NOT_ALLOWED or not outlasts(self._member, error):
@@ -142,7 +152,9 @@ class Guard:
             time.sleep(LOOK_SECONDS)
 
     def _check_address(self, address: str) -> None:
-        """Raise UnapprovedAddressError unless this guard may log in there. For any thread."""
+        """Raise UnapprovedAddressError unless this guard may log in at `address`. Any thread may
+        call this method.
+        """
         if self._view is None or not self._is_approved(self._view, address):
             raise UnapprovedAddressError(
                 f"the guard does not log in at {address}, which no administrator has approved",
@@ -151,7 +163,7 @@ class Guard:
 
     def _is_approved(self, view: GuardViewData, address: str) -> bool:
         approved = view.get("approved")
-        if approved is None:  # a leader of 0.4.0, all of whose record counts as approved
+        if approved is None:  # with a leader of 0.4.0, all recorded addresses are approved
             approved = list(self._entries(view))
             if record := view["promotion"]:
                 approved += [record["candidate"], record["replaces"]]
@@ -159,7 +171,9 @@ class Guard:
         return address in approved or address in self._options.candidates
 
     def _with_approval(self, view: GuardViewData) -> GuardViewData:
-        """Add an obstacle if the guard may not log in at the source, and so cannot fence it."""
+        """Return the view, with an obstacle to failover added if the guard may not log in at the
+        source and so cannot fence it.
+        """
         source = view["source"]
         if view["obstacle"] or not source or self._is_approved(view, source):
             return view
@@ -167,26 +181,30 @@ class Guard:
         return view | {"obstacle": why}
 
     def _with_testimony(self, view: GuardViewData) -> GuardViewData:
-        """Tell the relay if its log may be wrong that commits are safe; see `witness`.
+        """Warn the relay if this guard has reason to think that commits are not safe; see
+        `witness`.
 
-        Returns the view to decide by, which has that doubt as an obstacle.
+        Returns the view on which to base decisions, with that reason added as an obstacle to
+        failover.
         """
         source, now = view["source"], time.time()
         for watcher in self._watchers.values():
             watcher.is_relay_away = False
         doubt = self._testimony.about(source).doubt(now, view.get("seconds_since_outage"))
-        if doubt and view.get("semi_sync", True):  # a leader of 0.3.0 does not say
+        if doubt and view.get("semi_sync", True):  # a leader of 0.3.0 omits this field
             self._tell(view, doubt)
             obstacle = view["obstacle"] or f"confirmed commits are not safe: {doubt}"
             return view | {"obstacle": obstacle}
-        if not doubt:  # an exit could tell the relay now
+        if not doubt:  # the relay is up, so `semi-sync off` can notify it directly
             self._testimony.change(source, lambda each: each if each.seen else each.settled(now))
         elif view["reach"] == "heard":
             self._testimony.change(source, lambda each: each.settled(now))
         return view
 
     def _tell(self, view: GuardViewData, doubt: str) -> None:
-        """Have the relay store a doubt, and forget it here once that is done. For any thread."""
+        """Record in the relay's log why commits may not be safe, and then clear the guard's own
+        copy of that reason. Any thread may call this method.
+        """
         source, now = view["source"], time.time()
         try:
             self._member.api.put_binlog_syncer_unsafe(
@@ -195,14 +213,17 @@ class Guard:
                 seconds=ANSWER_SECONDS_MAX,
             )
         except AdminApiError as error:
-            # A leader of 0.4.0 cannot store it, but judges for itself once it hears the source.
+            # A leader of version 0.4.0 cannot store the reason, but checks semi-sync itself once it
+            # reaches the source.
             is_too_old = error.status in _NOT_ALLOWED or error.code == NO_SUCH_OPERATION
             if not (is_too_old and view["reach"] == "heard"):
                 return
         self._testimony.change(source, lambda each: each.settled(now))
 
     def _note_absence(self) -> None:
-        """Have the source watched without the relay, and keep a doubt for a restart."""
+        """Tell the watchers that the relay is unreachable, and save any evidence of unsafe commits
+        so that it survives a restart of the guard.
+        """
         for watcher in self._watchers.values():
             watcher.is_relay_away = True
         try:
@@ -213,7 +234,9 @@ class Guard:
             )
 
     def _follow(self, view: GuardViewData) -> None:
-        """Record the candidates, and start a watcher for each new instance."""
+        """Adopt the leader's new view: start a watcher for each new instance, and record the
+        configured candidates at the relay.
+        """
         self._view = view
         for entry in self._entries(view).values():
             if entry.address not in self._watchers:
@@ -239,7 +262,9 @@ class Guard:
                 self._say("record", f"the candidates are not recorded: {error.explain()}")
 
     def _entries(self, view: GuardViewData) -> dict[str, Instance]:
-        """The record, completed with what older members cannot store."""
+        """Return the recorded instances by address, adding the entries that members of older
+        versions cannot store.
+        """
         found = {each["address"]: Instance.of(each) for each in view.get("instances", ())}
         for address in view["awaiting_rejoin"]:
             found.setdefault(
@@ -254,7 +279,9 @@ class Guard:
         return found
 
     def _watch(self, watcher: Watcher) -> None:
-        """The thread of one watcher. A bug there ends the guard."""
+        """Run one watcher in its own thread. An unexpected exception in this thread ends the
+        guard.
+        """
         due_at, last = 0.0, None
         try:
             while not self._ended.wait(REPORT_SECONDS) and (view := self._view) is not None:
@@ -274,7 +301,9 @@ class Guard:
             self._crash = error
 
     def _may_act(self, view: GuardViewData) -> bool:
-        """Whether the leader has just confirmed this view, and this guard is not promoting."""
+        """Return whether a watcher may act on `view`: the leader must have just confirmed the view,
+        and this guard must not be promoting.
+        """
         latest = self._view or view
         keys = "source", "promotion", "maintenance_until"
         is_same = all(latest.get(key) == view.get(key) for key in keys)
@@ -291,10 +320,13 @@ class Guard:
         return time.monotonic() - self._lost[1] if self._lost else 0.0
 
     def _judgements(self, view: GuardViewData) -> list[Judgement]:
-        """Judge all instances, in the order of preference."""
+        """Judge each instance's fitness for promotion, and return the results in order of
+        preference.
+        """
         entries, named = self._entries(view), self._options.candidates
         found = [entries.pop(each) for each in named if each in entries]
-        # The others are judged too, because their versions matter.
+        # Instances that are not named as candidates are judged too, because their server versions
+        # matter.
         found += [replace(each, may_promote=False) if named else each for each in entries.values()]
         return [self._watchers[each.address].sight.judged(each) for each in found]
 
@@ -304,7 +336,8 @@ class Guard:
             candidate, why = self._readiness(self._view)
             body |= {"source": self._view["source"], "candidate": candidate}
             body["obstacle"] = plain(why, 3000)
-            if "instances" in self._view and not self._said.get("relay"):  # 0.3.0 refuses them
+            # version 0.3.0 refuses `facts`
+            if "instances" in self._view and not self._said.get("relay"):
                 sights = {each: self._watchers[each].sight for each in self._entries(self._view)}
                 body["facts"] = {
                     address: sight.facts.to_json() if sight.facts else None
@@ -316,13 +349,17 @@ class Guard:
         )
 
     def _readiness(self, view: GuardViewData) -> tuple[str, str]:
-        """The candidate that would be promoted, or else the obstacle."""
+        """Return the candidate that would be promoted now, or else "" and the obstacle to a
+        failover.
+        """
         return rule.readiness(view, self._judgements(view), cool_down=self._options.cool_down)
 
     def _reasons(
         self, chosen: str, view: GuardViewData, judged: Sequence[Judgement], failed: Sequence[str]
     ) -> ExplainChoice:
-        """Explain a choice by the judgements from which it was made."""
+        """Build the request that tells the leader why `chosen` was preferred to the other
+        instances.
+        """
         others = [each for each in judged if each.address != view["source"]]
         excluded = dict.fromkeys(failed, "its promotion has just failed; see the guard's output")
         if named := self._options.candidates:
@@ -362,7 +399,8 @@ class Guard:
         try:
             promotion.run()
         except TakenError:
-            # Another promotion would be in the log by now, so a slow step has the server's lock.
+            # A competing promotion would be in the log by now, so a slow step must be holding the
+            # candidate's lock. Try another candidate.
             if not is_begun and self._lost_seconds(view) > self._options.patience + RETRY_SECONDS:
                 self._failed[address] = time.monotonic() + LOOK_SECONDS
             raise
@@ -382,7 +420,7 @@ class Guard:
             self._report(f"note: {note}")
 
     def _say(self, topic: str, text: str) -> None:
-        """Report a state once, when it begins."""
+        """Report `text` only if it differs from the last text for this topic."""
         if text and text != self._said.get(topic):
             self._report(text)
         self._said[topic] = text
@@ -393,7 +431,9 @@ class Guard:
         )
 
     def _leave(self) -> None:
-        """Sign off. If no guard remains, tell the cluster not to warn about that."""
+        """Tell the leader that this guard is stopping. If no guard remains, tell the cluster to
+        stop expecting a guard.
+        """
         self._ended.set()
         with suppress(KingbusError):
             if not self._ask(is_leaving=True)["guards"]:

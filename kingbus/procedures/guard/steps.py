@@ -1,4 +1,6 @@
-"""Performs the steps that `rule.tend` names, at one server or in its entry."""
+"""Performs the steps that `rule.tend` chooses, either at a server or in the relay's record of that
+server.
+"""
 
 import time
 from collections.abc import Callable, Iterator
@@ -46,9 +48,11 @@ def is_recorded(view: GuardViewData, entry: Instance) -> bool:
 
 
 def _holding(server: Server, work: Callable[[], None]) -> None:
-    """Keep the session with the lock alive during work that uses other sessions."""
+    """Run `work` while keeping the session that holds the server's named lock from timing out.
+    `work` uses other sessions.
+    """
     done = in_background(work)
-    with suppress(KingbusError):  # a rewind ends it, but nobody promotes such a server
+    with suppress(KingbusError):  # a rewind kills the session, but then nobody promotes
         while not wait([done], timeout=LOCK_SECONDS / 3).done:
             server.rows("SELECT 1")
     done.result()
@@ -68,13 +72,17 @@ class Steps:
         self.options = options
         self.may_act = may_act
         self.started = 0
-        """Stands in for the entry's `started` while the relay cannot store it."""
+        """The server's start time, kept here while the relay cannot store it in the instance's
+        `started` field.
+        """
         self.report = report
         self._failure: tuple[object, str] = None, ""
         self._retry_at = self._pause = 0.0
 
     def take(self, do: Do, view: GuardViewData, entry: Instance, facts: Facts) -> bool:
-        """Perform a step; True if it was done. A failed one is retried after a growing pause."""
+        """Perform a step, and return whether it was done. A step that has failed is retried only
+        after a growing pause.
+        """
         attempt = do, facts.started, facts.guards, view["source"]
         if attempt != self._failure[0]:
             self._retry_at = self._pause = 0.0
@@ -86,7 +94,7 @@ class Steps:
             return False
         except KingbusError as error:
             if isinstance(error, ServerRefusedError) and error.is_full:
-                return False  # a connection may be free at the next look
+                return False  # a connection may be free at the next poll
             if error.explain() != self._failure[1]:
                 undone = _UNDONE.get(do, "recorded")
                 self.report(f"{entry.address} is not {undone}: {error.explain()}")
@@ -129,7 +137,7 @@ class Steps:
             yield server
 
     def _move(self, view: GuardViewData, facts: Facts) -> None:
-        # A short wait, because the watcher's facts must stay fresh for a failover.
+        # Use a short timeout, because the watcher's observations must stay fresh for a failover.
         sources = self.member.api.get_binlog_server_nodes(channel=self.options.channel, seconds=2)
         stuck = [link.address for link in stuck_links(facts)]
         nodes = {address: attachment.next_node(sources, address) for address in stuck}
@@ -137,17 +145,19 @@ class Steps:
             why = f"it cannot reach {stuck[0]}, which is no member's listener, or the only one left"
             raise KingbusError(why)
         with self._locked() as server:
-            for link in stuck_links(look(server)):  # somebody may have moved or stopped it since
+            for link in stuck_links(look(server)):  # the channel may have changed since
                 if (node := nodes.get(link.address)) and self.may_act(view):
                     stop, change, start = attachment.moving(facts.dialect, link.name, node)
                     try:
                         server.perform([stop, change], seconds=STOP_SECONDS_MAX)
                     finally:
-                        server.ask(start)  # or it would count as stopped by hand
+                        server.ask(start)  # a stopped channel would look like an operator's choice
                     self.report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
 
     def _has_changed(self, view: GuardViewData) -> bool:
-        """Whether somebody has edited the entry since the view, such as another guard."""
+        """Return whether the server's recorded entry has changed since `view` was taken, for
+        example by another guard.
+        """
         latest = self.member.api.get_instances(channel=self.options.channel, compare=False)
         before, now = (
             [Instance.of(row) for row in rows if row["address"] == self.options.address]
@@ -160,7 +170,7 @@ class Steps:
     ) -> None:
         facts = look(server)
         if facts.started != started:
-            return  # the relay has yet to judge this further restart
+            return  # the server restarted again, and the relay has not judged that yet
         status = self.member.api.get_binlog_syncer_status(channel=self.options.channel)
         record = status["promotion"]
         is_settled = record is None or record["state"] not in OPEN
@@ -191,7 +201,7 @@ class Steps:
         try:
             rejoin.run()
         except (MaybeConfirmedError, RebuildError) as error:
-            if facts.executed == facts.purged:  # it has no transactions to keep
+            if facts.executed == facts.purged:  # the server has no transactions to keep
                 self._note(view, entry, is_wiped=True)
             else:
                 why = error.explain() if isinstance(error, RebuildError) else str(error)
@@ -212,10 +222,12 @@ class Steps:
             self.started = fields.get("started", 0)
 
     def keep_schedule(self, source: Server, view: GuardViewData) -> None:
-        """Store the source's scheduled events, which a dead one cannot tell."""
+        """Store the source's scheduled events at the relay, because they cannot be read once the
+        source is dead.
+        """
         facts, record = look(source), view["promotion"]
         if facts.guards or (record is not None and record["state"] in OPEN):
-            return  # the last step of a promotion moves them
+            return  # the last step of a promotion moves the events
         found = events.schedule_at(source, facts)
         if found is not None and found != schedule_of(view["schedule"]):
             self.member.api.put_binlog_syncer_guard(

@@ -1,4 +1,6 @@
-"""Holds a guard's `Testimony` for its threads, and keeps a doubt in a file across a restart."""
+"""Shares a guard's observations of semi-sync (`Testimony`) between its threads, and saves evidence
+of unsafe commits in a file across restarts.
+"""
 
 import json
 import threading
@@ -12,7 +14,9 @@ from kingbus.procedures.guard.witness import Testimony
 
 
 class TestimonyFile:
-    """The file exists only while the relay has yet to be told of a possible loss."""
+    """A guard's `Testimony`, backed by a file that exists only while the relay has yet to be told
+    of a possible loss of commits.
+    """
 
     def __init__(self, directory: Path, channel: str) -> None:
         self._path = directory / f"guard-doubt{'-' if channel else ''}{channel}.json"
@@ -36,7 +40,7 @@ class TestimonyFile:
                     self._path.unlink()
 
     def save(self) -> None:
-        """Write the file if there is a doubt. Raises OSError."""
+        """Write the file if the guard has evidence that must survive a restart. Raises OSError."""
         with self._lock:
             if self._present != self._stored and self._present.is_worth_keeping(time.time()):
                 self._path.write_text(json.dumps(asdict(self._present)))

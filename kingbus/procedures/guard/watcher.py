@@ -1,4 +1,4 @@
-"""Watches one server in a thread of its own, so that it never delays a failover."""
+"""Watches one server in a thread of its own, so that a slow server never delays a failover."""
 
 import time
 from contextlib import suppress
@@ -33,7 +33,9 @@ SESSION_SECONDS: Final = 10.0
 REFUSED_SECONDS: Final = 60.0
 """The longest pause after refused logins, since many of them may lock the account."""
 _VERDICT_SECONDS: Final = {"ready": 900.0, "behind": 900.0, "unfit": 60.0}
-"""How long the relay's comparison counts. Each one takes a dump."""
+"""How long the relay's comparison of a candidate is cached, by verdict. Each comparison costs a
+binlog dump at the candidate.
+"""
 _SETTINGS: Final = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'gtid_mode', 'server_id',"
     " 'require_secure_transport')"
@@ -42,7 +44,9 @@ _SETTINGS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Sight:
-    """The result of one look, and its expiry time. Without `facts` there is an `error`."""
+    """The result of one poll of a server, valid until the time `until`. If the poll failed, `facts`
+    is None and `error` says why.
+    """
 
     until: float = 0.0
     facts: Facts | None = None
@@ -50,9 +54,11 @@ class Sight:
     decision: Judgement | None = None
     ours: frozenset[str] = frozenset()
     backlog: int = 0
-    """The seconds that it needs for what it has received."""
+    """The estimated seconds that the server needs to apply its relay log."""
     suspect: str = ""
-    """The relay's answer to this look, which a view may not show yet."""
+    """Why the relay considers the server suspect after this poll. The leader's view may not show
+    that reason yet.
+    """
 
     @property
     def is_fresh(self) -> bool:
@@ -69,16 +75,18 @@ class Sight:
 
 
 def _is_refused_login(error: KingbusError) -> bool:
-    """Tell whether the server has seen a failed login, of which it may tolerate only a few."""
+    """Return whether the error is a login that the server rejected. A server may tolerate only a
+    few failed logins.
+    """
     was_tried = not isinstance(error, UnapprovedAddressError)
     return isinstance(error, ServerRefusedError) and was_tried and not error.is_full
 
 
 class Watcher:
-    """Looks at one server and tends it.
+    """Polls one server, and takes the steps that keep it in its recorded role.
 
-    Other threads may read `sight`, set `is_doubted` to have the server compared again, and set
-    `is_relay_away` while the relay does not answer.
+    Other threads may read `sight`, set `is_doubted` to have the server compared with the relay
+    again, and set `is_relay_away` while the relay does not answer.
     """
 
     def __init__(self, steps: Steps, testimony: TestimonyFile) -> None:
@@ -98,7 +106,9 @@ class Watcher:
         """The cached comparison, with its cache key and its time."""
 
     def turn(self, view: GuardViewData, entry: Instance) -> float:
-        """Look, and take one step. Returns the pause until the next turn."""
+        """Poll the server and take at most one step. Return the seconds to wait before the next
+        poll.
+        """
         began, is_source = time.monotonic(), entry.role == SOURCE
         is_dead = view["reach"] == "lost" and not view.get("lost_commits")
         if is_source and (is_dead or self.is_relay_away or not self.steps.may_act(view)):
@@ -106,7 +116,7 @@ class Watcher:
         try:
             facts = self._look_at_source(view, entry) if is_source else self._look(view, entry)
         except AdminApiError:
-            return LOOK_SECONDS  # the main loop reports it
+            return LOOK_SECONDS  # the main loop reports API errors
         except KingbusError as error:
             self.server.close()
             pause = LOOK_SECONDS
@@ -123,23 +133,26 @@ class Watcher:
         entry = replace(entry, suspect=entry.suspect or self.sight.suspect)
         do = rule.tend(view, entry, facts, self.sight.ours, self._before)
         if do is not rule.Do.NOTE_WIPE or not is_recorded(view, entry):
-            self._before = facts  # otherwise it is the evidence, until the record has the wipe
+            self._before = facts  # otherwise keep the evidence until the wipe is recorded
         if self.steps.take(do, view, entry, facts):
             return 0.0
         is_idle = facts.is_full and do is rule.Do.WATCH and facts.started == entry.started
         return FRESH_SECONDS - LOOK_SECONDS if is_idle else LOOK_SECONDS
 
     def _report_withheld(self, error: KingbusError) -> None:
-        """Report once that the guard keeps its password from this server."""
+        """Report, once, that the guard does not send its password to this server because of its
+        certificate or an unapproved address.
+        """
         is_withheld = isinstance(error, CertificateRefusedError | UnapprovedAddressError)
         if is_withheld and error.explain() != self.sight.error:
             self.steps.report(error.explain())
 
     def _witness(self, entry: Instance) -> float:
-        """Only watch a source that the relay does not hear; see `witness`. Returns the pause.
+        """Observe semi-sync at a source that the relay does not reach, without taking any step; see
+        `witness`.
 
-        Logins that hang there would use up its connections, so a new one is tried only while the
-        relay is away.
+        Returns the seconds until the next poll. Hanging logins would use up the source's
+        connections, so a new login is tried only while the relay is down.
         """
         if not (self.server.is_connected or self.is_relay_away):
             return 0.0
@@ -160,7 +173,11 @@ class Watcher:
         return LOOK_SECONDS if facts.is_full else WITNESS_SECONDS
 
     def _testify(self, entry: Instance, facts: Facts, *, is_heard: bool) -> None:
-        """Note what a look shows. The relay itself sees the settings of a source that it hears."""
+        """Update the guard's record of the source's semi-sync from one poll.
+
+        While the relay reaches the source (`is_heard`), the relay sees the settings itself, so only
+        a notice of `semi-sync off` counts as evidence of unsafe commits.
+        """
         if entry.identity not in {"", facts.uuid}:
             return
         has_notice = bool(self.server.rows(exit_notice.IS_GIVEN)[0][0])
@@ -173,7 +190,9 @@ class Watcher:
         self._testimony.change(entry.address, change)
 
     def _look_at_source(self, view: GuardViewData, entry: Instance) -> Facts:
-        """Ask as little as possible, since commits that wait for the relay block some queries."""
+        """Poll the source with as few queries as possible, since commits that wait for the relay
+        block some queries.
+        """
         self.server.known_grants = None
         facts = look(self.server, is_brief=True)
         self._testify(entry, facts, is_heard=view["reach"] == "heard")
@@ -190,7 +209,8 @@ class Watcher:
     def _look(self, view: GuardViewData, entry: Instance) -> Facts:
         if is_due := time.monotonic() >= self._renew_at:
             self._renew()
-        # A fit one needs no answer from the relay, whose leader may freeze with the source.
+        # Avoid asking the relay about a promotable server, because the relay's leader may freeze
+        # together with the source.
         is_amiss = is_due and not self.sight.judged(entry).is_promotable
         if is_amiss or self._known.source != view["source"]:
             self._known = self._relay().state()
@@ -207,7 +227,9 @@ class Watcher:
         return facts
 
     def _report_sighting(self, entry: Instance, facts: Facts, ours: frozenset[str]) -> str:
-        """Tell the relay of a restart or of new settings. Returns why the server is suspect."""
+        """Report a restart or changed settings of the server to the relay. Return why the server is
+        suspect, or "" if it is not.
+        """
         if entry.role == SEEDING or entry.identity not in {"", facts.uuid}:
             return ""
         sighting = sightings.sighting_of(facts, ours)
@@ -217,7 +239,7 @@ class Watcher:
         return suspect
 
     def _renew(self) -> None:
-        self.server.close()  # only a new login sees its own privileges change
+        self.server.close()  # a session sees changed privileges only after a new login
         self._renew_at = time.monotonic() + SESSION_SECONDS
 
     def _relay(self) -> Relay:
@@ -225,7 +247,9 @@ class Watcher:
         return Relay(self.steps.member, request)
 
     def _compare(self, view: GuardViewData, entry: Instance, facts: Facts) -> Judgement:
-        """Have the relay compare the histories, unless nothing that matters has changed."""
+        """Ask the relay to compare the server's history with its own, or return the cached result
+        if nothing relevant has changed.
+        """
         table = "global_priv" if facts.dialect.is_mariadb else "user"
         login = self.server.rows(_SETTINGS)
         with suppress(ServerRefusedError):

@@ -1,11 +1,13 @@
-"""Keeps track of whether the source can have confirmed commits behind the relay's back. Pure.
+"""Tracks whether the source may have confirmed commits without the relay's knowledge. This module
+does no I/O.
 
-While the relay is down, `semi-sync off` cannot tell it, so its log goes on saying that commits are
-safe. If the source then dies, a failover would lose every commit since. A guard therefore watches
-the source itself, and tells the relay what it has seen before it promotes anybody.
+While the relay is down, `semi-sync off` cannot notify it, so the relay's log goes on saying that
+commits are safe. If the source then dies, a failover would lose every commit since. A guard
+therefore watches the source itself, and reports its observations to the relay before it promotes a
+server.
 
-The command announces itself at the source for `NOTICE_SECONDS` before it changes anything. So a
-guard either sees the announcement, or has had no answer for that long. Times are Unix times.
+`semi-sync off` announces itself at the source for `NOTICE_SECONDS` before it changes anything. So a
+guard either sees the announcement, or has had no answer for that long. All times are Unix times.
 """
 
 from dataclasses import dataclass, replace
@@ -22,10 +24,11 @@ UNWATCHED: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Testimony:
-    """What one guard knows about the source at the address `source`.
+    """What one guard has observed about semi-sync at the source with the address `source`.
 
-    Up to `safe_until` the source has confirmed no commit without the relay; 0 if the guard knows
-    nothing yet. `started` is the source's start time then. `seen` is why it may have done so since.
+    Up to the time `safe_until`, the source has confirmed no commit without the relay; 0 means that
+    the guard knows nothing yet. `started` is the source's start time as of `safe_until`. `seen`
+    says why the source may have confirmed such commits since.
     """
 
     source: str = ""
@@ -34,31 +37,42 @@ class Testimony:
     seen: str = ""
 
     def after_look(self, facts: Facts, now: float, *, has_notice: bool) -> "Testimony":
-        """Take in a look at the source. `has_notice` says that `semi-sync off` is at work there."""
+        """Return the testimony updated with a poll of the source. `has_notice` means that
+        `semi-sync off` is running there.
+        """
         holds = facts.semi_sync is not None and facts.semi_sync.holds_commits
         if has_notice or (facts.is_writable and not holds):
             return replace(self, seen=SWITCHED_OFF)
-        # Nobody switches semi-sync on again without the relay, but a restart may do so.
+        # Without the relay, only a restart can switch semi-sync on again. So if it is on and the
+        # source has not restarted, it was on throughout.
         if (holds and facts.started == self.started) or self._is_continuous(now):
             return replace(self, safe_until=now, started=facts.started)
         return self
 
     def after_refusal(self, now: float) -> "Testimony":
-        """Take in that nothing listens at the source's address."""
+        """Return the testimony updated with the observation that nothing listens at the source's
+        address.
+        """
         return replace(self, safe_until=now) if self._is_continuous(now) else self
 
     def doubt(self, now: float, seconds_since_outage: float | None) -> str:
-        """Say why the relay's log may be wrong about the source's commits; "" if it is not."""
+        """Return why the relay's log may be wrong that commits are safe, or "" if there is no such
+        reason.
+        """
         if self.seen or not self.safe_until or seconds_since_outage is None:
             return self.seen
         return UNWATCHED if self.safe_until + NOTICE_SECONDS < now - seconds_since_outage else ""
 
     def settled(self, now: float) -> "Testimony":
-        """Start anew, because the relay answers and knows all that this guard knows."""
+        """Return a testimony that starts afresh at `now`, for use once the relay knows everything
+        that this guard has observed.
+        """
         return replace(self, safe_until=now, seen="")
 
     def is_worth_keeping(self, now: float) -> bool:
-        """Tell whether a guard that restarts now would have to know this."""
+        """Return whether this testimony must be saved so that it survives a restart of the
+        guard.
+        """
         return bool(self.seen) or not self._is_continuous(now)
 
     def _is_continuous(self, now: float) -> bool:

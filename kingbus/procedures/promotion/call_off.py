@@ -1,7 +1,8 @@
-"""Calls a promotion off, and leaves the servers as it found them.
+"""Calls off a promotion, and restores the servers to their earlier state.
 
-The log decides: once it says `calling-off`, the relay can no longer change to the candidate. The
-record has how the old source was, so anybody can do this, not only the command that began.
+The relay's log is authoritative: once it says `calling-off`, the relay can no longer switch to the
+candidate. The promotion's record holds the old source's earlier settings, so any command can call
+the promotion off, not only the command that began it.
 """
 
 from collections.abc import Callable
@@ -33,7 +34,7 @@ from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, OPEN, SWITCH
 from kingbus.texts import shell_word
 
 LOCK: Final = "kingbus_promotion"
-"""Held at the candidate by whoever promotes it."""
+"""The named lock that a command or guard holds at the candidate while promoting it."""
 _RESTORE_LOCK: Final = "kingbus_call_off"
 _RESTORE_WAIT_SECONDS: Final = 8
 LOGIN_SECONDS: Final = 2.0
@@ -47,7 +48,9 @@ def call_off(
     *,
     only_if_abandoned: bool = False,
 ) -> list[str]:
-    """Call off the open promotion, and return notes. Raises KingbusErrors."""
+    """Call off the unfinished promotion, and return notes for the operator. Raises KingbusError on
+    failure.
+    """
     data = member.api.get_binlog_syncer_status(channel=channel).get("promotion")
     if data is None or data["state"] not in OPEN:
         report("no promotion is under way")
@@ -84,7 +87,9 @@ def call_off(
 
 
 def _may_be_at_work(candidate: Server, relay: Relay) -> bool:
-    """Whether a promotion may still run. If only this host lacks the way there, it cannot tell."""
+    """Return whether a command may still be running the promotion. If the candidate answers the
+    relay but not this host, assume so.
+    """
     try:
         return not candidate.holds(LOCK)
     except ServerLostError:
@@ -102,16 +107,17 @@ def restore(
     reopened: Callable[[str], None],
     suspect: Callable[[Server, Facts], str],
 ) -> list[str]:
-    """Undo what the promotion did, and return notes about servers that do not answer.
+    """Undo the promotion's changes at the servers, and return notes about servers that could not be
+    restored.
 
     `confirm` raises if another promotion has begun since. `reopened` receives the address of each
-    server that is writable again, and `suspect` says why a server may have lost rows. Raises
-    ServerError if a server refuses, so that the record stays open for another attempt.
+    server that is writable again, and `suspect` returns why a server may have lost rows. Raises
+    ServerError if a server refuses, so that the promotion stays unfinished for another attempt.
     """
     notes = []
     for before in record.fenced:
         if relay.is_changed and before.address == relay.former:
-            continue  # the relay had left it before the promotion began
+            continue  # the relay had left this source before the promotion began
         is_former = before.address == relay.former
         if is_former and relay.is_rolled_back:
             notes.append(f"{before.address} stays read-only: it has lost transactions")
@@ -131,9 +137,10 @@ def restore(
 
 
 def _claim(server: Server, confirm: Callable[[], None]) -> None:
-    """Keep a caller that was paused from undoing a later promotion.
+    """Take the call-off lock at the server, and check that no later promotion has begun.
 
-    While it has the lock nobody else ends the call-off, and a long pause ends its session.
+    This keeps a caller that was suspended from undoing a later promotion. While the caller holds
+    the lock, nobody else completes the call-off, and a long suspension ends the caller's session.
     """
     if not server.holds(_RESTORE_LOCK, seconds=_RESTORE_WAIT_SECONDS):
         raise TakenError(f"somebody else is calling the promotion off at {server.address}")
@@ -173,7 +180,9 @@ def _reopen(
 def _resume(
     candidate: Server, record: Record, relay: RelayState, report: Callable[[str], None]
 ) -> None:
-    """Let the candidate go on as a replica. It keeps a channel that it got to catch up."""
+    """Return the candidate to its work as a replica. A temporary channel that was added for
+    catching up is kept.
+    """
     state = look(candidate)
     if state.semi_sync is not None and state.semi_sync.is_enabled and not record.had_semi_sync:
         candidate.perform(statements.switching_off(state))

@@ -1,4 +1,6 @@
-"""What refuses a promotion. Pure, and asked before every step, so before the first one too."""
+"""The checks that refuse a promotion. They do no I/O, and run before every step, including the
+first.
+"""
 
 from collections.abc import Iterator
 from typing import Final
@@ -36,10 +38,12 @@ def check(scene: Scene) -> None:
     """Raise PromotionError if the promotion must not go on."""
     old, relay = scene.old, scene.relay
     check_candidate(scene)
-    # A source that an earlier promotion could not open is given up only for a close candidate.
+    # If an earlier promotion could not make its candidate writable, abandon that server only for a
+    # candidate that has nearly caught up.
     is_given_up = scene.abandons and (scene.verdict.seconds_behind or 0) <= CLOSE_SECONDS
     is_back = relay.status == "running" and not (relay.is_changed or is_given_up)
-    # Even a read-only one is better than a candidate that may need minutes: a guard opens it.
+    # A source that is back, even read-only, is better than a candidate that may need minutes to
+    # catch up, since a guard makes the source writable.
     if scene.by_guard and is_back and old.state is not None and not _stays_closed(scene):
         raise PromotionError(f"the relay reaches {relay.source} again")
     if _would_hide_restart(scene):
@@ -70,16 +74,18 @@ def check(scene: Scene) -> None:
 
 
 def _stays_closed(scene: Scene) -> bool:
-    """Tell whether the old source is read-only and suspect, so that no guard would open it."""
+    """Return whether the old source is read-only and suspect, so that no guard would make it
+    writable.
+    """
     return scene.is_old_suspect and scene.old.state is not None and not scene.old.state.is_writable
 
 
 def _would_hide_restart(scene: Scene) -> bool:
-    """Tell whether a fence would let a later call-off make a suspect source writable.
+    """Return whether a fence would let a later call-off make a suspect source writable.
 
-    The record says that the source was writable, but the source has restarted read-only since.
-    After a fence, a call-off would take that read-only for the promotion's own. A new promotion
-    records the source as it is now.
+    This happens if the record says that the source was writable, but the source has since restarted
+    read-only. After a fence, a call-off would assume that the promotion had set read-only, and undo
+    it. A new promotion records the source's current state instead.
     """
     old, record = scene.old, scene.relay.promotion
     if not scene.is_old_suspect or old.state is None or record is None or record.state != BEGUN:
@@ -90,13 +96,14 @@ def _would_hide_restart(scene: Scene) -> bool:
 
 
 def check_candidate(scene: Scene) -> None:
-    """Raises PromotionError if the candidate is unfit, whatever has become of the old source."""
+    """Raise PromotionError if the candidate is unfit, regardless of the old source's state."""
     new = scene.new
     if new.unlogged and scene.upstreams and not is_in_use(scene):
-        _, reason, hint = unlogged(new)  # the relay would never get the rest of their changes
+        _, reason, hint = unlogged(new)  # the relay would miss the upstreams' last changes
         raise PromotionError(reason, hint=hint)
     ours = frozenset(link.address for link in our_links(scene))
-    # The leader checks the rest of the entry when the promotion begins.
+    # The leader checks the other fields of the candidate's recorded entry when the promotion
+    # begins.
     entry = Instance(
         address=new.address, identity=new.uuid, may_promote=True, suspect=scene.suspect
     )
@@ -106,9 +113,11 @@ def check_candidate(scene: Scene) -> None:
 
 
 def _waived(scene: Scene) -> Iterator[Flaw]:
-    """The flaws that this run repairs or waits out, or that no longer matter."""
+    """Yield the candidate's flaws that do not block this promotion, because the run repairs them,
+    waits for them to pass, or is unaffected.
+    """
     old, record = scene.old.state, scene.relay.promotion
-    yield Flaw.STOPPED  # it starts, stops and adds channels itself
+    yield Flaw.STOPPED  # the promotion starts, stops and adds channels itself
     if not scene.by_guard:
         yield from (Flaw.BLOCKED, Flaw.RESTORED)
     if required_semi_sync(scene) is None:

@@ -1,4 +1,6 @@
-"""What a promotion leaves for the operator to do. Pure."""
+"""Builds the notes that tell the operator what is left to do after a promotion. This module does no
+I/O.
+"""
 
 from kingbus.procedures.promotion.scene import Scene, other_links
 from kingbus.procedures.shared.observations import Old, Reach
@@ -9,7 +11,11 @@ from kingbus.source.choice.fitness import named
 
 
 def after_restart(new: Facts, origin: str | None) -> list[str]:
-    """A persisted value takes precedence over the configuration."""
+    """Return a note if the new source would be read-only again after a restart.
+
+    `origin` names the file that sets `read_only`, if known. A persisted value takes precedence over
+    the configuration file.
+    """
     if origin is None and new.persisted and new.persisted >= new.guards - {"read_only"}:
         return []
     setting = f"read_only in {origin}" if origin else "a read_only in its configuration"
@@ -18,7 +24,9 @@ def after_restart(new: Facts, origin: str | None) -> list[str]:
 
 
 def at_the_end(scene: Scene, account: Account) -> list[str]:
-    """About the candidate's other channels, and about the servers that it has replaced."""
+    """Return the final notes about the candidate's other channels and about the servers that it has
+    replaced.
+    """
     notes = [
         f"{scene.new.address} still replicates from {link.address}, which is not a source of the "
         "relay"

@@ -12,15 +12,21 @@ from kingbus.procedures.shared.next_source import SOURCE_REFUSED, Request
 from kingbus.texts import shell_word
 
 POLL_SECONDS = 1.0
-"""The relay compares transactions for each look at the candidate."""
+"""The pause between polls of the candidate. It is long because the relay compares transactions for
+each poll.
+"""
 CLOSE_SECONDS: Final = 2
-"""A candidate that lags no more than this gets the rest while the receiver waits for it."""
+"""The largest lag at which the relay switches to a candidate. The candidate then catches up while
+the receiver waits for it.
+"""
 PULL_SECONDS_MAX = 30.0
-"""How long the hook waits for the first session with the new source."""
+"""How long the command waits for the relay's first session with the new source before it runs the
+hook.
+"""
 
 
 class RelayFailover:
-    """Checks one candidate until it is ready, and changes to it.
+    """Polls one candidate until it is ready, and then switches the relay to it.
 
     `attach` is called once if the candidate is behind and does not replicate from the relay.
     """
@@ -42,10 +48,16 @@ class RelayFailover:
         self._has_attached = False
         self._missing = ""
         self._is_unsure = False
-        """A request for the change got no answer, so it may have been made."""
+        """Whether a request to change the source got no answer, so that the change may or may not
+        have happened.
+        """
 
     def run(self) -> FailoverData:
-        """The cluster's reply. Raises KingbusErrors, and NotReadyError when the time is over."""
+        """Perform the failover and return the cluster's reply.
+
+        Raises NotReadyError if the candidate is not ready by the deadline, and KingbusError for
+        other failures.
+        """
         to = self._request.to
         try:
             self._loop.run(self._turn)
@@ -65,13 +77,14 @@ class RelayFailover:
         before, self._missing = self._missing, found["missing_gtid_set"] or ""
         if _is_due(found, before=before):
             try:
-                # The relay may have taken it by itself, or the request is repeated.
+                # The candidate may already be the source, if the relay switched by itself or this
+                # request is a retry.
                 self._reply = self._request.change(self._member.api, is_repeatable=True)
             except AdminApiError as error:
                 self._is_unsure |= error.status in {NO_REPLY, UNAVAILABLE}
                 if error.status != SOURCE_REFUSED:
                     raise
-                # It may not have received the rest while the receiver waited for it.
+                # The candidate may not have caught up while the receiver waited for it.
                 found = self._compare()
                 if found["verdict"] not in {"behind", "unreachable"}:
                     raise
@@ -83,7 +96,9 @@ class RelayFailover:
         return self._described(found)
 
     def _compare(self) -> CandidateData:
-        """The relay's look at the candidate. Raises KingbusError if it is unfit."""
+        """Ask the relay to compare the candidate with its log. Raises KingbusError if the candidate
+        is unfit.
+        """
         found = self._request.compare(self._member.api)
         if found["verdict"] == "unfit":
             raise KingbusError(found["reason"], hint=found["hint"])
@@ -103,7 +118,9 @@ class RelayFailover:
 
 
 def wait_until_pulled(member: Member, channel: str, address: str) -> None:
-    """Raises KingbusError unless the relay pulls from this server soon."""
+    """Wait until the relay pulls from the server at `address`. Raises KingbusError after
+    `PULL_SECONDS_MAX`.
+    """
 
     def turn() -> str | None:
         status = member.api.get_binlog_syncer_status(channel=channel)
@@ -121,21 +138,22 @@ def wait_until_pulled(member: Member, channel: str, address: str) -> None:
 
 
 def _is_detached(found: CandidateData) -> bool:
-    """Whether it lacks transactions and does not get them from the relay."""
+    """Return whether the candidate lacks transactions and does not replicate from the relay."""
     is_behind = found["verdict"] == "behind" and bool(found["missing_transactions"])
     return is_behind and not found["is_replica"]
 
 
 def _is_undrained(found: CandidateData) -> bool:
-    """Whether the old source has transactions that would be lost."""
+    """Return whether the old source still has transactions that a failover would lose."""
     return found.get("code") == "undrained"
 
 
 def _is_due(found: CandidateData, *, before: str) -> bool:
-    """Whether to change to a candidate now: it has everything, or soon will.
+    """Return whether to switch to the candidate now, because it has all transactions or soon will.
 
-    While the old source is written to, a replica always lags a little. One that still lacks what it
-    lacked `before` does not catch up, so the receiver need not wait for it.
+    While clients write to the old source, a replica always lags a little. `before` is the GTID set
+    that the candidate lacked at the previous poll. If that set has not changed, the candidate is
+    not catching up, and the receiver should not wait for it.
     """
     if found["verdict"] == "unreachable" or _is_undrained(found):
         return False

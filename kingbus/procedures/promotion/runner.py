@@ -1,4 +1,6 @@
-"""Performs a promotion: observes relay and servers, asks `steps` what is next, and does that."""
+"""Performs a promotion in a loop: observes the relay and the servers, asks `steps` for the next
+step, and executes that step.
+"""
 
 import time
 from collections import deque
@@ -57,35 +59,43 @@ from kingbus.texts import add_command
 
 ANSWER_SECONDS_MAX: Final = 10.0
 STARVED_SECONDS: Final = 2.0
-"""How long a candidate may receive nothing before it is attached anew.
+"""How long a candidate may receive nothing before it is attached to the relay again.
 
-It doubles with each new attachment, because a large event shows no progress while it arrives.
+The limit doubles with each new attachment, because a large event shows no progress while it
+arrives.
 """
 FINISH_SECONDS: Final = 30.0
-"""The time granted after the change of source, even past the timeout: nobody can write yet."""
+"""The time granted for finishing after the change of source, even past the timeout, because no
+server is writable until then.
+"""
 ABSENT_SECONDS: Final = 5.0
 """How long a guard waits for a candidate that no longer answers."""
 STUCK_SECONDS: Final = 10.0
 """How long a guard waits for a candidate that answers and makes no progress."""
 OUTAGE_SECONDS: Final = 10.0
-"""How long a guard waits for the relay. An election takes less."""
+"""How long a guard's promotion waits for an unreachable relay. A leader election takes less time
+than this.
+"""
 RATE_SECONDS: Final = 2.0
 """The time over which the candidate's progress is measured."""
 
 
 class _OutageError(TakenError):
-    """A guard leaves its promotion as it is, because the relay is down.
+    """A guard suspends its promotion without undoing it, because the relay is down.
 
-    An operator may take the emergency exit meanwhile. Only the guard's main loop asks what the
-    guard has seen of that, so the main loop decides whether the promotion continues.
+    An operator may run `semi-sync off` meanwhile. Only the guard's main loop checks for evidence of
+    that, so the main loop decides whether the promotion continues.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromotionOptions:
-    """`listeners` are where the candidate reaches the relay, by default the members' own addresses.
-    `attach` attaches it instead of a temporary user. Sessions that hold up read-only for
-    `kill_after` seconds are ended. For a guard the relay checks that the source is lost.
+    """The settings of a promotion.
+
+    `listeners` are the addresses at which the candidate reaches the relay, by default the members'
+    own. If `attach` is given, it is called to attach the candidate, instead of creating a temporary
+    user. Sessions that block read-only for `kill_after` seconds are killed. With `by_guard`, the
+    relay checks that the source is lost.
     """
 
     request: Request
@@ -98,7 +108,7 @@ class PromotionOptions:
 
 
 class Promotion:
-    """One run. All methods block. `report` receives a line for each step."""
+    """One run of a promotion. All methods block. `report` receives a line for each step."""
 
     def __init__(
         self, member: Member, options: PromotionOptions, report: Callable[[str], None]
@@ -116,25 +126,29 @@ class Promotion:
         self._old_reporter = Reporter(member, options.request.channel)
         self._new = options.account.at(self._to, seconds=ANSWER_SECONDS_MAX)
         self._olds: dict[str, OldSource] = {}
-        """By address: the relay's former source, and the candidate's upstreams."""
+        """The servers to be fenced, by address: the relay's former source and the candidate's
+        upstream servers.
+        """
         self._former = ""
         self._upstreams: list[str] = []
         self._scene: Scene | None = None
         self._done: set[tuple[Kind, str]] = set()
         self._undo: list[str] = []
-        """The statements that bring the candidate back to how it was."""
+        """The statements that restore the candidate's earlier state."""
         self._may_be_changed = False
         self._has_changed = False
         self._was_refused = False
         self._held_up_at: float | None = None
         self._relay_lost_at: float | None = None
         self._applied: deque[tuple[float, int]] = deque()
-        """How many transactions the candidate had at the latest observations."""
+        """Recent samples of the time and the candidate's transaction count, for measuring its apply
+        rate.
+        """
         self._attachments = 0
         self._abandons = False
         self._was_unprotected: bool | None = None
         self._created = ""
-        """The temporary user."""
+        """The name of the temporary replication user that this run created at the relay, or ""."""
         self._progress: object = None
         self._origin: str | None = None
         self._loop = Loop(member, options.seconds, report)
@@ -171,7 +185,9 @@ class Promotion:
             raise kind(f"the time is over: {error}", hint=hint) from error
 
     def _turn(self) -> str | None:
-        """Take one step. Returns what to wait for, if anything; None at the end."""
+        """Take one step of the promotion. Return None when finished, "" to continue at once, or a
+        description of what to wait for.
+        """
         began = time.monotonic()
         if self._options.by_guard and began - (self._relay_lost_at or began) > OUTAGE_SECONDS:
             raise _OutageError(f"the promotion of {self._to} waits until the relay is back")
@@ -202,13 +218,16 @@ class Promotion:
             if self._scene is None or not (isinstance(error, ServerLostError) or error.is_full):
                 raise
             if self._options.by_guard and time.monotonic() - self._observed_at > ABSENT_SECONDS:
-                raise  # it has other candidates
+                raise  # the guard can try another candidate
             return str(error)
 
     def _check_progress(self, scene: Scene, why: str) -> None:
-        """End a guard's run at a candidate that is stuck, so that it can take the next one."""
+        """Raise PromotionError if a guard's candidate makes no progress, so that the guard can try
+        the next candidate.
+        """
         is_stuck = self._observed_at - self._progress_at > STUCK_SECONDS
-        # Giving up removes a temporary channel, so one long transaction would never be applied.
+        # Keep waiting for a backlog on a temporary channel: giving up would remove the channel, and
+        # one long transaction would never be applied.
         has_backlog = not self._attachments and any(link.has_backlog for link in our_links(scene))
         is_its_turn = scene.relay.is_changed or has_backlog
         if scene.by_guard and is_stuck and is_its_turn and not is_in_use(scene):
@@ -219,10 +238,11 @@ class Promotion:
     # -- the record -------------------------------------------------------------------------
 
     def _begin(self, scene: Scene) -> Record:
-        """Claim the promotion in the log, before anything is changed at a server."""
+        """Record the promotion in the relay's log, before anything is changed at a server."""
         relay, last = scene.relay, scene.relay.promotion
         if is_in_use(scene) and (last is None or last.state not in OPEN):
-            # Only the old source is left to see to.
+            # The candidate is already in use as the source, so only the old source remains to be
+            # handled.
             self._record = Record(state=DONE, replaces=relay.former, candidate=self._to)
             return self._record
         versions = {
@@ -246,7 +266,9 @@ class Promotion:
         return self._record
 
     def _follow(self, last: Record | None) -> None:
-        """Take over what the log says now. Raises PromotionError if somebody has ended this one."""
+        """Adopt the promotion's latest record from the relay's log. Raises PromotionError if
+        somebody else has called this promotion off.
+        """
         if self._record is None or not self._record.id:
             return
         if last is None or last.id != self._record.id or last.state in {CALLING_OFF, CALLED_OFF}:
@@ -260,7 +282,8 @@ class Promotion:
     def _pass_point_of_no_return(self) -> None:
         """Record that the promotion can no longer be called off.
 
-        The relay's change of source does that, unless it pulled from the candidate from the start.
+        The relay's change of source normally records this. This method is needed if the relay
+        pulled from the candidate from the start.
         """
         if self._record is not None and self._record.state == BEGUN:
             self._advance(SWITCHED)
@@ -274,7 +297,7 @@ class Promotion:
             self._origin = self._new.read_only_origin(new.dialect)
             self._upstreams = [link.address for link in upstream_links(relay, new)]
         elif new.started != self._scene.new.started:
-            if self._options.by_guard:  # it may have been wiped, so the guard judges it anew
+            if self._options.by_guard:  # the server may have been wiped, so judge it again
                 raise PromotionError(f"{self._to} has restarted")
             self._done.clear()  # a restart may have undone the steps, such as semi-sync's settings
         if relay.is_changed:
@@ -286,7 +309,7 @@ class Promotion:
             self._abandons = self._is_unopened(relay, old)
         if old.state is not None and self._is_cut_off(relay) and is_wiped(relay, old.state):
             old = Old(reach=Reach.GONE, address=old.address)
-        if old.state is not None and self._was_unprotected is None:  # a fence may set semi-sync
+        if old.state is not None and self._was_unprotected is None:  # a fence may alter semi-sync
             entry = self._relay.instances(relay).get(old.address)
             started = entry.get("started", 0) if entry else 0
             self._was_unprotected = was_unprotected(old.state, verified_start=started)
@@ -327,7 +350,9 @@ class Promotion:
         return bool(self._old_reporter.suspect(server, sighting_of(old.state, frozenset())))
 
     def _is_unopened(self, relay: RelayState, old: Old) -> bool:
-        """Whether the relay has changed to another candidate, which nobody manages to open."""
+        """Return whether an earlier promotion switched the relay to another candidate, but failed
+        to make that server writable.
+        """
         last = relay.promotion
         if last is None or last.state != SWITCHED or relay.is_changed or not relay.keeps_instances:
             return False
@@ -335,13 +360,14 @@ class Promotion:
             return self._options.by_guard
         if old.state.is_writable and not any(leads_to(e, relay.own) for e in old.state.links):
             return False
-        # A guard has just tried it, and a statement that hangs there may still hold the lock.
+        # A guard has just failed to promote that server, and a hanging statement of that attempt
+        # may still hold the lock.
         return self._options.by_guard or self._olds[old.address].server.holds(LOCK)
 
     def _is_cut_off(self, relay: RelayState) -> bool:
-        """Whether the old source was lost while its commits were safe.
+        """Return whether the old source was lost while its commits were safe.
 
-        A guard assumes so until it begins the promotion, when the relay confirms it.
+        A guard assumes this until it begins the promotion, at which point the relay confirms it.
         """
         if self._record is not None:
             return self._record.is_cut_off
@@ -358,10 +384,11 @@ class Promotion:
         return (count - had) / (now - since) if now > since else 0.0
 
     def _verdict(self, relay: RelayState, new: Facts) -> Judgement:
-        """The relay's judgement of the candidate.
+        """Return the relay's judgement of the candidate.
 
-        Each one compares transactions, as does the change of source. So after the first, the relay
-        is only asked while something is amiss.
+        Each judgement makes the relay compare transactions, which the change of source does again.
+        So after the first judgement, the relay is asked only while the candidate lags or there is
+        an error.
         """
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
         if self._scene is None or is_amiss or beyond(new, relay.executed, new.executed):
@@ -406,11 +433,11 @@ class Promotion:
     # -- steps ------------------------------------------------------------------------------
 
     def _take(self, step: Step, scene: Scene) -> str:
-        """Perform a step. Returns what to wait for if the step has failed."""
+        """Perform a step. Return "" on success, or a description of what to wait for."""
         names = [link.name for link in step.links] or [step.old.address if step.old else ""]
         marks = {(step.kind, name) for name in names}
         if marks <= self._done:
-            # So that steps which do not have their effect end with the time, too.
+            # Wait before repeating a step, so that a step without effect also ends at the deadline.
             repeated = f"the step {step.kind.name.lower()} has to be repeated"
             self._check_progress(scene, repeated)
             self._loop.wait(repeated)
@@ -454,7 +481,7 @@ class Promotion:
             case _:
                 self._pass_point_of_no_return()
                 self._run(statements.opening(new), f"{to} is writable")
-                if not scene.by_guard:  # a guard opens it after each restart
+                if not scene.by_guard:  # a guard makes the source writable after each restart
                     self.notes += notes.after_restart(new, self._origin)
         return ""
 
@@ -464,7 +491,8 @@ class Promotion:
         if self._options.by_guard:
             seconds = STUCK_SECONDS
         for statement in each:
-            # Noted first, because a statement without an answer may have had its effect.
+            # Record the undo statements first, because a statement that gets no answer may still
+            # have taken effect.
             undo = each[statement] if isinstance(each, dict) else []
             self._undo[:0] = undo
             try:
@@ -489,7 +517,8 @@ class Promotion:
         self._held_up_at = self._held_up_at or time.monotonic()
         waited = time.monotonic() - self._held_up_at + old_source.GRACE_SECONDS
         kill_after = self._options.kill_after
-        # What is written at a source that the relay has left or cannot reach is lost in any case.
+        # Writes at a source that the relay has left or cannot reach are lost in any case, so its
+        # sessions may be killed.
         is_lost = old is scene.old and (scene.relay.is_changed or scene.is_cut_off)
         kills = is_lost or scene.accepts_loss or (kill_after is not None and waited >= kill_after)
         if why := source.fence(old.state, kills=kills):
@@ -500,7 +529,9 @@ class Promotion:
     def _note_fence(
         self, source: OldSource, state: Facts, scene: Scene, *, is_primary: bool
     ) -> None:
-        """Record how the server is, and which events must run at the candidate."""
+        """Record the server's settings before it is fenced, and the scheduled events that must run
+        at the candidate.
+        """
         assert self._record is not None, "it begins before the first step"
         is_first = all(before.address != state.address for before in self._record.fenced)
         schedule = events.schedule_at(source.server, state) if is_primary and is_first else None
@@ -511,7 +542,8 @@ class Promotion:
         ):
             for server in (scene.new, state) if state.dialect.is_mariadb else (scene.new,):
                 rights.check(server, rights.MOVE_EVENTS)
-        # Before every fence, because a restart may have ended an operator's read-only.
+        # Record this before every fence, because a restart may have cleared a read-only setting
+        # that an operator made.
         if state.address == scene.relay.source:
             self._relay.note_fence(scene.relay, state)
         if is_first:
@@ -599,7 +631,7 @@ class Promotion:
             if error.status != SOURCE_REFUSED:
                 raise
             self._was_refused = True
-            return error.explain()  # the next poll shows whether that is final
+            return error.explain()  # the next poll shows whether the refusal is final
         self._note_change()
         self._report(f"the relay's source is {self._to}")
         return ""
@@ -650,13 +682,16 @@ class Promotion:
                 self.notes += events.retire(source.server, old.state, was_on=was_on)
 
     def _give_up(self) -> list[str]:
-        """After a failure: call it off if that is still possible. Returns the servers' state."""
+        """Call off a failed promotion if that is still possible, and return notes that describe the
+        servers' state.
+        """
         record, scene = self._record, self._scene
         if record is None or scene is None or record.state == DONE:
             return []
-        self._disconnect()  # an interrupt may have left them in the middle of a statement
+        self._disconnect()  # an interrupt may have left a connection in mid-statement
         call_off = f"`{self._options.account.command('call-off')}`"
-        # A source of the relay that still follows its own primary can go back to that.
+        # If the relay's new source still replicates from its own primary, the promotion can be
+        # undone even after the change of source.
         is_open = record.state == BEGUN and (not self._may_be_changed or bool(self._upstreams))
         is_recorded = False
         try:
@@ -672,7 +707,8 @@ class Promotion:
             return [f"{changed} to {self._to}: {ways}"]
 
         def confirm() -> None:
-            # Without the relay's answer only this run's own knowledge counts.
+            # If the relay did not record the call-off, ignore its errors and rely on this run's own
+            # record.
             with nullcontext() if is_recorded else suppress(AdminApiError):
                 self._records.confirm_last(record)
 
@@ -704,7 +740,9 @@ class Promotion:
         return found + self._left_at_candidate(scene.new)
 
     def _was_called_off(self, record: Record) -> bool:
-        """Whether somebody else has called it off, perhaps before this run's last step."""
+        """Return whether somebody else has called off this promotion, possibly before this run's
+        last step.
+        """
         with suppress(KingbusError):
             relay = self._relay.state()
             last = relay.promotion

@@ -1,4 +1,6 @@
-"""All that a promotion has observed at one moment, and what follows from it directly. Pure."""
+"""A snapshot of everything that a promotion has observed, and the conclusions that follow directly
+from it. This module does no I/O.
+"""
 
 import math
 from collections.abc import Mapping
@@ -32,12 +34,12 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scene:
-    """Everything that decides.
+    """All observations from which a promotion decides its next step.
 
-    `done` has the steps of this run, each with its channel, its server or "". `is_starved`: the
-    candidate has neither received nor applied anything for some time. `is_late`: half of the time
-    is over. `old` is the relay's source before the change, `upstreams` are the servers of
-    `upstream_links`, as they were when the run began.
+    `done` holds the steps that this run has taken, each with the name of its channel or server, or
+    "". `is_starved` means that the candidate has neither received nor applied anything for some
+    time. `is_late` means that half of the timeout has passed. `old` is the relay's source before
+    the change. `upstreams` are the servers that `upstream_links` selected when the run began.
     """
 
     relay: RelayState
@@ -51,47 +53,57 @@ class Scene:
     is_late: bool = False
     seconds_left: float = math.inf
     apply_rate: float = math.inf
-    """Transactions that the candidate has applied each second of late."""
+    """The candidate's recent apply rate, in transactions per second."""
     is_cut_off: bool = False
-    """The log says that the old source was lost while its commits were safe."""
+    """Whether the relay's log says that the old source was lost while its commits were safe."""
     by_guard: bool = False
     was_unprotected: bool = False
-    """The old source has restarted, and may have run without semi-sync for a while."""
+    """Whether the old source has restarted and may have run without semi-sync for a while."""
     suspect: str = ""
     """Why the candidate's rows may differ from the source's."""
     is_old_suspect: bool = False
     abandons: bool = False
-    """The old source is the candidate of an earlier promotion, which could not open it."""
+    """Whether the old source is the candidate of an earlier promotion that failed to make it
+    writable.
+    """
 
 
 def is_in_use(scene: Scene) -> bool:
-    """Whether the candidate is promoted already, so that applications may write there."""
+    """Return whether the candidate is already promoted, so that applications may be writing
+    there.
+    """
     return scene.relay.is_changed and not scene.new.guards and not our_links(scene)
 
 
 def is_written_off(scene: Scene) -> bool:
-    """Whether the old source was never opened, or is gone, so it need not be made read-only."""
+    """Return whether the old source needs no fence, because it was never made writable or no longer
+    exists.
+    """
     is_gone = scene.old.lacks_account and scene.relay.status != "running"
     return scene.is_cut_off and (scene.abandons or is_gone)
 
 
 def was_unprotected(old: Facts, *, verified_start: int) -> bool:
-    """Whether a source has restarted, and its semi-sync may have been switched on only later."""
+    """Return whether a source has restarted, and may have accepted commits before semi-sync was
+    switched on again.
+    """
     return verified_start not in {0, old.started} and old.may_have_switched
 
 
 def is_wiped(relay: RelayState, old: Facts) -> bool:
-    """Whether a lost source has come back empty, or is being loaded."""
+    """Return whether a lost source has come back empty, or is being loaded from a dump."""
     if old.semi_sync is not None and old.semi_sync.waiting:
-        return False  # the relay may have a commit that is not executed there yet
+        return False  # the relay may have a waiting commit that the server has not finished
     is_new = bool(old.loading) or not old.executed.subtract(old.purged)
     return is_new and not old.links and bool(beyond(old, relay.executed, old.executed))
 
 
 def holds_only_unconfirmed(scene: Scene) -> bool:
-    """Whether no client was told of a commit that only the old source has.
+    """Return whether all commits that only the old source has are still unconfirmed to their
+    clients.
 
-    It was lost while it waited for the relay, and still does, though the relay cannot reach it.
+    This is the case if the old source was lost while its commits waited for the relay, and they
+    still wait, but the relay cannot reach it.
     """
     if scene.was_unprotected:
         return False
@@ -105,22 +117,26 @@ def is_fenced(scene: Scene, old: Old) -> bool:
         return False
     if not old.state.dialect.is_mariadb:
         return "super_read_only" in old.state.guards
-    # The lock would only hold up the applier of one that is a replica.
+    # If the server is already a replica, the global read lock is not needed and would only block
+    # its applier.
     is_replica = (scene.relay.is_changed or old is not scene.old) and bool(old.state.links)
     return "read_only" in old.state.guards and (old.is_locked or is_replica)
 
 
 def required_semi_sync(scene: Scene) -> Mapping[str, str] | None:
-    """The old source's settings, as far as they are known; None if semi-sync is left alone.
+    """Return the semi-sync settings that the candidate needs: the old source's, as far as they are
+    known.
 
-    A source would wait in vain for a relay that does not ask for semi-sync.
+    Returns None if semi-sync should be left unchanged. That includes a relay that does not request
+    semi-sync, for which a source would wait in vain.
     """
     if not scene.relay.asks_for_semi_sync:
         return None
     known = [] if scene.relay.former_semi_sync is None else [scene.relay.former_semi_sync]
     if scene.is_cut_off:
-        # Its commits were safe. A restart may have left it with weaker settings than it ran with.
-        if scene.by_guard:  # a guard replaces only a source whose commits waited for good
+        # The old source's commits were safe. Ignore its current settings, which a restart may have
+        # weakened.
+        if scene.by_guard:  # a guard replaces only a source whose commits could not time out
             known = [each for each in known if waits_longer(each, TIMEOUT_SECONDS_MIN)]
         return next((each for each in known if each.get("enabled") == "ON"), SAFE_SETTINGS)
     if (old := scene.old.state) is not None:
@@ -134,11 +150,13 @@ def required_semi_sync(scene: Scene) -> Mapping[str, str] | None:
 
 
 def upstream_links(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
-    """The channels to servers that the candidate replaces beside the relay's source.
+    """Return the candidate's channels to servers, other than the relay's source, that the promotion
+    also replaces.
 
-    Beside a channel to the relay or its sources, others lead to other data. Those are also all
-    that an earlier run leaves, so at the relay's source only the default channel counts, and not
-    once it has replaced another and is writable.
+    If the candidate has a channel to the relay or its sources, any channel to an unknown server
+    carries other data. An earlier run leaves only such channels behind. So if the candidate is
+    already the relay's source, only its default channel counts, and even that does not once the
+    candidate has replaced another source and is writable.
     """
     links = [link for link in new.links if not _is_relayed(relay, link)]
     if listed := [link for link in links if leads_to(link, relay.upstream)]:
@@ -150,7 +168,9 @@ def upstream_links(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
 
 
 def doubtful_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
-    """The channels that may lead to the candidate's primary as well as to other data."""
+    """Return the candidate's channels for which it is unclear whether they lead to its primary or
+    to an unrelated source.
+    """
     if our_links(scene) or any(kind is Kind.DETACH for kind, _ in scene.done):
         return ()
     is_promoted = is_in_use(scene) and bool(scene.relay.former)
@@ -170,7 +190,7 @@ def to_relay(scene: Scene) -> tuple[ReplicaStatus, ...]:
 
 
 def tls_of(scene: Scene) -> Mapping[str, str]:
-    """The TLS settings with which the candidate reaches the relay."""
+    """Return the TLS settings with which the candidate connects to the relay."""
     return next((link.tls for link in sorted(to_relay(scene), key=is_temporary) if link.tls), {})
 
 
@@ -191,6 +211,8 @@ def our_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
 
 
 def other_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
-    """The channels that lead neither to the relay nor to one of its sources; they stay."""
+    """Return the candidate's channels that lead neither to the relay nor to one of its sources. A
+    promotion leaves them unchanged.
+    """
     ours = our_links(scene)
     return tuple(link for link in scene.new.links if link not in ours)

@@ -1,8 +1,10 @@
-"""Decides the next step of a promotion. Pure, so a repeated command continues at any point.
+"""Decides the next step of a promotion from observed state alone, so that a repeated command can
+continue at any point.
 
-The order keeps every confirmed commit: the old source stops committing, the candidate gets all that
-exists, semi-sync is on at the candidate, the relay changes, and only then can anybody write there.
-Whatever may fail or take long comes before the old source is made read-only.
+The order of the steps keeps every confirmed commit: the old source stops committing, the candidate
+gets all transactions, semi-sync is enabled at the candidate, the relay switches to it, and only
+then does it become writable. Any step that may fail or take long comes before the old source is
+made read-only.
 """
 
 from dataclasses import dataclass
@@ -31,12 +33,16 @@ from kingbus.source.choice.fitness import CLOSE_SECONDS
 from kingbus.texts import seed_command, shell_word
 
 OUTAGE_SECONDS_MAX: Final = 10.0
-"""The old source stays writable while the candidate would need longer for the rest."""
+"""The old source stays writable as long as the candidate would need more than this time to catch
+up.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """`why` is what a WAIT waits for; `links` and `old` are what a step concerns."""
+    """One step of a promotion. For a WAIT, `why` says what is awaited. `links` and `old` are the
+    channels and the old source that the step acts on.
+    """
 
     kind: Kind
     why: str = ""
@@ -47,14 +53,15 @@ class Step:
 def next_step(scene: Scene) -> Step:
     """Decide what a promotion does next. Raises PromotionError if waiting would not help."""
     check(scene)
-    # After the change the receiver shows that, and may have the account's only connection.
+    # After the change of source, a running receiver proves that the candidate is reachable, and may
+    # occupy the account's only connection.
     if scene.verdict.verdict == "unreachable" and not _is_pulled_from(scene):
         return Step(Kind.WAIT, f"the relay cannot ask the candidate: {scene.verdict.reason}")
     for old in scene.upstreams if scene.abandons else (scene.old, *scene.upstreams):
         if old.reach is Reach.FULL and not (scene.accepts_loss or scene.relay.is_changed):
             return Step(Kind.WAIT, old.why)
     if required_semi_sync(scene) is not None and scene.new.semi_sync is None:
-        # A dump only uses semi-sync if the plugin was there when it began.
+        # A binlog dump uses semi-sync only if the plugin was installed when the dump began.
         return Step(Kind.INSTALL)
     return _after_change(scene) if scene.relay.is_changed else _before_change(scene)
 
@@ -83,7 +90,8 @@ def _before_change(scene: Scene) -> Step:
         return _lagging(scene)
     if scene.verdict.verdict == "behind":
         return Step(Kind.WAIT, scene.verdict.reason)
-    # Not earlier, because the candidate's applier would wait for an acknowledgement.
+    # Enable semi-sync only now, because earlier the candidate's applier would wait for an
+    # acknowledgement.
     return _switching_on(scene) or Step(Kind.CHANGE)
 
 
@@ -117,7 +125,9 @@ def _after_change(scene: Scene) -> Step:
 
 
 def _is_supplied(scene: Scene) -> bool:
-    """Whether a direct channel may bring the candidate more."""
+    """Return whether an old source still answers, so that the candidate's direct channel to it may
+    deliver more transactions.
+    """
     return any(old.reach is Reach.ANSWERS for old in (scene.old, *scene.upstreams))
 
 
@@ -134,7 +144,12 @@ def _stopping_old_source(scene: Scene) -> Step | None:
 
 
 def _draining_upstreams(scene: Scene) -> Step | None:
-    """The relay does not pull from them, so the candidate's own channel must get all they have."""
+    """Return the next step to fence the candidate's upstream servers and collect their last
+    transactions, or None if that is done.
+
+    The relay does not pull from those servers, so the candidate's own channel must fetch all their
+    transactions.
+    """
     had = scene.relay.executed.union(scene.new.executed)
     for old in scene.upstreams:
         if old.state is None:
@@ -168,7 +183,7 @@ def _fencing(scene: Scene) -> Step | None:
     if step is None or step.kind is not Kind.FENCE:
         return step
     if first := _draining_upstreams(scene):
-        return first  # the relay's source may be their replica, and the lock would hold it up
+        return first  # the relay's source may replicate from them, which a fence would block
     verdict = scene.verdict
     if verdict.missing:
         flows = any(link.applies and link.receives == "Yes" for link in our_links(scene))
@@ -181,14 +196,16 @@ def _fencing(scene: Scene) -> Step | None:
 
 
 def _applies_soon(scene: Scene, transactions: int) -> bool:
-    """Whether the candidate would apply so many in good time, at the rate that it has shown."""
+    """Return whether the candidate, at its measured rate, would apply this many transactions within
+    an acceptable outage.
+    """
     return transactions <= scene.apply_rate * min(
         OUTAGE_SECONDS_MAX, max(0.1, scene.seconds_left / 2)
     )
 
 
 def _count(server: Facts, left: GtidSet, had: GtidSet) -> int:
-    """The size of a result of `beyond`."""
+    """Count the transactions in `left`, which is the result of `beyond` with the set `had`."""
     if not server.dialect.is_mariadb:
         return left.count()
     ends = Position.of(had)
@@ -196,12 +213,14 @@ def _count(server: Facts, left: GtidSet, had: GtidSet) -> int:
 
 
 def _undrained(scene: Scene) -> GtidSet:
-    """What only the old source has. The relay checks that too, but may not reach it."""
+    """Return the transactions that only the old source has. The relay checks this too, but may be
+    unable to reach that server.
+    """
     old = scene.old.state
     if old is None or scene.accepts_loss or holds_only_unconfirmed(scene):
         return GtidSet()
     if scene.is_cut_off and scene.relay.is_rolled_back:
-        return GtidSet()  # it has reused GTIDs, so the relay can take nothing more from it
+        return GtidSet()  # the old source has reused GTIDs, so the relay cannot pull from it
     return beyond(old, old.executed, scene.relay.executed.union(scene.new.executed))
 
 
@@ -216,7 +235,11 @@ def _draining(scene: Scene) -> Step | None:
 
 
 def _draining_after_change(scene: Scene) -> Step | None:
-    """The relay has left the old source, so only the candidate's own channel can get the rest."""
+    """Return the next step to fetch the old source's last transactions after the relay has
+    switched, or None if there are none.
+
+    At this point only the candidate's own channel can still fetch them.
+    """
     waiting = _draining(scene)
     if waiting is None:
         return None
@@ -241,7 +264,9 @@ def _has_backlog(scene: Scene, link: ReplicaStatus) -> bool:
 
 
 def _has_unique(scene: Scene, link: ReplicaStatus) -> bool:
-    """Whether its relay log may have transactions that nobody else has, perhaps confirmed ones."""
+    """Return whether a channel's relay log may hold transactions that the relay lacks and the
+    candidate has not applied. Clients may have seen those commits confirmed.
+    """
     if link.received is None:
         return link.has_backlog
     return bool(beyond(scene.new, link.received, scene.relay.executed.union(scene.new.executed)))
@@ -255,7 +280,9 @@ def _applying_own_log(scene: Scene) -> Step | None:
 
 
 def _once(scene: Scene, kind: Kind, link: ReplicaStatus) -> Step:
-    """Start the applier, unless it has stopped again since."""
+    """Return the step that starts a channel. Raises PromotionError if this run has already started
+    the channel and it has stopped again.
+    """
     if (kind, link.name) not in scene.done:
         return Step(kind, links=(link,))
     raise PromotionError(
@@ -266,7 +293,9 @@ def _once(scene: Scene, kind: Kind, link: ReplicaStatus) -> Step:
 
 
 def _supplying(scene: Scene) -> Step | None:
-    """The step that gets a lagging candidate what it lacks; None if that is on its way."""
+    """Return the step that gets a lagging candidate its missing transactions, or None if they are
+    already on their way.
+    """
     if not scene.verdict.missing or is_in_use(scene):
         return None
     own = scene.new.semi_sync

@@ -1,4 +1,6 @@
-"""Reads everything about one server on which its readiness depends. Changes nothing."""
+"""Reads the settings and privileges of one server that `kingbus doctor` judges. This module changes
+nothing at any server.
+"""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -37,7 +39,9 @@ class Origin(Enum):
     OPTION_FILE = auto()
     COMMAND_LINE = auto()
     UNKNOWN = auto()
-    """A SET statement has hidden the value of the option file, or the server does not tell."""
+    """A SET statement has hidden the option file's value, or the server does not report the
+    origin.
+    """
 
 
 _ORIGINS: Final = {
@@ -70,7 +74,9 @@ class Inspection:
 
 
 def inspect(account: Account, address: str, *, relay_user: str, mode: str) -> Inspection:
-    """Read a server. `mode` is the relay's `source.mode`. Blocks, and raises KingbusErrors."""
+    """Read a server's state, settings and accounts. `mode` is the relay's `source.mode`. This
+    function blocks, and raises KingbusError.
+    """
     server = account.at(address, login_seconds=LOGIN_SECONDS_MAX, seconds=ANSWER_SECONDS_MAX)
     with closing(server):
         facts = look(server)

@@ -1,4 +1,6 @@
-"""Warns of a candidate that could not be promoted, while there is still time to mend it."""
+"""Warns of a candidate that could not be promoted, so that the operator can fix it before a
+failover is needed.
+"""
 
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -18,11 +20,11 @@ from kingbus.texts import shell_word
 
 ANSWER_SECONDS_MAX: Final = 3.0
 _PASSING: Final = frozenset({Flaw.STOPPED, Flaw.LOCKED, Flaw.BLOCKED})
-"""The flaws that end by themselves, or that a promotion repairs."""
+"""The flaws that cause no warning, because they end by themselves or a promotion repairs them."""
 
 
 def about_candidates(member: Member, channel: str, account: Account) -> list[str]:
-    """Name what would make the promotion of each recorded candidate impossible."""
+    """Return a note for each obstacle to the promotion of any recorded candidate."""
     entries: list[Instance] = []
     with suppress(KingbusError):
         entries = roles.entries(member, channel)
@@ -31,7 +33,9 @@ def about_candidates(member: Member, channel: str, account: Account) -> list[str
 
 
 def about_server(member: Member, channel: str, account: Account, address: str) -> list[str]:
-    """Name what would make the promotion of one server impossible. It need not be recorded."""
+    """Return a note for each obstacle to the promotion of one server, which need not be
+    recorded.
+    """
     entry = None
     with suppress(KingbusError):
         entry = roles.entry_at(member, channel, address)
@@ -42,7 +46,9 @@ def about_server(member: Member, channel: str, account: Account, address: str) -
 def _notes(
     member: Member, channel: str, account: Account, address: str, entry: Instance | None
 ) -> Iterator[str]:
-    """Yield the notes about one server. An error is a note too: the command's own work is done."""
+    """Yield a note for each obstacle to one server's promotion. An error also becomes a note,
+    because the calling command has already succeeded.
+    """
     doctor = f"kingbus doctor --as {shell_word(account.user)}"
     try:
         relay = Relay(member, Request(to=address, channel=channel)).state()

@@ -1,4 +1,6 @@
-"""Merges the shortfalls of one server into one block of `my.cnf` and one list of SQL. Pure."""
+"""Merges the fixes for one server's unmet requirements into one block of `my.cnf` and one list of
+SQL statements. This module does no I/O.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -20,7 +22,9 @@ _SET_ONLINE: Final = frozenset(
 `binlog_format` and `binlog_row_image` are not among them: open sessions keep their values.
 """
 _FOR_NEXT_START: Final = ("read_only", SEMI_SYNC_PREFIX)
-"""The options that only decide how a server starts. While it runs, kingbus sets them."""
+"""The options that matter only when a server starts. While the server runs, kingbus sets these
+variables itself.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +53,7 @@ def remedies_for(found: Inspection, shortfalls: Sequence[Shortfall]) -> Remedies
     for name, value in options.items():
         if name in _SET_ONLINE:
             statements.append(f"SET {facts.dialect.lasting_scope} {name} = {value}")
-        elif name in found.persisted:  # the persisted value would win over the line
+        elif name in found.persisted:  # a persisted value would override my.cnf
             statements.append(f"RESET PERSIST IF EXISTS {name}")
     return Remedies(
         my_cnf=[f"{name} = {value}" for name, value in options.items()],

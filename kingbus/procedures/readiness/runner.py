@@ -1,4 +1,6 @@
-"""Inspects the recorded servers of a channel, and judges the site. Changes no server."""
+"""Inspects the recorded servers of a channel, and judges whether the site is ready for each use of
+kingbus. This module changes no server.
+"""
 
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -32,7 +34,7 @@ COMPARE_SECONDS_MAX: Final = 60.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerReadiness:
-    """A recorded server. `version` is empty if the server could not be read."""
+    """The readiness of one recorded server. `version` is empty if the server could not be read."""
 
     address: str
     role: str
@@ -44,7 +46,9 @@ class ServerReadiness:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Readiness:
-    """One channel. `shortfalls` are those of the relay, which belong to none of the `servers`."""
+    """The readiness of one channel. `shortfalls` are the relay's own unmet requirements, as opposed
+    to those of the `servers`.
+    """
 
     channel: str
     steps: Sequence[StepVerdict]
@@ -53,7 +57,9 @@ class Readiness:
 
     @property
     def has_obstacles(self) -> bool:
-        """Whether a step is not ready, or a candidate is not, even if another one would do."""
+        """Whether any step or any server has an obstacle. An unready candidate counts even if
+        another candidate is ready.
+        """
         is_ready = all(each.is_ready for each in self.steps)
         return not is_ready or any(obstacles(each.shortfalls) for each in self.servers)
 
@@ -65,19 +71,21 @@ def unready(channel: str, reason: str, action: str = "") -> Readiness:
 
 
 def examine_restart(member: Member, channel: str, account: Account, address: str) -> None:
-    """Tell the relay whether a server has crashed, which the relay's own account may not see.
+    """Report to the relay whether a restarted server had crashed, which the relay's own account may
+    be unable to see.
 
-    Otherwise the restart that this check advises would leave the server in doubt. If the report
-    fails, that doubt stays, and is listed as an obstacle.
+    Otherwise a restart that `kingbus doctor` itself advised would leave the server marked as
+    possibly crashed. If the report fails, the mark stays and is listed as an obstacle.
     """
     with suppress(KingbusError), closing(account.at(address, login_seconds=5.0)) as server:
         sightings.report_start(member, channel, server, look(server))
 
 
 def check_channel(member: Member, channel: str, account: Account, *, outage: str = "") -> Readiness:
-    """Judge the site of one channel. Blocks, and raises AdminApiError.
+    """Inspect one channel's relay and servers, and judge their readiness. This function blocks, and
+    raises AdminApiError.
 
-    `outage` says why the cluster as a whole does not work now, if it does not.
+    `outage` says why the cluster as a whole is not working, or is empty.
     """
     api = member.api
     status = api.get_binlog_syncer_status(channel=channel)

@@ -1,4 +1,8 @@
-"""Finds what one server lacks for each step, by asking the code that enforces it. Pure."""
+"""Finds a server's shortfalls: the requirements that it does not meet for relaying, semi-sync,
+failover or undo.
+
+The rules come from the code that enforces each requirement. This module does no I/O.
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -23,7 +27,7 @@ from kingbus.statements.statement import Table
 from kingbus.texts import add_command, reseeded_command, unmarked
 
 OF_THE_LOGIN: Final = frozenset({Flaw.PRIVILEGES.value, Flaw.PLUGIN.value})
-"""The flaws that are not the server's, but those of the user who would promote it."""
+"""The codes of flaws that concern the privileges of the promoting user, not the server itself."""
 
 _SEE_ACCOUNTS: Final[Needs] = (
     Need(purpose="see other accounts", both=("SELECT",), on=Table("mysql", "")),
@@ -37,16 +41,20 @@ _STEP_OF_CHECK: Final = {
     **dict.fromkeys(LOGS_APPLIED, Step.FAILOVER),
     **dict.fromkeys(_FLUSHING, Step.FAILOVER),
 }
-"""The step for which a result of `source check` matters. The other results concern the relay."""
+"""Maps each check of `source check` to the step that depends on it. Checks that are not listed
+concern the relay step.
+"""
 _LOG_FILTERS: Final = frozenset({"binlog_do_db", "binlog_ignore_db"})
 _NEEDED_AT_SOURCE: Final = _LOG_FILTERS | {"binlog_format", "binlog_row_image"}
-"""The warnings of `source check` that stand in the way of their step."""
+"""The warnings of `source check` that, at the source, block their step instead of being advice."""
 _JUDGED_ELSEWHERE: Final = frozenset({"tls", "semi_sync", "replication_group", *_FLUSHING})
-"""Warnings that would describe the operator's connection, or that other code judges better."""
+"""The warnings of `source check` to skip, because they would describe the operator's connection or
+other code judges them better.
+"""
 
 
 def of_source(found: Inspection, row: InstanceData, status: SyncerStatusData) -> list[Shortfall]:
-    """List the shortfalls of the source."""
+    """List the requirements that the source does not meet."""
     facts = found.facts
     switching = rights.SWITCH + (rights.INSTALL if facts.semi_sync is None else ())
     undoing = undo_rights.ALWAYS
@@ -73,7 +81,7 @@ def of_source(found: Inspection, row: InstanceData, status: SyncerStatusData) ->
 
 
 def of_candidate(found: Inspection, row: InstanceData, ours: frozenset[str]) -> list[Shortfall]:
-    """List the shortfalls of a server that guards may promote.
+    """List the requirements that a promotion candidate does not meet.
 
     `ours` are the addresses and identities of the relay and its sources.
     """
@@ -115,7 +123,7 @@ def of_other_replica(found: Inspection) -> list[Shortfall]:
 def obstacles_to_promotion(
     entry: Instance | None, facts: Facts, ours: frozenset[str]
 ) -> list[Obstacle]:
-    """List all flaws of a server, of which a promotion names only the first one."""
+    """List all obstacles to a server's promotion. A real promotion reports only the first."""
     found = [] if entry is None else list(on_record(entry, facts.uuid))
     waived = {Flaw(each) for each in OF_THE_LOGIN}
     if not facts.grants.meet(SEE_REPLICATION, facts.dialect):
@@ -137,9 +145,10 @@ def _of_flaw(obstacle: Obstacle, found: Inspection) -> Shortfall:
 
 
 def _of_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
-    """Turn the results of `source check` into shortfalls.
+    """Turn the results of `source check` into unmet requirements.
 
-    A candidate's settings matter only once it is the source, so most are mere advice there.
+    A candidate's settings matter only once it is the source, so for a candidate most results are
+    only advice.
     """
     lax = {each.partition("=")[0] for each in found.facts.lax_flushing}
     for check in found.checks:
@@ -167,7 +176,8 @@ def _of_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
 
 
 def _described(check: Check) -> str:
-    # A check that only advises has its reason before the statement.
+    # A check that only gives advice has its reason in the hint, before the colon and the SQL
+    # statement.
     return f"{check.name} is {check.value}: {check.problem or check.hint.partition(': ')[0]}"
 
 
@@ -204,7 +214,8 @@ def _of_read_only_after_restart(found: Inspection) -> Iterator[Shortfall]:
 def _of_acknowledgements(found: Inspection, status: SyncerStatusData) -> Iterator[Shortfall]:
     """Find what would keep the relay from logging in, or from acknowledging the commits."""
     facts, semi_sync = found.facts, found.facts.semi_sync
-    if semi_sync is not None and not status["semi_sync"]:  # otherwise the relay reports it
+    # with semi-sync on, the relay reports this
+    if semi_sync is not None and not status["semi_sync"]:
         settings = {**semi_sync.settings, "enabled": "ON"}
         waiting = replace(semi_sync, settings=settings, is_waiting=True)
         if shared := breach(facts.address, waiting, others=semi_sync.clients):
@@ -242,7 +253,7 @@ def _of_thread_pool(found: Inspection, *, is_source: bool) -> Iterator[Shortfall
 
 
 def _of_semi_sync_after_restart(found: Inspection) -> Iterator[Shortfall]:
-    """Advise the semi-sync options of a source that has no SET PERSIST."""
+    """Advise putting the semi-sync options into `my.cnf` at a source that has no SET PERSIST."""
     semi_sync = found.facts.semi_sync
     if semi_sync is None or not semi_sync.is_enabled or found.facts.dialect.can_persist:
         return
@@ -286,7 +297,9 @@ def _of_approval(row: InstanceData) -> Iterator[Shortfall]:
 
 
 def _of_failover_privileges(facts: Facts) -> Iterator[Shortfall]:
-    """Ask for the same privileges at every server, since a failover swaps their roles."""
+    """Find the missing privileges for a failover. Every server needs the same privileges, since a
+    failover swaps their roles.
+    """
     always = rights.ALWAYS + rejoin_rights.ALWAYS
     always += rights.INSTALL if facts.semi_sync is None else ()
     return _of_privileges(facts, Step.FAILOVER, always, rejoin_rights.SOMETIMES)
@@ -295,9 +308,10 @@ def _of_failover_privileges(facts: Facts) -> Iterator[Shortfall]:
 def _of_privileges(
     facts: Facts, step: Step, always: Needs, sometimes: Needs = ()
 ) -> Iterator[Shortfall]:
-    """Find the privileges that a step needs `always`, and advise those that it needs `sometimes`.
+    """Find the privileges that the login lacks for a step. Lacking a privilege in `always` blocks
+    the step; those in `sometimes` are advice.
 
-    Any table may need an undo some day, so the privileges on tables are asked for on `*.*`.
+    Any table may need an undo some day, so table privileges are required on `*.*`.
     """
     for needs, is_advice in ((always, False), (sometimes, True)):
         everywhere = (replace(need, on=need.on or EVERYWHERE) for need in needs)

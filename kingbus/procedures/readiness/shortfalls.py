@@ -1,4 +1,6 @@
-"""The steps in which a site adopts kingbus, and the verdict on each of them. Pure."""
+"""The steps in which a site adopts kingbus (relay, semi-sync, failover, undo), and the verdict on
+each. This module does no I/O.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -26,10 +28,11 @@ _BUILDS_ON: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shortfall:
-    """Something that a server or the relay lacks for a step.
+    """A requirement of a step that a server or the relay does not meet.
 
-    A shortfall that `is_advice` does not stand in the way of the step. It is mended by the
-    `options` of `my.cnf`, the privileges in `needs`, the `statements`, and whatever `action` says.
+    If `is_advice` is set, the shortfall does not block the step. The fix consists of the `my.cnf`
+    lines in `options`, the privileges in `needs`, the SQL in `statements`, and the instruction in
+    `action`.
     """
 
     step: Step
@@ -43,7 +46,7 @@ class Shortfall:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepVerdict:
-    """Whether nothing stands in the way of a step.
+    """Whether a site is ready for one step, such as semi-sync or failover.
 
     `detail` says why the site is not ready, or else whether the step is in use.
     """
@@ -54,7 +57,7 @@ class StepVerdict:
 
 
 def obstacles(shortfalls: Sequence[Shortfall], step: Step | None = None) -> list[Shortfall]:
-    """Select the shortfalls that stand in the way of this step, or of any step."""
+    """Select the unmet requirements that block `step`, or that block any step if `step` is None."""
     return [each for each in shortfalls if not each.is_advice and step in {None, each.step}]
 
 
@@ -64,9 +67,10 @@ def verdicts(
     of_candidates: Mapping[str, Sequence[Shortfall]],
     usage: Mapping[Step, str],
 ) -> list[StepVerdict]:
-    """Judge each step. One candidate without an obstacle is enough for a failover.
+    """Judge whether the site is ready for each step. One candidate without an obstacle is enough
+    for a failover.
 
-    `usage` has the detail for each step that is ready.
+    `usage` provides the detail text for each step that is ready.
     """
     found: dict[Step, StepVerdict] = {}
     for step in Step:

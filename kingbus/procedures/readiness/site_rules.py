@@ -1,4 +1,6 @@
-"""Finds the shortfalls that the relay itself knows of, and says which steps are in use. Pure."""
+"""Finds the unmet requirements that show in the relay's own status, and says which features are in
+use. This module does no I/O.
+"""
 
 from collections.abc import Iterator
 from typing import Final
@@ -9,13 +11,15 @@ from kingbus.procedures.readiness.shortfalls import Shortfall, Step
 from kingbus.texts import shell_word, unmarked
 
 _SEMI_SYNC_CODES: Final = ("semi-sync-", "commits-wait", LOCKOUT)
-"""How the codes of the receiver's problems with semi-sync begin."""
+"""The prefixes of the receiver's problem codes that concern semi-sync."""
 
 
 def of_site(
     status: SyncerStatusData, *, has_candidates: bool, is_by_position: bool
 ) -> Iterator[Shortfall]:
-    """Yield the shortfalls that show without a login at the servers."""
+    """Yield the unmet requirements that can be seen in the relay's status, without logging in at
+    any server.
+    """
     if status["status"] != "running":
         text = f"the receiver is {status['status']}"
         yield Shortfall(step=Step.RELAY, text=text, action="kingbus source status")
@@ -45,7 +49,7 @@ def of_site(
 
 
 def usage(status: SyncerStatusData, user: str) -> dict[Step, str]:
-    """Say of each step that it is in use, or how to begin using it."""
+    """Return a text for each step, which says that the step is in use or how to begin using it."""
     login, failover = f"--as {shell_word(user)}", status.get("failover")
     found = {
         Step.RELAY: f"it pulls from {status['current_addr']}",

@@ -1,4 +1,6 @@
-"""Finds out which transactions only a former source has, and whether it shares the rest."""
+"""Finds the transactions that only a former source has, and checks that the rest of its history
+matches the relay's.
+"""
 
 from contextlib import closing
 from typing import Final
@@ -26,7 +28,9 @@ _OTHER_HISTORY: Final = frozenset({Code.ON_RECORD, Code.DIFFERS, Code.ABANDONED}
 
 
 class Comparison:
-    """Changes nothing. The methods raise InexactRewindError if its history is not the relay's."""
+    """Compares a server's history with the relay's, without changing anything. The methods raise
+    InexactRewindError if the histories differ.
+    """
 
     def __init__(self, member: Member, request: Request, account: Account) -> None:
         self._member = member
@@ -34,8 +38,10 @@ class Comparison:
         self._account = account
 
     def split(self, server: Server, state: Facts) -> Split:
-        """Split the server's transactions into shared ones and its own, by GTIDs alone."""
-        executed = executed_at(server)  # first, so that it cannot seem to be ahead
+        """Split the server's transactions into those that it shares with the relay or source and
+        those that only it has, by GTIDs alone.
+        """
+        executed = executed_at(server)  # read first, so that the server cannot seem ahead
         status = self._member.api.get_binlog_syncer_status(channel=self._request.channel)
         relayed = GtidSet.parse(status["executed_gtid_set"])
         had = relayed.subtract(GtidSet.parse(status.get("given_up_gtid_set", "")))
@@ -46,12 +52,12 @@ class Comparison:
                 return split_mariadb(executed, had, purged=purged, server_id=state.server_id)
             return split_mysql(executed, had)
 
-        if compared().own:  # the relay may be about to get them
+        if compared().own:  # the relay may be about to get them from the source
             try:
                 with closing(self._account.at(source_of(status), login_seconds=3.0)) as source:
                     had.update(executed_at(source))
             except ServerError:
-                if status["status"] == "running":  # otherwise the relay gets no more either
+                if status["status"] == "running":  # a stopped relay will not get them
                     raise
         split = compared()
         if had and not split.kept.overlaps(had):
@@ -62,15 +68,17 @@ class Comparison:
         return split
 
     def check_rows_agree(self) -> None:
-        """Let the relay compare samples of the server's binary log with its own."""
+        """Ask the relay to compare samples of the server's binary log with its own log. Raises
+        InexactRewindError if they differ.
+        """
         compared = self._request.compare(self._member.api, ignores_old_source=True)
         if compared.get("code") in _OTHER_HISTORY:
             raise InexactRewindError(compared["reason"])
 
     def check_history(self, server: Server, state: Facts, split: Split) -> None:
-        """Check that the GTIDs that it shares with the relay mean the same transactions.
+        """Check that the GTIDs that the server shares with the relay denote the same transactions.
 
-        A server that lost the end of its log, or was restored, reuses GTIDs for other rows.
+        A server that lost the end of its binary log, or was restored, reuses GTIDs for other rows.
         """
         self.check_rows_agree()
         runs = list(written_by(state.uuid, split.kept).runs())
@@ -89,6 +97,6 @@ class Comparison:
         except AdminApiError:
             raise
         except KingbusError:
-            return  # one of the two logs no longer has it
+            return  # the server or the relay has purged this transaction
         if time_of(relayed).timestamp() < min(started, written - 1):
             raise InexactRewindError(f"since its last start it has reused {short(last)}")

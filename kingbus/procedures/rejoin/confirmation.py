@@ -1,4 +1,6 @@
-"""Decides whether clients may have been told of a former source's own commits. Pure."""
+"""Decides whether a former source may have confirmed to clients any of the commits that only it
+has. This module does no I/O.
+"""
 
 import struct
 from collections.abc import Iterator
@@ -16,29 +18,41 @@ GTID_TYPES: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.
 SKEW_SECONDS: Final = 2
 """The allowed difference between the clocks of a server and the relay."""
 STOP_SECONDS: Final = 2
-"""The longest time from the first commit that waits to the last one that reaches the log."""
+"""The longest plausible time between the first commit that waits for semi-sync and the last commit
+that still reaches the binary log.
+"""
 GROUPS_MAX: Final = 2
-"""MariaDB logs one more group of commits behind the one that waits. A fence releases a third."""
+"""How many commit groups MariaDB logs while semi-sync blocks: the waiting group and one more. A
+fence can release a third.
+"""
 _CLOCK: Final = struct.Struct("<9xqq")
-"""`last_committed` and `sequence_number`, which follow the number in MySQL's GTID event."""
+"""The layout of `last_committed` and `sequence_number`, which follow the transaction number in
+MySQL's GTID event.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class Run:
-    """The own commits between one start of the server and the next. `times` are by its clock."""
+    """A summary of the unreplicated commits that a server logged between one start and the next.
+    `times` are by the server's clock.
+    """
 
     times: set[int] = field(default_factory=set)
     was_relayed: bool = True
-    """Whether the run began with transactions that the relay has."""
+    """Whether the relay has the first transactions that the server logged after this start."""
     was_shut_down: bool = False
     went_on: bool = False
-    """Whether one of the commits began after another had ended."""
+    """Whether one of the commits began after another had ended, which shows that commits did not
+    wait for semi-sync.
+    """
     may_have_gone_on: bool = False
     groups: int = 0
 
 
 class Runs:
-    """Collects the runs from a dump of the binary log. The last in `all` is the present one."""
+    """Splits a dump of the binary log into one `Run` for each start of the server. The last item of
+    `all` is the current run.
+    """
 
     def __init__(self) -> None:
         self.all: list[Run] = []
@@ -57,7 +71,8 @@ class Runs:
                 self._sessions, self._group = set(), b""
             self._is_rotated, self._first_number = False, 0
         elif header.type == EventType.ROTATE:
-            self._is_rotated |= bool(header.timestamp)  # a dump adds others, without a time
+            # rotate events that the dump adds have no time
+            self._is_rotated |= bool(header.timestamp)
         elif header.type == EventType.STOP:
             self.all[-1].was_shut_down = True
         elif is_own and not self.all[-1].went_on:
@@ -76,7 +91,8 @@ class Runs:
             last_committed, number = _CLOCK.unpack_from(event, GTID_NUMBER)
             self._first_number = self._first_number or number
             run.may_have_gone_on |= last_committed >= self._first_number
-            # Until the first commit after a start has ended, MySQL logs each as following the last.
+            # Until the first commit after a start has ended, MySQL logs each commit as following
+            # the previous one, so that is no proof.
             run.went_on = run.may_have_gone_on and run.was_relayed
         elif header.type == EventType.QUERY and self._previous_type in GTID_TYPES:
             session = event[HEADER_BYTES : HEADER_BYTES + 4]
@@ -85,9 +101,11 @@ class Runs:
 
 
 def doubts(runs: list[Run], facts: Facts, *, lost_at: float) -> Iterator[str]:
-    """Yield the reasons why a commit may have been confirmed.
+    """Yield the reasons why the server may have confirmed one of its unreplicated commits to a
+    client.
 
-    `lost_at` is when the server was replaced as lost, with commits known to be safe; otherwise 0.
+    `lost_at` is the time at which the server was replaced as a lost source whose commits were known
+    to be safe, or else 0.
     """
     *earlier, present = runs
     semi_sync = facts.semi_sync
@@ -108,7 +126,8 @@ def doubts(runs: list[Run], facts: Facts, *, lost_at: float) -> Iterator[str]:
             yield went_on
     if present.went_on or present.groups > GROUPS_MAX + 1:
         yield went_on
-    # Other servers forget semi-sync in a restart, so there it says nothing about earlier runs.
+    # A server without SET PERSIST forgets semi-sync at a restart, so its current setting says
+    # nothing about earlier runs.
     if not waits and (present.times or facts.dialect.can_persist):
         yield "its semi-sync is off, or can time out"
     if present.times and not present.was_relayed and semi_sync is not None:

@@ -1,23 +1,33 @@
-"""How a rejoin is refused."""
+"""The errors with which a rejoin is refused."""
 
 from kingbus.errors import KingbusError
 
 
 class OwnTransactionsError(KingbusError):
-    """The server has transactions of its own, and no rewind was asked for."""
+    """The server has transactions that no other server has, and the operator did not ask for a
+    rewind.
+    """
 
 
 class MaybeConfirmedError(OwnTransactionsError):
-    """Clients may have been told of its own transactions, so an operator must decide."""
+    """The server may have confirmed its unreplicated transactions to clients, so an operator must
+    decide whether to rewind them.
+    """
 
 
 class StrangerError(KingbusError):
-    """Another server than the recorded one answers at the address. It was not touched."""
+    """A server other than the recorded instance answers at the address. That server was not
+    changed.
+    """
 
 
 class InexactRewindError(KingbusError):
-    """No rewind makes it equal to the source. The message is the reason."""
+    """A rewind cannot make the server's data equal to the source's. The message gives the
+    reason.
+    """
 
 
 class RebuildError(KingbusError):
-    """Only a rebuild makes it a replica. The hint is the command for that."""
+    """The server can become a replica only through a new copy of the data. The hint is the command
+    for that.
+    """

@@ -1,4 +1,6 @@
-"""Reads a former source's own transactions from its binary log, and saves them as a binlog file."""
+"""Reads the transactions that only a former source has from its binary log, and saves them as a
+binlog file.
+"""
 
 import os
 from collections.abc import Iterator
@@ -33,7 +35,11 @@ _OF_FILE: Final = frozenset(
 
 @dataclass(slots=True, kw_only=True)
 class OwnLog:
-    """`inexact` is why they cannot be taken back; `mistake` has their rows up to that point."""
+    """The transactions that only a former source has, as read from its binary log.
+
+    `inexact` says why they cannot be undone, or is empty. `mistake` holds their row changes up to
+    that obstacle.
+    """
 
     file: Path
     mistake: Mistake
@@ -43,11 +49,10 @@ class OwnLog:
 
 
 def read(server: Server, split: Split, directory: Path, spool: IO[bytes]) -> OwnLog:
-    """Read the server's own transactions from its binary log, and save them in a file.
+    """Read the transactions that only this server has from its binary log, and save them in a file.
 
-    Raises ServerError, and KingbusError if the file cannot be written.
-
-    The file is named by its events: repeated attempts fill no disk, and replace no other file.
+    The file is named after a hash of its events, so repeated attempts neither fill the disk nor
+    replace a different file. Raises ServerError, and KingbusError if the file cannot be written.
     """
     name = "".join(each if each.isalnum() or each in ".-" else "_" for each in server.address)
     found = OwnLog(file=directory / f"rejoin-{name}.part", mistake=Mistake(spool))
@@ -56,7 +61,8 @@ def read(server: Server, split: Split, directory: Path, spool: IO[bytes]) -> Own
         for event in events:
             reader.take(event)
         found.file = directory / f"rejoin-{name}-{reader.digest.hexdigest()[:12]}.binlog"
-    # MariaDB's set may have numbers that nobody used, so there its ends count.
+    # A MariaDB GTID set may include sequence numbers that were never used, so check only the last
+    # number of each range.
     runs = split.own.runs()
     has_ends = all(found.gtids.contains_gtid(key, tag, last) for key, tag, _, last in runs)
     if not (has_ends if server.dialect().is_mariadb else found.gtids.contains(split.own)):
@@ -65,7 +71,9 @@ def read(server: Server, split: Split, directory: Path, spool: IO[bytes]) -> Own
 
 
 def written_at(server: Server, skipped: GtidSet, wanted: GtidSet) -> int | None:
-    """When the server logged a transaction that is the first after `skipped`; None if it is not."""
+    """Return when the server logged the transaction `wanted`, or None if that is not the first
+    transaction after the set `skipped`.
+    """
     crc_bytes = 0
     with closing(server.own_events(skipped)) as events:
         for event in events:
@@ -85,7 +93,7 @@ class _Reader:
         self._own = own
         self._saved = saved
         self._description = b""
-        """The last one, until it is saved."""
+        """The latest format description event, until it has been written to the file."""
         self._crc_bytes = 0
         self._is_own = False
 
@@ -95,7 +103,8 @@ class _Reader:
             self._description, self._crc_bytes = event, FormatDescription.decode(event).crc_bytes
         elif header.type in GTID_TYPES:
             self._begin(_gtid_of(event, header, self._crc_bytes))
-        elif header.type in HEARTBEAT_TYPES:  # this dump has them only for what it leaves out
+        # in this dump, heartbeats replace skipped transactions
+        elif header.type in HEARTBEAT_TYPES:
             self._is_own = False
         found.runs.take(header, event, is_own=self._is_own)
         if not self._is_own and found.gtids:
@@ -133,9 +142,11 @@ def _gtid_of(event: bytes, header: EventHeader, crc_bytes: int) -> tuple[bytes, 
 
 @contextmanager
 def _saving(log: OwnLog) -> Iterator[IO[bytes]]:
-    """Write `log.file`, and move it to where that points at the end.
+    """Open `log.file` for writing, and at the end rename it to the path that `log.file` has by
+    then.
 
-    It is whole and on disk before the server's copy is deleted. It has rows, so 0600.
+    The file is synced to disk before the server's copy is deleted. Its mode is 0600 because it
+    contains rows.
     """
     part = log.file
     try:

@@ -31,7 +31,9 @@ _PURGED: Final = re.compile("purged|Could not find GTID state")
 
 
 class Replication:
-    """See `RejoinOptions` for `user` and `listeners`. All methods block."""
+    """Makes a rejoining server replicate from the relay. See `RejoinOptions` for `user` and
+    `listeners`. All methods block.
+    """
 
     def __init__(
         self,
@@ -58,12 +60,12 @@ class Replication:
     def start(
         self, server: Server, *, recorded: Mapping[str, str], tls: Mapping[str, str], replaces: bool
     ) -> None:
-        """Start replicating from the relay.
+        """Start replicating from the relay, and wait until replication works. Raises KingbusError.
 
-        The server's channel for the source's transactions is kept if it leads to the relay. So is
-        one to the source, unless this `replaces` it. Any other is pointed at the relay.
-
-        A new channel gets the `recorded` TLS settings; `tls` overrides any. Raises KingbusErrors.
+        The server's channel for the source's transactions is kept if it leads to the relay. A
+        channel to the source is kept too, unless `replaces` is set. Any other such channel is
+        pointed at the relay. A new channel gets the `recorded` TLS settings, and `tls` overrides
+        individual settings.
         """
         relay, state = self._relay.state(), look(server)
         temporary = [link.name for link in state.links if is_temporary(link)]
@@ -92,13 +94,17 @@ class Replication:
             raise KingbusError(f"{server.address} does not replicate yet: {error}") from error
 
     def _replicates(self, server: Server, name: str, before: Facts, relayed: GtidSet) -> str | None:
-        """None once it has applied something or has all; otherwise what to wait for."""
+        """Poll the channel, and set it up again if that can fix an error.
+
+        Returns None once the server has applied something or has all transactions, and otherwise
+        what to wait for.
+        """
         now = look(server)
         link = next((each for each in now.links if each.name == name), ReplicaStatus())
         is_ours = self._replaces or relay_users.is_created(link.user, now.server_id)
         is_broken = link.receive_error if self._replaces else link.is_login_refused
         if link.lacks_tls and not self.tls and (is_ours or self._is_set_up):
-            self.tls = {"SSL": "1"}  # it has never had a channel whose settings could be recorded
+            self.tls = {"SSL": "1"}  # the relay requires TLS, but no settings were recorded
             self._set_up(server, name)
         elif is_broken and is_ours and not self._is_set_up:
             self._set_up(server, name)
@@ -113,7 +119,9 @@ class Replication:
         return str(link.receive_error) or "it connects"
 
     def _set_up(self, server: Server, name: str) -> None:
-        """Point a channel at the relay. An existing one keeps its delay and filters."""
+        """Point a channel at the relay, creating it if necessary. An existing channel keeps its
+        delay and filters.
+        """
         state, sources = look(server), self._relay.sources
         dialect = state.dialect
         nodes = self._listeners or [
@@ -153,10 +161,12 @@ class Replication:
             )
 
     def _take_position(self, server: Server, state: Facts) -> None:
-        """Set MariaDB's position as a replica, which would lack what the server wrote as a source.
+        """Set a MariaDB server's gtid_slave_pos to include the transactions that it wrote as a
+        source.
 
-        A server that `keeps_position` has local transactions that were never the source's. If they
-        counted, it would skip as many of the source's.
+        This is skipped if `keeps_position` is set. Such a server has local transactions that were
+        never the source's, and counting them would make it skip as many of the source's
+        transactions.
         """
         if state.dialect.is_mariadb and not self.keeps_position:
             server.ask(f"SET GLOBAL gtid_slave_pos = '{Position.of(state.executed)}'")

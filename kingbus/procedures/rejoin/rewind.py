@@ -1,8 +1,8 @@
-"""Takes a former source's own transactions back there, and removes their GTIDs.
+"""Undoes the transactions that only a former source has, and removes their GTIDs from that server.
 
-Rows and GTIDs cannot change in one transaction, and the only way to remove a GTID deletes them all
-first. So the undo commits a note of what remains, in a table of its own. Whoever finds that note
-finishes the work. Nothing of this is logged.
+Rows and GTIDs cannot change in one transaction, and the only way to remove a GTID deletes all GTIDs
+first. So the undo transaction also stores the remaining work in a table of its own. Any later
+command that finds that row finishes the work. None of this is written to the binary log.
 """
 
 import sqlite3
@@ -36,18 +36,21 @@ _NOTE: Final = f"{SCHEMA}.pending"
 _SLOW_SECONDS_MAX: Final = 600.0
 _HAS_CHILD, _NO_DEFINER, _SIGNAL, _CHECKS = 1451, 1449, 1644, (3819, 4025)
 _FORBIDDEN_ROWS: Final = DUPLICATE | NO_PARENT | {_HAS_CHILD, _NO_DEFINER, _SIGNAL, *_CHECKS}
-"""A constraint or a trigger is in the way, so repeating would not help."""
+"""The error codes with which a constraint or trigger rejects a row, so that a retry would not
+help.
+"""
 
 
 def is_pending(server: Server) -> bool:
-    """Whether a rewind has begun here, and not ended."""
+    """Return whether a rewind has begun at this server and has not finished."""
     return (SCHEMA,) in server.rows("SHOW DATABASES")
 
 
 def rewind(account: Account, old: OldSource, split: Split, mistake: Mistake) -> int:
-    """Returns the number of changed rows. The server is read-only, and stays so.
+    """Undo the server's unreplicated transactions, remove their GTIDs, and return the number of
+    changed rows.
 
-    Raises InexactRewindError and ServerError.
+    The server is read-only before and after. Raises InexactRewindError and ServerError.
     """
     sets = f"{quoted(str(split.kept))}, {quoted(str(split.own))}"
     note = f"INSERT INTO {_NOTE} VALUES (1, {sets})"  # noqa: S608
@@ -62,22 +65,22 @@ def rewind(account: Account, old: OldSource, split: Split, mistake: Mistake) -> 
             _undo(account, mistake, note, report)
         except KingbusError:
             if report.applied is False:
-                with suppress(ServerError):  # the next run does it
+                with suppress(ServerError):  # otherwise the next run drops it
                     server.ask(f"DROP DATABASE {SCHEMA}")
             raise
-        if not report.applied:  # their changes cancel each other out
+        if not report.applied:  # the row changes cancel each other out
             server.ask(note)
         _forget(old, split)
     return report.planned
 
 
 def finish(old: OldSource) -> bool:
-    """End a rewind that was interrupted; False if it had changed no row.
+    """Finish an interrupted rewind. Return False if that rewind had not changed any row.
 
     Raises InexactRewindError if the server has committed something since.
     """
     with alone(old) as server:
-        # The lock waits for a commit that the interrupted command has sent.
+        # FOR UPDATE waits for any commit that the interrupted command has already sent.
         read = f"SELECT kept, own FROM {_NOTE} FOR UPDATE"  # noqa: S608
         has_table = server.rows(f"SHOW TABLES FROM {SCHEMA}")
         if not (has_table and (notes := server.rows(read, seconds=_SLOW_SECONDS_MAX))):
@@ -89,9 +92,10 @@ def finish(old: OldSource) -> bool:
 
 
 def let_sessions_write(old: OldSource) -> None:
-    """Undo SET GLOBAL TRANSACTION READ ONLY, which would stop the applier. After `shut`.
+    """Undo SET GLOBAL TRANSACTION READ ONLY, which would stop the applier. Call this after `shut`.
 
-    Sessions keep it, also after a promotion. MariaDB's are left, as nothing else holds them.
+    Existing sessions would stay read-only, even after a promotion, so on MySQL they are killed. On
+    MariaDB they are left, because nothing else keeps them from writing.
     """
     server = old.server
     dialect = server.dialect()
@@ -129,8 +133,10 @@ def _undo(account: Account, mistake: Mistake, note: str, report: UndoReport) -> 
 
 
 def _forget(old: OldSource, split: Split) -> None:
-    """Delete the binary log, and leave the kept GTIDs. The relay has what the log had of them."""
-    dialect = old.shut().dialect  # a commit after the check would stay, and lose its GTID
+    """Delete the server's binary log, and reset its GTIDs to `split.kept`. The relay holds the kept
+    transactions that were in that log.
+    """
+    dialect = old.shut().dialect  # a later commit would stay but lose its GTID
     server, kept = old.server, split.kept
     variable = "gtid_binlog_state" if dialect.is_mariadb else "gtid_executed"
     logged = GtidSet.parse(server.rows(f"SELECT @@GLOBAL.{variable}")[0][0])
@@ -140,7 +146,8 @@ def _forget(old: OldSource, split: Split) -> None:
     old.unlock()
     if not dialect.is_mariadb:
         server.ask("SET GLOBAL super_read_only = OFF")
-    # Its next commit gets the first of the removed GTIDs, and must not pass for that one.
+    # Clear the stored GTIDs: the server's next commit reuses the first removed GTID, and must not
+    # be mistaken for the removed transaction.
     server.ask(f"UPDATE {_NOTE} SET own = ''")  # noqa: S608
     if dialect.is_mariadb:
         server.ask(f"SET GLOBAL gtid_binlog_state = {quoted(binlog_state(kept))}")
@@ -152,10 +159,11 @@ def _forget(old: OldSource, split: Split) -> None:
 
 @contextmanager
 def alone(old: OldSource) -> Iterator[Server]:
-    """Let this session write, unlogged.
+    """Give this session exclusive write access to the server, with binary logging off.
 
-    That lets all administrators write, and some applications log in as one. So the other sessions
-    are ended, and new ones only read: on MariaDB, until the server is attached.
+    Lifting `super_read_only` lets all administrators write, and some applications log in as
+    administrators. So the other sessions are killed, and new sessions are read-only. On MariaDB
+    they stay read-only until the server is attached.
     """
     state = old.shut()
     server = old.server
@@ -172,7 +180,7 @@ def alone(old: OldSource) -> Iterator[Server]:
     finally:
         old.shut()
         old.unlock()
-        if not state.dialect.is_mariadb:  # `super_read_only` holds them again
+        if not state.dialect.is_mariadb:  # `super_read_only` blocks writers again
             let_sessions_write(old)
         if state.runs_events:
             old.server.ask(statements.scheduler("ON"))

@@ -1,7 +1,9 @@
-"""Makes a server with the data a read-only replica of the relay. A repeated run continues anywhere.
+"""Makes a server that has the source's data a read-only replica of the relay. A repeated run
+continues from any point.
 
-The order confirms no waiting commit, and lets no applier start on rows that nobody else has:
-read-only, take back, semi-sync off, attach.
+The steps are: make the server read-only, undo its unreplicated transactions, switch semi-sync off,
+and attach it. This order confirms no waiting commit, and starts no applier on rows that no other
+server has.
 """
 
 import tempfile
@@ -62,9 +64,11 @@ _TABLES_MAX: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RejoinOptions:
-    """Without a `replica_user`, one is created at the relay. `listeners` are where the server
-    reaches the relay. With `only_unconfirmed` no commit is taken back that a client may know of.
-    With an `identity`, no other server is touched.
+    """The settings of a rejoin.
+
+    Without `replica_user`, a user is created at the relay. `listeners` are the addresses at which
+    the server reaches the relay. With `only_unconfirmed`, no commit is undone that may have been
+    confirmed to a client. If `identity` is given, a server with another identity is not changed.
     """
 
     address: str
@@ -77,7 +81,9 @@ class RejoinOptions:
     replica_user: tuple[str, Secret] | None = None
     listeners: Sequence[Address] = ()
     adds: bool = False
-    """Record it whatever its identity, as `instance add` and `instance seed` do."""
+    """Whether to record the server regardless of its identity, as `instance add` and `instance
+    seed` do.
+    """
     is_seeded: bool = False
     may_promote: bool | None = None
     tls: Mapping[str, str] = field(default_factory=dict)
@@ -91,7 +97,9 @@ def fence(
     report: Callable[[str], None],
     identity: str = "",
 ) -> None:
-    """Make a server read-only that is not the source. Raises KingbusErrors."""
+    """Make the server at `address` read-only. Raises KingbusError on failure, or if the server is
+    the source.
+    """
     with closing(OldSource(account.at(address, login_seconds=3.0), report=report)) as old:
         state = _identified(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=channel), state)
@@ -104,12 +112,14 @@ def fence(
 def isolate(
     member: Member, options: RejoinOptions, report: Callable[[str], None], identity: str
 ) -> None:
-    """Leave a server read-only, without semi-sync and without channels. Raises KingbusErrors."""
+    """Make a server read-only, switch its semi-sync off, and remove its replication channels.
+    Raises KingbusError.
+    """
     with closing(OldSource(options.account.at(options.address), report=report)) as old:
         server, state = old.server, _identified(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), state)
         lock(server, waits=True)
-        server.perform(statements.switching_off(_shut(old)))  # or its applier would not stop
+        server.perform(statements.switching_off(_shut(old)))  # a waiting applier would not stop
         rewind.let_sessions_write(old)
         names = [link.name for link in state.links]
         server.perform(statements.detaching(state.dialect, names), seconds=STOP_SECONDS_MAX)
@@ -118,7 +128,9 @@ def isolate(
 
 
 def _identified(server: Server, identity: str) -> Facts:
-    """Look at a server. Raises StrangerError if it is not the expected one."""
+    """Read a server's state. Raises StrangerError if the server does not have the expected
+    identity.
+    """
     state = look(server)
     if identity and state.uuid != identity:
         raise StrangerError(
@@ -129,14 +141,16 @@ def _identified(server: Server, identity: str) -> Facts:
 
 
 def lock(server: Server, *, waits: bool = False) -> None:
-    """Lock out other commands and guards, since two would end each other's sessions."""
+    """Take the rejoin lock at the server, because two commands or guards working there would kill
+    each other's sessions.
+    """
     if not server.holds(LOCK, seconds=LOCK_SECONDS_MAX if waits else 0):
         raise TakenError(f"another command or a guard is at work at {server.address}")
     server.ask(f"SET SESSION wait_timeout = {IDLE_SECONDS}")
 
 
 def _shut(old: OldSource) -> Facts:
-    """Make it read-only, if possible also after a restart."""
+    """Make the server read-only, persistently if it supports SET PERSIST."""
     state = old.shut()
     if state.dialect.can_persist and state.persisted_guard != "ON":
         old.server.ask(statements.fence(state.dialect))
@@ -152,7 +166,9 @@ def _retire_events(server: Server, before: Facts) -> list[str]:
 
 
 def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> RebuildError:
-    """Say that only a new copy makes the server a replica, and give the command for that."""
+    """Build the error which says that the server needs a new copy of the data, with the command for
+    that as its hint.
+    """
     why = f"{options.address} has to be rebuilt: {reason}"
     command = seed_command(options.address, options.account.user)
     if not dialect.can_clone:
@@ -162,7 +178,7 @@ def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> Rebu
 
 
 def configuration_notes(state: Facts) -> list[str]:
-    """Tell what a replica without SET PERSIST needs in its configuration file."""
+    """Return a note on what a replica without SET PERSIST needs in its configuration file."""
     if state.dialect.can_persist:
         return []
     variable = "read_only" if state.dialect.is_mariadb else "super_read_only"
@@ -171,7 +187,9 @@ def configuration_notes(state: Facts) -> list[str]:
 
 
 class Rejoin:
-    """One run. All methods block. `report` receives a line for each step."""
+    """One run of `kingbus source rejoin`. All methods block. `report` receives a line for each
+    step.
+    """
 
     def __init__(
         self, member: Member, options: RejoinOptions, report: Callable[[str], None]
@@ -269,12 +287,13 @@ class Rejoin:
         try:
             self._member.api.put_instances(edit, channel=self._options.channel)
         except AdminApiError as error:
-            # A rejoin also works while a member is too old for the record.
+            # Ignore this error in a plain rejoin, which must also work while a member is too old to
+            # record instances.
             if self._options.adds or error.status != HTTPStatus.SERVICE_UNAVAILABLE:
                 raise
 
     def _make_equal(self, before: Facts) -> None:
-        """Leave it read-only, and with nothing that the others lack."""
+        """Make the server read-only, and rewind or refuse any transactions that only it has."""
         if not (self._options.rewinds or self._keeps_own):
             self._refuse_own(before)
         state = _shut(self._old)
@@ -300,10 +319,11 @@ class Rejoin:
             self.notes.append(f"{reason}. Guards do not promote it until you {hint}")
 
     def _attach(self, entry: Instance, before: Facts) -> None:
-        # Until here MariaDB's administrators may have written, and may wait for semi-sync.
+        # Until now, MariaDB's administrators may have written, and their commits may be waiting for
+        # semi-sync.
         state = self._old.shut()
         self._check_none_own(state)
-        self._server.perform(statements.switching_off(state))  # even if only a restart has it on
+        self._server.perform(statements.switching_off(state))  # also clears persisted settings
         self._old.unlock()
         if state.semi_sync is not None and state.semi_sync.is_enabled:
             self._report(f"switched semi-sync off at {self._address}")
@@ -333,7 +353,7 @@ class Rejoin:
 
     def _split(self, state: Facts) -> Split:
         split = self._comparison.split(self._server, state)
-        if not self._options.is_seeded:  # the relay may remember what it had before
+        if not self._options.is_seeded:  # the relay may still remember the pre-seed history
             self._comparison.check_history(self._server, state, split)
         return split
 

@@ -1,4 +1,6 @@
-"""Splits a former source's GTID set into what the others have too, and its own. Pure."""
+"""Splits a former source's GTID set into the transactions that other servers have too, and those
+that only it has. This module does no I/O.
+"""
 
 from dataclasses import dataclass
 
@@ -8,21 +10,27 @@ from kingbus.binlog.mariadb_gtid import Position, split_key
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Split:
-    """For MariaDB, `kept` has each writer's numbers from 1, like a parsed `gtid_binlog_state`."""
+    """A former source's GTIDs: `kept` are shared with the relay or source, and `own` exist only on
+    this server.
+
+    For MariaDB, `kept` has each server id's sequence numbers from 1, like a parsed
+    `gtid_binlog_state`.
+    """
 
     kept: GtidSet
     own: GtidSet
 
 
 def split_mysql(executed: GtidSet, had: GtidSet) -> Split:
-    """`had` is what the relay and the source have."""
+    """Split a MySQL server's GTID set. `had` are the GTIDs that the relay and the source have."""
     return Split(kept=executed.intersect(had), own=executed.subtract(had))
 
 
 def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: int) -> Split:
-    """`state` has each writer's last number. Those of one domain share one sequence.
+    """Split a MariaDB server's GTIDs. `had` are the GTIDs that the relay and the source have.
 
-    After `purged`, the relay knows who wrote each number.
+    `state` has the last sequence number of each server id, and all server ids of a domain share one
+    sequence. For numbers after `purged`, the relay knows which server wrote each.
     """
     ends = {key: last for key, _, _, last in had.runs()}
     kept, own = GtidSet(), GtidSet()
@@ -36,21 +44,25 @@ def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: i
         if last > shared.end_of(key):
             own.add(key, "", shared.end_of(key) + 1, last)
         elif last > unknown.end_of(key) or (split_key(key)[1] == server_id and key in ends):
-            own.add(key, "", last, last)  # the others have reused its number
+            own.add(key, "", last, last)  # another server has reused this number
         else:
-            kept.add(key, "", 1, last)  # it wrote before the relay and the source began their logs
+            kept.add(key, "", 1, last)  # written before the relay's and source's logs begin
     return Split(kept=kept, own=own)
 
 
 def is_untouched(split: Split, logged: GtidSet, *, is_mariadb: bool) -> bool:
-    """Whether a log has this set before or after its reset, if nobody else writes there."""
+    """Return whether the server's GTIDs in `logged` are as a rewind leaves them before or after the
+    reset, so that nobody else has written.
+    """
     whole = split.kept.union(split.own)
-    if is_mariadb:  # it may have some domains only in its position as a replica
+    if is_mariadb:  # some domains may be only in gtid_slave_pos
         return Position.of(logged).last.items() <= Position.of(whole).last.items()
     return not logged or logged == whole
 
 
 def binlog_state(kept: GtidSet) -> str:
-    """The value of `gtid_binlog_state`, in which the last GTID of a domain is its newest."""
+    """Format `kept` as a value for `gtid_binlog_state`, in which the newest GTID of each domain
+    must come last.
+    """
     ends = sorted((last, *split_key(key)) for key, _, _, last in kept.runs())
     return ",".join(f"{domain}-{server}-{last}" for last, domain, server in ends)

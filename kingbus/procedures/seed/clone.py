@@ -20,7 +20,9 @@ _NO_SUPERVISOR: Final = 3707
 
 
 def is_running(server: Server) -> bool:
-    """Whether a clone into this server is under way. It outlives the client that began it."""
+    """Return whether a clone into this server is running. A clone continues even after its client
+    has disconnected.
+    """
     return any(str(e["Info"]).startswith("CLONE INSTANCE") for e in server.ask("SHOW PROCESSLIST"))
 
 
@@ -40,13 +42,15 @@ def _progress(server: Server, received_before: int) -> str:
 def install(
     server: Server, report: Callable[[str], None], *, like: Server | None = None
 ) -> list[str]:
-    """Install the clone plugin, or else those of the donor `like`. Returns the new ones' names."""
+    """Install the clone plugin, or all plugins of the donor `like` if that is given. Return the
+    names of the newly installed plugins.
+    """
     wanted, installed = _PLUGIN if like is None else _plugins(like), []
     for name in sorted(wanted.keys() - _plugins(server).keys()):
         try:
             _change_plugin(server, f"INSTALL PLUGIN {sql_name(name)} SONAME {quoted(wanted[name])}")
         except ServerRefusedError:
-            if name in _PLUGIN:  # CLONE itself says whether it misses another
+            if name in _PLUGIN:  # CLONE itself reports any other missing plugin
                 raise
         else:
             installed.append(name)
@@ -67,7 +71,7 @@ def _change_plugin(server: Server, change: str) -> None:
             server.ask("SET GLOBAL super_read_only = OFF")
         server.ask(change)
     finally:
-        if was_sealed:  # not simply ON: it may have been promoted meanwhile
+        if was_sealed:  # not simply ON: the server may have been promoted meanwhile
             server.ask("SET GLOBAL super_read_only = @@GLOBAL.read_only")
 
 
@@ -83,7 +87,8 @@ def statement(donor: str, account: Account) -> str:
 def copy(server: Server, donor: str, account: Account, report: Callable[[str], None]) -> bool:
     """Run CLONE INSTANCE at the server, and report its progress.
 
-    Returns True if the server now restarts, False if it is lost. Raises ServerRefusedError.
+    Returns True if the clone finished and the server is restarting, and False if the connection was
+    lost. Raises ServerRefusedError.
     """
     before, pause = _received(server), 1.0
     server.ask(f"SET GLOBAL clone_valid_donor_list = {quoted(donor)}")
@@ -94,7 +99,7 @@ def copy(server: Server, donor: str, account: Account, report: Callable[[str], N
                 pause = min(2 * pause, REPORT_SECONDS_MAX)
                 with suppress(ServerError):
                     report(_progress(watcher, before))
-            with suppress(ServerError):  # it is shutting down
+            with suppress(ServerError):  # the server may be shutting down
                 report(_progress(watcher, before))
             cloning.result()
         except ServerLostError:

@@ -15,9 +15,10 @@ from kingbus.texts import plain
 def lacking_tables(
     member: Member, channel: str, account: Account, replica: Server, report: Callable[[str], None]
 ) -> str:
-    """Name the source's tables that are missing or empty at a replica; "" if there are none.
+    """Return the names of the source's tables that are missing or empty at a replica, or "" if
+    there are none.
 
-    A replica that seems to lack some gets the time to catch up first. Raises KingbusErrors.
+    A replica that seems to lack tables is first given time to catch up. Raises KingbusError.
     """
     address = source_of(member.api.get_binlog_syncer_status(channel=channel))
     with closing(account.at(address, login_seconds=3.0)) as source:

@@ -38,7 +38,7 @@ class Program:
     name: str
     search_path: str
     is_shell_argument: bool = False
-    """Whether it is a script that follows `sh` or `bash`, and so need not be executable."""
+    """Whether the program is a script passed to `sh` or `bash`, and so need not be executable."""
 
     def file(self) -> str | None:
         if self.is_shell_argument and Path(self.name).is_file():
@@ -47,7 +47,9 @@ class Program:
 
 
 def program_of(command: str) -> Program | None:
-    """Find the first program, after variables, `env` and a shell; None if only a run could tell."""
+    """Find the first program of a shell command, skipping variable assignments, `env` and a shell.
+    Return None if only running the command could tell.
+    """
     try:
         words = [os.path.expandvars(word) for word in shlex.split(command)]
     except ValueError:
@@ -61,15 +63,16 @@ def program_of(command: str) -> Program | None:
             search_path = word.removeprefix("PATH=")
     is_shell_argument = len(words) > 1 and words[0] in {"sh", "bash"} and words[1][:1] != "-"
     name = os.path.expanduser(words[is_shell_argument]) if words else ""  # noqa: PTH111
-    if not _PLAIN_WORD.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):  # or it is a function
+    if not _PLAIN_WORD.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):  # a shell function
         return None
     return Program(name=name, search_path=search_path, is_shell_argument=is_shell_argument)
 
 
 def can_check_itself(command: str) -> bool:
-    """Tell whether the command is a single script with `CHECK_MARK`.
+    """Return whether the command is a single script that contains `CHECK_MARK`.
 
-    With other programs around the script, `SEED_CHECK` might not arrive, or those might copy.
+    If other programs surround the script, `SEED_CHECK` might not reach it, or those programs might
+    start copying.
     """
     program = None if _OPERATOR.search(command) else program_of(command)
     if program is not None and (file := program.file()):
@@ -79,7 +82,9 @@ def can_check_itself(command: str) -> bool:
 
 
 def check_text(command: str) -> None:
-    """Raise KingbusError if the shell could not even start the command. Runs none of it."""
+    """Raise KingbusError if the shell could not even start the command. No part of the command is
+    run.
+    """
     if (parsed := _shell("-n", "-c", command)).returncode:
         why = plain(parsed.stderr.strip(), 300)
         raise KingbusError(f"the command of --with is malformed: {why}", hint=_UNTOUCHED)
@@ -108,7 +113,9 @@ def environment_of(account: Account, *, donor: str, target: str) -> dict[str, st
 
 
 def run_own_checks(command: str, environment: Mapping[str, str]) -> None:
-    """Run the script's own checks, if it offers that. Raises KingbusError if they refuse."""
+    """Run the script with `SEED_CHECK=1` if it supports that. Raises KingbusError if its checks
+    fail.
+    """
     if can_check_itself(command) and (code := run(command, {**environment, "SEED_CHECK": "1"})):
         raise KingbusError(
             f"the checks of the command of --with have exited with {code}", hint=_UNTOUCHED

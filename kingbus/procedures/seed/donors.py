@@ -1,6 +1,8 @@
-"""Chooses the server to copy from: a replica that could be promoted, which spares the source.
+"""Chooses the server to copy from, preferring a replica that could be promoted, which spares the
+source.
 
-A copy has every fault of its donor's data, so only an operator may choose a doubtful donor.
+A copy has every fault of its donor's data, so only an operator may choose a donor whose data may be
+wrong.
 """
 
 from collections.abc import Callable
@@ -27,7 +29,7 @@ from kingbus.state.instances import REPLICA, SOURCE, Instance
 _HARMLESS: Final = (Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
 """Flaws that prevent a server's promotion, but say nothing about its data."""
 _LEFT_TO_THE_OPERATOR: Final = (Flaw.NOT_PERMITTED, Flaw.SUSPECT, Flaw.RESTORED)
-"""Flaws of a server that is copied only if `--from` names it."""
+"""Flaws that exclude a server as a donor unless `--from` names it."""
 _SECONDS_MAX: Final = 120.0
 _STALL_SECONDS_MAX: Final = 15.0
 """How long the relay may receive nothing while it lacks transactions of the source."""
@@ -35,14 +37,18 @@ _STALL_SECONDS_MAX: Final = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Donor:
-    """The server to copy. `suspect` says why its rows may differ; the copy inherits that."""
+    """The server to copy. `suspect` says why its rows may differ from the source's; the copy
+    inherits that mark.
+    """
 
     facts: Facts
     suspect: str
 
 
 class Donors:
-    """Finds a donor for the entry `target`. `check` raises KingbusError for an unusable one."""
+    """Finds a donor for the instance `target`. The callback `check` raises KingbusError if a donor
+    is unusable.
+    """
 
     def __init__(
         self,
@@ -64,7 +70,7 @@ class Donors:
 
         Raises KingbusErrors.
         """
-        # The last one first, since guards prefer the first for a promotion.
+        # Try the last recorded replica first, since guards prefer the first for a promotion.
         for entry in () if named else reversed(roles.entries(self._member, self._channel)):
             if entry.role == REPLICA and entry.address != self._target.address:
                 try:
@@ -82,7 +88,7 @@ class Donors:
                 raise KingbusError(f"{self._target.address} cannot be copied from itself")
             if entry.identity not in {"", facts.uuid}:
                 raise KingbusError(f"{entry.address} is another server now: {facts.uuid}")
-            # `--from` may name a recorded server by another address, such as one of IPv4.
+            # `--from` may name a recorded server by another address, such as its IPv4 address.
             is_the_source = entry.role == SOURCE or is_source(self._status, facts)
             suspect = sightings.report_start(self._member, self._channel, server, facts)
             suspect = suspect or entry.suspect
@@ -95,7 +101,7 @@ class Donors:
         return Donor(facts, suspect)
 
     def _check_tables(self, donor: Server, report: Callable[[str], None]) -> None:
-        """Refuse a replica that lacks tables of the source, before anything is erased for it."""
+        """Refuse a donor that lacks tables of the source, before the target's data is erased."""
         with suppress(ServerError):  # the source may be down, and the copy is compared again
             if lacking := lacking_tables(self._member, self._channel, self._account, donor, report):
                 raise KingbusError(
@@ -107,7 +113,7 @@ class Donors:
     def _check_transactions(
         self, facts: Facts, report: Callable[[str], None], *, is_the_source: bool
     ) -> None:
-        """Refuse a donor from whose copy the relay could not continue."""
+        """Refuse a donor if a copy of it could not continue replicating from the relay."""
         relayed = GtidSet.parse(self._status["executed_gtid_set"])
         if is_the_source:
             needed = written_by(facts.uuid, relayed)

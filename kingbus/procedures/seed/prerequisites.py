@@ -1,6 +1,7 @@
 """Checks the prerequisites of CLONE that MySQL notices only after it has erased the recipient.
 
-`rehearsal` lets MySQL itself check the others. Nothing here changes a server.
+The module `rehearsal` lets MySQL itself check the other prerequisites. Nothing here changes a
+server.
 """
 
 from pathlib import PurePosixPath
@@ -20,7 +21,9 @@ _ANY_PATCH: Final = (8, 0, 37)
 _COPIED: Final = frozenset(("InnoDB", "", "BLACKHOLE", "FEDERATED"))
 """The engines that lose no rows in a clone. Tables of other engines would arrive empty."""
 _LAYOUT: Final = ("innodb_page_size", "innodb_data_file_path", "lower_case_table_names")
-"""The settings that a data directory is initialized with, and that its server must have."""
+"""The settings that are fixed when a data directory is initialized, and that must be equal at the
+donor and the recipient.
+"""
 _DIRECTORIES: Final = (
     "datadir",
     "innodb_data_home_dir",
@@ -46,12 +49,16 @@ _KEYRING_COMPONENT: Final = (
 _MATCHING_ACCOUNT: Final = (
     "SELECT 1 FROM mysql.user WHERE user = %s AND (host = %s OR %s LIKE host OR LOCATE('/', host))"
 )
-"""An account with a netmask counts as a match, because SQL cannot easily tell."""
+"""Finds an account that admits a user from a host. An account with a netmask counts as a match,
+because SQL cannot easily evaluate it.
+"""
 _SECONDS_MAX: Final = 120.0
 
 
 def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
-    """Raise KingbusError unless a clone of the donor would be complete, start and let us in."""
+    """Raise KingbusError unless a clone of the donor would be complete, would start, and would
+    accept this command's login.
+    """
     low, high = sorted((target.dialect.version, facts.dialect.version))
     if low != high and (low[:2] != high[:2] or low < _ANY_PATCH):
         raise KingbusError(

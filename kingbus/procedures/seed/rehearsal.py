@@ -24,9 +24,10 @@ _SECONDS_MAX: Final = 60.0
 
 
 class Rehearsal:
-    """Rehearses clones into one server. All methods block.
+    """Makes trial clones into one server, which copy nothing. All methods block.
 
-    A rehearsal needs plugins at the server. If the context ends with an error, they are removed.
+    A trial installs plugins at the server. If the context ends with an error, those plugins are
+    removed again.
     """
 
     def __init__(self, server: Server, account: Account, report: Callable[[str], None]) -> None:
@@ -51,7 +52,7 @@ class Rehearsal:
         """Raise KingbusError if the server could not begin to clone this donor."""
         server, report = self._server, self._report
         self._installed += clone.install(server, report)
-        clone.install(donor, report)  # it stays, since another recipient may be using it by then
+        clone.install(donor, report)  # never removed, since another recipient may be using it
         refusal = self._try(donor)
         if refusal and refusal.code == _PLUGIN_IS_MISSING:
             # Early releases want the donor's plugins installed, later ones only their files.

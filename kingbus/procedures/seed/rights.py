@@ -1,6 +1,6 @@
-"""The privileges that seeding needs besides those of a rejoin.
+"""The privileges that seeding needs in addition to those of a rejoin.
 
-The copy brings the donor's accounts, so they are needed at both servers.
+The copy gets the donor's accounts, so the privileges are needed at both servers.
 """
 
 from typing import Final
@@ -11,11 +11,15 @@ ALWAYS: Final[Needs] = (Need(purpose="see all tables and sessions", both=("SELEC
 CLONE: Final[Needs] = (
     Need(purpose="clone", mysql=("CLONE_ADMIN", "BACKUP_ADMIN", "INSERT", "CONNECTION_ADMIN")),
 )
-"""The last two install the plugin while `read_only` is on."""
+"""The privileges needed to clone. INSERT and CONNECTION_ADMIN allow installing the plugin while
+`read_only` is on.
+"""
 END_PREPARED: Final[Needs] = (
     Need(purpose="roll back prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
 )
-"""Needed to end prepared XA transactions. Not checked: without it, they hold up the copy."""
+"""The privilege needed to roll back prepared XA transactions. It is not checked beforehand; without
+it, such transactions block the copy.
+"""
 BACK_UP: Final[Needs] = (
     Need(purpose="run conf/seed-mariadb.sh", mariadb=("BINLOG MONITOR", "LOCK TABLES")),
 )

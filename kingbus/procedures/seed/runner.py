@@ -1,10 +1,9 @@
-"""Replaces a server's data with a copy of a donor's. A repeated run continues anywhere.
+"""Replaces a server's data with a copy of a donor's. A repeated run continues from any point.
 
-All checks come before `_begin`, so a refusal leaves the server and its record as they were.
-
-The server has the role `seeding` from before its data is touched until it is attached. That keeps
-guards and promotions away, and lets a repeated run erase what an interrupted one has left. Its
-GTIDs are deleted first, so if it has some after a restart, a clone has arrived whole.
+All checks come before `_begin`, so a refusal leaves the server and its record unchanged. The server
+has the role `seeding` from before its data is touched until it is attached. That role keeps guards
+and promotions away, and lets a repeated run erase what an interrupted run has left. The server's
+GTIDs are deleted first, so GTIDs after a restart prove that a clone has completed.
 """
 
 import time
@@ -39,13 +38,15 @@ from kingbus.texts import plain, seed_command, verify_command
 LOCK: Final = "kingbus_seed"
 START_SECONDS_MAX: Final = 900.0
 SHUTDOWN_SECONDS: Final = 3.0
-"""A server still answers for a moment after its clone has ended."""
+"""How long a server may still answer after its clone has ended, before it shuts down."""
 _AGAIN: Final = "fix the cause, and run the command again"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeedOptions:
-    """`command` copies in place of CLONE. `needs` are the privileges for attaching it later."""
+    """The settings of a seed. `command` is a shell command that copies instead of CLONE. `needs`
+    are the privileges for attaching the server later.
+    """
 
     address: str
     account: Account
@@ -58,10 +59,11 @@ class SeedOptions:
 
 
 class Seed:
-    """One run, which leaves the server ready to be attached. All methods block.
+    """One run of `kingbus instance seed`, which leaves the server ready to be attached. All methods
+    block.
 
-    `isolate` makes the server of an identity read-only, without semi-sync and channels.
-    `prove_relay` raises KingbusError unless the running server can log in at the relay.
+    `isolate` takes the server's identity, makes the server read-only, and removes its semi-sync and
+    channels. `prove_relay` raises KingbusError unless the running server can log in at the relay.
     """
 
     def __init__(
@@ -75,7 +77,7 @@ class Seed:
     ) -> None:
         self.notes: list[str] = []
         self._inherited = ""
-        """Why the copy is suspect on account of its donor."""
+        """Why the copy's rows may be wrong because its donor was suspect, or ""."""
         self._lacking = ""
         """The tables of the source that the copy lacks."""
         self._member = member
@@ -87,7 +89,9 @@ class Seed:
         self._server = options.account.at(options.address, login_seconds=5.0, seconds=60.0)
 
     def run(self) -> None:
-        """Copy the data, and isolate the server. Raises KingbusErrors."""
+        """Copy the data, and leave the server read-only and without replication channels. Raises
+        KingbusError.
+        """
         entry = roles.entry_at(self._member, self._options.channel, self._address)
         with closing(self._server):
             if self._options.command:
@@ -98,7 +102,9 @@ class Seed:
         self._isolate(identity)  # a copy may bring the donor's channels
 
     def judge_copy(self, copy: Server) -> str:
-        """Compare the attached copy with the source, and say why it is suspect; "" if it is not."""
+        """Compare the attached copy's tables with the source's. Return why the copy is suspect, or
+        "" if it is not.
+        """
         member, options = self._member, self._options
         try:
             self._lacking = lacking_tables(
@@ -111,7 +117,9 @@ class Seed:
         return self._inherited
 
     def check_result(self) -> None:
-        """Raise KingbusError if a recorded candidate lacks tables, and note any other mark."""
+        """Raise KingbusError if the copy is a candidate but lacks tables. Add a note if it is
+        suspect for any other reason.
+        """
         address, user = self._address, self._options.account.user
         entry = roles.entry_at(self._member, self._options.channel, address)
         if not entry.suspect:
@@ -147,8 +155,8 @@ class Seed:
                 tables = tables_at(other)
             self._prove_relay()
         self._begin(entry, facts)
-        # Only now, and only for a clone: `_has_clone` relies on it. A repeated run does not know
-        # the donor, so it must not take over the clone of a suspect one.
+        # Record the start time only now, and only for a clone, because `_has_clone` relies on it. A
+        # repeated run does not know the donor, so it must not accept the clone of a suspect donor.
         if not self._inherited:
             self._member.api.put_instances(
                 {"address": self._address, "started": facts.started}, channel=self._options.channel
@@ -164,7 +172,9 @@ class Seed:
         self._check_copy(now, donor, tables)
 
     def _has_clone(self, entry: Instance, facts: Facts) -> bool:
-        """Whether an interrupted run has left a whole copy, from which the relay can continue."""
+        """Return whether an interrupted run has left a complete copy that can continue replicating
+        from the relay.
+        """
         is_restarted = _is_resumed(entry, facts) and entry.started not in {0, facts.started}
         if not (is_restarted and facts.executed):
             return False
@@ -180,7 +190,7 @@ class Seed:
         try:
             facts = look(self._server)
         except ServerLostError:
-            if entry.role != SEEDING:  # an interrupted copy may have left it unable to start
+            if entry.role != SEEDING:  # an interrupted copy may keep the server from starting
                 raise
         else:
             self._check(entry, facts)
@@ -206,11 +216,13 @@ class Seed:
         self._check_copy(self._await_server(), donor, tables)
 
     def _check_copy(self, facts: Facts, donor: Facts, tables: Mapping[Table, str]) -> None:
-        """Refuse a copy that lacks the donor's GTIDs, or `tables` that it had before the copy."""
+        """Refuse a copy that lacks the donor's GTIDs, or any of the `tables` that the donor had
+        before the copy.
+        """
         lacks = str(facts.lacks(donor.executed))
         if missing := tables.keys() - tables_at(self._server).keys():
             with closing(self._options.account.at(donor.address)) as other:
-                missing &= tables_at(other).keys()  # the others were dropped meanwhile
+                missing &= tables_at(other).keys()  # ignore tables dropped meanwhile
             lacks = ", ".join(sorted(map(str, missing))) or lacks
         if lacks:
             raise KingbusError(f"the copy lacks {plain(lacks, 300)}", hint=_AGAIN)
@@ -218,7 +230,9 @@ class Seed:
     # -- the steps that they share ----------------------------------------------------------
 
     def _check(self, entry: Instance, facts: Facts) -> None:
-        """Refuse a server whose data must stay. Changes nothing."""
+        """Refuse a server whose data must not be erased, or that could not become a replica. This
+        method changes no data.
+        """
         options, server = self._options, self._server
         status = self._member.api.get_binlog_syncer_status(channel=options.channel)
         roles.check_not_source(status, facts)
@@ -241,7 +255,7 @@ class Seed:
         if facts.backup_lock:
             hint = "wait until the backup has ended"
             raise KingbusError(f"{self._address} is locked by {facts.backup_lock}", hint=hint)
-        if entry.role != SEEDING:  # otherwise its clone is ours, and its channels the donor's
+        if entry.role != SEEDING:  # while seeding, the clone and channels are the seed's own
             if clone.is_running(server):
                 hint = "wait until it has ended"
                 raise KingbusError(f"a clone runs at {self._address}", hint=hint)
@@ -268,7 +282,9 @@ class Seed:
                 )
 
     def _check_rights(self, donor: Server, _: Facts) -> None:
-        """Require at the donor what the copy needs too, because it gets the donor's accounts."""
+        """Check that the login has the privileges at the donor that it will need at the copy, which
+        gets the donor's accounts.
+        """
         donor.require(self._options.needs + rights.ALWAYS)
 
     def _listeners(self) -> set[str]:
@@ -285,7 +301,9 @@ class Seed:
     def _choose_donor(
         self, entry: Instance, identity: str, check: Callable[[Server, Facts], None]
     ) -> Facts:
-        """Choose the donor for the server of this entry and identity, and remember its mark."""
+        """Choose the donor for the server with this entry and identity, and remember whether the
+        donor is suspect.
+        """
         options = self._options
         target = replace(entry, identity=identity, may_promote=self._may_promote(entry))
         donors = Donors(self._member, options.channel, options.account, target, check)
@@ -295,16 +313,21 @@ class Seed:
         return donor.facts
 
     def _may_promote(self, entry: Instance) -> bool:
-        """Tell whether the copy is to be a candidate. A recorded --no-promote outlasts a seed."""
+        """Return whether the copy should be a promotion candidate. A recorded --no-promote stays in
+        force after a seed.
+        """
         return self._options.may_promote and (entry.may_promote or not entry.identity)
 
     def _begin(self, entry: Instance, facts: Facts) -> None:
-        """Record the role, delete its GTIDs, and let only administrators write there."""
+        """Record the role `seeding`, delete the server's GTIDs, and let only administrators write
+        there.
+        """
         # The checks may have taken long, and a promotion may have chosen the server meanwhile.
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         roles.check_not_source(status, facts)
         relay = self._listeners()
-        # After an interruption its channel may be the donor's.
+        # After an interrupted seed, the server's channels may be copies of the donor's, so ignore
+        # them.
         links = () if entry.role == SEEDING else facts.links
         tls = next((link.tls for link in links if link.address in relay), None)
         self._member.api.put_instances(
@@ -330,7 +353,9 @@ class Seed:
             self._server.ask("SET GLOBAL gtid_slave_pos = ''")
 
     def _await_server(self, *, ended: int = 0) -> Facts:
-        """Wait until it answers, no clone is under way, and its start is not `ended`."""
+        """Wait until the server answers and no clone is running. If `ended` is a start time, also
+        wait until the server has restarted since.
+        """
         loop = Loop(self._member, START_SECONDS_MAX, self._report, pause=0.3, quiet=2.0)
         busy_until = 0.0
 
@@ -358,8 +383,8 @@ def _is_resumed(entry: Instance, facts: Facts) -> bool:
 
 
 def _prepared(server: Server) -> list[str]:
-    """List the ids of the prepared XA transactions, in SQL."""
-    with suppress(ServerRefusedError):  # the user may not see them
+    """List the ids of the prepared XA transactions, formatted for use in SQL."""
+    with suppress(ServerRefusedError):  # the user may lack XA_RECOVER_ADMIN
         if server.dialect().is_mariadb:
             return [str(row["data"]) for row in server.ask("XA RECOVER FORMAT = 'SQL'")]
         return [

@@ -14,9 +14,9 @@ STALL_SECONDS: Final = 600.0
 
 
 def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[str], None]) -> None:
-    """Wait until a replica has these transactions, for as long as it makes progress.
+    """Wait until the replica has applied `gtids`, for as long as it makes progress.
 
-    Raises KingbusErrors.
+    Raises KingbusError if the replica's applier fails or stalls.
     """
     loop, applied = Loop(member, STALL_SECONDS, report, quiet=5.0), GtidSet()
 

@@ -1,8 +1,10 @@
-"""Tells which of a server's replication channels bring the source's transactions. Pure.
+"""Decides which of a server's replication channels deliver the source's transactions. This module
+does no I/O.
 
-An address does not tell: the source may be behind a proxy, and an intermediate primary passes its
-transactions on. A command that overlooked such a channel would add a second one beside it. MariaDB
-would then apply each transaction twice, and MySQL would apply it without the first one's delay.
+A channel's address is not enough to decide: the source may be behind a proxy, and an intermediate
+primary passes the source's transactions on. A command that overlooked such a channel would add a
+second channel beside it. MariaDB would then apply each transaction twice, and MySQL would apply it
+without the first channel's delay.
 """
 
 from collections.abc import Sequence
@@ -33,10 +35,12 @@ class Origin(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class History:
-    """What identifies the transactions of the relay's source, and the servers that have them.
+    """The data needed to recognize the transactions of the relay's source, and the servers that
+    deliver them.
 
-    `gtids` are those of the relay and its source. The three sets have addresses and identities.
-    `source_place` is the `place` of the source, or "" if the source could not be asked.
+    `gtids` are the GTIDs of the relay and its source. `relay`, `source` and `former_sources` each
+    contain addresses and server identities. `source_place` is the host name and port that the
+    source reports, or "" if the source could not be queried.
     """
 
     gtids: GtidSet
@@ -46,15 +50,18 @@ class History:
     source_place: str = ""
 
     def has_other_writers(self, gtids: GtidSet) -> bool:
-        """Tell whether a server that never wrote to this history wrote some of these GTIDs."""
+        """Return whether some of `gtids` were written by a server that never wrote to the source's
+        history.
+        """
         return not gtids.uuids() <= self.gtids.uuids()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
-    """The server at the other end of a channel, as it described itself.
+    """The server from which a replication channel replicates, as that server describes itself.
 
-    `place` is its host name and port, which tell two MariaDB servers with one server id apart.
+    `place` is the server's host name and port, which distinguish two MariaDB servers with the same
+    server id.
     """
 
     facts: Facts
@@ -65,10 +72,10 @@ class Upstream:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Channel:
-    """A replication channel, with the evidence about it.
+    """A replication channel, with the evidence about where its transactions come from.
 
-    `seen` are GTIDs from its relay log. `upstreams` are the servers between it and the source, the
-    nearest first, as far as they could be asked.
+    `seen` are GTIDs from the channel's relay log. `upstreams` are the servers between the channel
+    and the source, nearest first, as far as they could be queried.
     """
 
     link: ReplicaStatus
@@ -102,11 +109,12 @@ def peer_of(link: ReplicaStatus, *, is_mariadb: bool) -> str:
 
 
 def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin:
-    """Decide where a channel leads, by the strongest evidence that there is."""
+    """Decide where a channel's transactions come from, using the strongest available evidence."""
     link, upstream = channel.link, next(iter(channel.upstreams), None)
     peer = upstream.facts.uuid if upstream else peer_of(link, is_mariadb=is_mariadb)
     gtids = channel.gtids
-    # The address counts only without an identity: one listener serves all channels of the relay.
+    # Use the address only if the identity is unknown, because one listener serves all channels of
+    # the relay.
     name = peer or link.address
     if name in history.relay:
         return Origin.RELAY
@@ -126,10 +134,11 @@ def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin
 
 
 def is_only_possible_origin(channels: Sequence[Channel], foreign: GtidSet) -> bool:
-    """Tell whether a server's only channel must have brought the source's transactions.
+    """Return whether a server's only channel must have delivered the source's transactions.
 
-    That is so if the channel has applied something, and the server has no `foreign` transactions
-    from any other server. It settles a replica that has restarted since its upstream was lost.
+    This is the case if the channel has applied something, and the server has no `foreign`
+    transactions from any other server. The rule classifies a replica that has restarted since its
+    upstream server was lost.
     """
     if len(channels) != 1 or channels[0].origin is not Origin.UNKNOWN:
         return False
@@ -137,9 +146,11 @@ def is_only_possible_origin(channels: Sequence[Channel], foreign: GtidSet) -> bo
 
 
 def main_channel(facts: Facts, channels: Sequence[Channel]) -> Channel | None:
-    """Choose the channel that is to bring the source's transactions; None if a new one is needed.
+    """Choose the channel that should deliver the source's transactions, or return None if a new
+    channel is needed.
 
-    Raises KingbusError if a channel of unknown origin might bring them beside a new one.
+    Raises KingbusError if a channel of unknown origin might deliver the same transactions as the
+    new channel.
     """
     if ours := [each for each in channels if each.brings_source]:
         return min(ours, key=_rank)
@@ -156,9 +167,10 @@ def main_channel(facts: Facts, channels: Sequence[Channel]) -> Channel | None:
 def duplicates_of(
     kept: Channel | None, facts: Facts, channels: Sequence[Channel], history: History
 ) -> list[Channel]:
-    """List the channels that only bring what `kept` brings, and so can be removed.
+    """List the channels that deliver only the same transactions as the channel `kept`, and so can
+    be removed.
 
-    Raises KingbusError if removing one would change what the server applies.
+    Raises KingbusError if removing such a channel would change what the server applies.
     """
     if kept is None:
         return []
@@ -193,13 +205,17 @@ def free_name(facts: Facts, channels: Sequence[Channel]) -> str:
 
 
 def _rank(channel: Channel) -> tuple[bool, bool, bool]:
-    """Sort the channel that does the work first; of equal ones, that to the relay."""
+    """Return a sort key that puts running channels first, and among them the channel that leads to
+    the relay.
+    """
     link = channel.link
     return link.is_stopped, channel.origin is not Origin.RELAY, link.receives != "Yes"
 
 
 def _is_certain(channel: Channel) -> bool:
-    """Tell whether more than its GTIDs shows where a MariaDB channel leads."""
+    """Return whether the origin of a MariaDB channel is known from better evidence than its
+    GTIDs.
+    """
     is_unused = not channel.link.executed_until[0]
     return channel.origin is Origin.RELAY or bool(channel.upstreams) or is_unused
 

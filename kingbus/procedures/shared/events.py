@@ -1,7 +1,8 @@
-"""Scheduled events, which run only at the source and so move with its role.
+"""Moves scheduled events (CREATE EVENT) to the new source, because events run only at the source.
 
-A replica marks every event that it applies as disabled there, whether or not it runs at the source.
-So only the old source can tell which ones to enable. None of this is logged.
+A replica marks every replicated event as disabled, whether or not the event is enabled at the
+source. So only the old source knows which events to enable. The statements of this module are not
+written to the binary log.
 """
 
 from collections.abc import Collection, Iterator
@@ -28,14 +29,18 @@ _REPLICATED: Final = frozenset({"SLAVESIDE_DISABLED", "REPLICA_SIDE_DISABLED"})
 
 
 def schedule_at(server: Server, state: Facts) -> Schedule | None:
-    """What runs at a source; None if the user may not see that."""
+    """Read a source's enabled events and the state of its event scheduler. Return None if the user
+    lacks the EVENT privilege.
+    """
     if not state.grants.allow("EVENT"):
         return None
     return Schedule(is_on=state.runs_events, events=tuple(_events(server, _ENABLED)))
 
 
 def enable(server: Server, state: Facts, schedule: Schedule) -> Iterator[str]:
-    """Run a former source's events at this one; yields what has failed."""
+    """Enable the former source's scheduled events at the new source, and yield a message for each
+    failure.
+    """
     rows = _events(server, _REPLICATED)
     yield from _alter(
         server, [row for event, row in rows.items() if event in schedule.events], "ENABLE"
@@ -48,16 +53,20 @@ def enable(server: Server, state: Facts, schedule: Schedule) -> Iterator[str]:
 
 
 def disable(server: Server, state: Facts) -> Iterator[str]:
-    """Mark a former source's events as a replica does; yields what has failed."""
+    """Disable a former source's scheduled events in the way that a replica does, and yield a
+    message for each failure.
+    """
     dialect = state.dialect
     word = "REPLICA" if not dialect.is_mariadb and dialect.version >= (8, 2) else "SLAVE"
     return _alter(server, _events(server, _ENABLED).values(), f"DISABLE ON {word}")
 
 
 def retire(server: Server, state: Facts, *, was_on: bool) -> Iterator[str]:
-    """Keep events from writing at a former MariaDB source, whose `read_only` does not stop them.
+    """Stop scheduled events from writing at a former MariaDB source, where `read_only` does not
+    stop them.
 
-    Its scheduler is stopped by now, and starts again if it `was_on`. Yields what has failed.
+    The caller has stopped the event scheduler. Once the events are disabled, the scheduler is
+    restarted if `was_on` is set. Yields a message on failure.
     """
     failures = [f"the user may not see the scheduled events of {state.address} (EVENT)"]
     if state.grants.allow("EVENT"):
@@ -69,7 +78,7 @@ def retire(server: Server, state: Facts, *, was_on: bool) -> Iterator[str]:
 
 
 def replicated(server: Server) -> list[Table]:
-    """The events that are disabled because they were replicated."""
+    """List the scheduled events that are disabled because they arrived through replication."""
     return list(_events(server, _REPLICATED))
 
 
@@ -84,9 +93,10 @@ def _events(server: Server, statuses: frozenset[str]) -> dict[Table, Row]:
 
 
 def _alter(server: Server, rows: Collection[Row], status: str) -> Iterator[str]:
-    """Set the status of events, and yield what has failed.
+    """Set the status of scheduled events, and yield a message for each failure.
 
-    Each one's definer and character set are repeated, or ALTER EVENT would use the session's.
+    Each event's definer and character set are passed explicitly, because ALTER EVENT would replace
+    them with the session's values.
     """
     with closing(server.twin()) as session:
         for row in rows:

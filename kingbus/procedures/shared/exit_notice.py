@@ -1,9 +1,13 @@
-"""The sign by which `semi-sync off` tells running guards at the source that it is about to act."""
+"""The named lock with which `semi-sync off` warns running guards that it is about to switch
+semi-sync off at the source.
+"""
 
 from typing import Final
 
 LOCK: Final = "kingbus_semi_sync_off"
 """The named lock that the command holds at the source."""
 NOTICE_SECONDS: Final = 3.0
-"""How long the command holds the lock first if it cannot tell the relay. Guards look more often."""
+"""How long `semi-sync off` holds the lock before it acts, if it cannot notify the relay. Guards
+poll the lock more often than this.
+"""
 IS_GIVEN: Final = f"SELECT IS_USED_LOCK('{LOCK}') IS NOT NULL"

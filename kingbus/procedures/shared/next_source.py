@@ -1,4 +1,6 @@
-"""The two requests of a failover: what the relay says of a candidate, and the change to it."""
+"""The two API requests of a failover: comparing a candidate with the relay's log, and switching the
+relay to that candidate.
+"""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -16,7 +18,9 @@ SOURCE_REFUSED = 502
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """A failover to `to`; if that is empty, to the next candidate. Methods raise AdminApiError."""
+    """The parameters of a failover to the address `to`, or to the next candidate if `to` is empty.
+    The methods raise AdminApiError.
+    """
 
     to: str
     channel: str = ""
@@ -24,10 +28,12 @@ class Request:
     accept_loss: bool = False
     accept_unproven: bool = False
     promotion: int = 0
-    """The id of the promotion that it is part of."""
+    """The id of the promotion to which this failover belongs, or 0."""
 
     def _body(self) -> Failover:
-        """The request, with only the fields that are set: members of 0.2.0 refuse unknown ones."""
+        """Build the request body from the fields that are set, because members of version 0.2.0
+        refuse unknown fields.
+        """
         body: Failover = {"to": self.to} if self.to else {}
         if self.accept_errant:
             body["accept_errant"] = self.accept_errant
@@ -40,20 +46,22 @@ class Request:
         return body
 
     def compare(self, api: "AdminClient", *, ignores_old_source: bool = False) -> CandidateData:
-        """The relay's comparison of the candidate with its own log."""
+        """Ask the relay to compare the candidate with the relay's log, and return the result."""
         (found,) = api.get_binlog_syncer_candidates(
             to=self.to or None,
             accept_errant=self.accept_errant or None,
             accept_loss=self.accept_loss or ignores_old_source or None,
             accept_unproven=self.accept_unproven or None,
-            send_password=True,  # it is to be the source, so it may have the source's password
+            send_password=True,  # the future source may be sent the source's password
             channel=self.channel,
             seconds=ASK_SECONDS_MAX,
         )
         return found
 
     def change(self, api: "AdminClient", *, is_repeatable: bool = False) -> FailoverData:
-        """Change the source. If it `is_repeatable`, a change that is already made succeeds."""
+        """Switch the relay to the candidate. With `is_repeatable`, the call also succeeds if the
+        candidate is already the source.
+        """
         from kingbus.admin.api.client import AdminApiError
 
         try:

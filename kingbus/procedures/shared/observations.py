@@ -1,4 +1,6 @@
-"""What a promotion observes at the servers and in the relay's log. This alone decides each step."""
+"""The state that a promotion observes at the servers and in the relay's log. Each step of a
+promotion is decided from this state alone.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -21,17 +23,21 @@ class PromotionError(KingbusError):
 
 
 class TakenError(PromotionError):
-    """Another command or guard is at the same work."""
+    """Another command or guard is already performing a promotion."""
 
 
 def is_temporary(link: ReplicaStatus) -> bool:
-    """Tell whether a promotion or a trial login has set up this channel, and will remove it."""
+    """Return whether the replication channel is a temporary channel of a promotion or of a trial
+    login.
+    """
     return link.user.startswith(relay_users.PROMOTION) or link.name == PROBE_CHANNEL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Before:
-    """How a server was before it was made read-only; see `FencedServer` in the log."""
+    """A server's settings before it was made read-only. The relay's log stores them as
+    `FencedServer`.
+    """
 
     address: str
     were_on: frozenset[str]
@@ -54,7 +60,9 @@ class Schedule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """A promotion as the log has it; see `state.promotion`. With `id` 0 only this run knows it."""
+    """A promotion as stored in the relay's log; see `state.promotion`. If `id` is 0, the record
+    exists only in the running command.
+    """
 
     id: int = 0
     state: str
@@ -70,16 +78,20 @@ class Reach(Enum):
     ANSWERS = auto()
     LOST = auto()
     HIDDEN = auto()
-    """It answers the relay or refuses the login: it is alive, and cannot be made read-only."""
+    """The server is alive, since it answers the relay or refuses the login, but this command cannot
+    make it read-only.
+    """
     FULL = auto()
-    """It has no connection left for now."""
+    """The server has reached its connection limit."""
     GONE = auto()
-    """There is none, or its address leads to another server now."""
+    """There is no old source, or its address now leads to another server."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Old:
-    """A source that is replaced. On MariaDB this run holds a lock, for which writers wait."""
+    """The observed state of the source that is being replaced. On MariaDB, `is_locked` means that
+    this command holds a lock that blocks writers.
+    """
 
     reach: Reach
     address: str = ""
@@ -88,14 +100,16 @@ class Old:
     is_locked: bool = False
     has_writers: bool = False
     lacks_account: bool = False
-    """It does not know the login, like a server that was wiped or replaced."""
+    """Whether the server rejected the login as unknown, as a wiped or replaced server would."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayState:
-    """The receiver's status. `former` is the source that the candidate replaces or has replaced,
-    `former_semi_sync` its last known settings. `own` and `upstream` are the addresses and uuids of
-    the relay, and of its present and former sources.
+    """The status of the relay's receiver, as a promotion needs it.
+
+    `former` is the source that the candidate replaces or has replaced, and `former_semi_sync` holds
+    that source's last known semi-sync settings. `own` contains the addresses and UUIDs of the
+    relay, and `upstream` those of its present and former sources.
     """
 
     is_changed: bool
@@ -112,7 +126,7 @@ class RelayState:
     own: frozenset[str] = frozenset()
     upstream: frozenset[str] = frozenset()
     retired: frozenset[str] = frozenset()
-    """The uuids of its former sources."""
+    """The UUIDs of the relay's former sources."""
     source: str = ""
     source_uuid: str = ""
     user: str = ""
@@ -120,7 +134,9 @@ class RelayState:
     known_loss: str = ""
     """Why the source may have confirmed commits that the relay lacks."""
     is_rolled_back: bool = False
-    """Whether `former` has lost transactions that the relay has, or has others in their place."""
+    """Whether the former source has lost transactions that the relay has, or has different
+    transactions under the same GTIDs.
+    """
     keeps_instances: bool = False
     keeps_promotions: bool = False
     promotion: Record | None = None

@@ -1,4 +1,6 @@
-"""The source that is replaced: asks it without being held up if it hangs, and stops its writes."""
+"""Queries the source that is being replaced, without blocking if that server hangs, and stops its
+writes.
+"""
 
 import contextlib
 import threading
@@ -23,10 +25,14 @@ LOGIN_SECONDS: Final = 1.0
 PROMPT_SECONDS: Final = 0.2
 ANSWER_SECONDS: Final = 3.0
 GRACE_SECONDS: Final = 1.0
-"""How long running statements may hold up the change to read-only, which holds up all others."""
+"""How long the change to read-only may wait for running statements. All other writes are blocked
+during that wait.
+"""
 FENCE_SECONDS_MAX: Final = 10
 RETRY_SECONDS: Final = 10.0
-"""The pause between attempts to fence while the same sessions run; each blocks all writes."""
+"""The pause between attempts to make the server read-only while the same sessions are in the way.
+Each attempt blocks all writes.
+"""
 
 _SHUT_TRIES: Final = 2
 _LOCK_WAIT_TIMEOUT: Final = 1205
@@ -44,9 +50,9 @@ _T = TypeVar("_T")
 
 
 class OldSource:
-    """Observes and fences the server that is being replaced.
+    """Observes the server that is being replaced, and fences it (makes it read-only).
 
-    `is_heard` says within about a second whether the server answers the relay.
+    The callback `is_heard` returns within about a second whether the server answers the relay.
     """
 
     def __init__(
@@ -66,24 +72,31 @@ class OldSource:
         self._silent: Old | None = None
         self._asked: Future[Old] | None = None
         self._holders: dict[int, Row] = {}
-        """The sessions that may have held up the last attempt to fence it."""
+        """The sessions that may have blocked the last attempt to make the server read-only, by
+        session id.
+        """
         self._retry_at = 0.0
 
     @property
     def server(self) -> Server:
-        """Its connection, for use between `observe` and the next `begin_observing`."""
+        """The connection to the old source. Use it only between `observe` and the next
+        `begin_observing`.
+        """
         return self._server
 
     def begin_observing(self) -> Future[Old]:
-        """Ask it in the background; the next `observe` has the answer."""
+        """Start querying the server in the background. The next call of `observe` returns the
+        result.
+        """
         if self._asked is None:
             self._asked = in_background(self._ask)
         return self._asked
 
     def observe(self, *, candidate: str) -> Old:
-        """Read the server's state. Once it has failed to answer, later calls do not wait for it.
+        """Read the server's state. Once the server has failed to answer, later calls do not wait
+        for it.
 
-        `candidate` is the uuid of its successor.
+        `candidate` is the UUID of the server that replaces this source.
         """
         asked = self.begin_observing()
         if self._silent is not None and not asked.done():
@@ -98,14 +111,15 @@ class OldSource:
         return found
 
     def close(self) -> None:
-        """Disconnect, which ends the lock."""
+        """Disconnect from the server, which releases MariaDB's global read lock."""
         self._is_locked = False
         if self._asked is None:
             self._server.close()
 
     def _ask(self) -> Old:
         answer = in_background(lambda: self._answer(otherwise=Reach.LOST))
-        # In parallel, so that a frozen server costs its second only once.
+        # Ask the relay in parallel, so that a frozen server delays the result by one timeout
+        # instead of two.
         is_heard = (
             None if wait([answer], timeout=PROMPT_SECONDS).done else in_background(self._is_heard)
         )
@@ -130,10 +144,12 @@ class OldSource:
     # -- stopping its writes ----------------------------------------------------------------
 
     def fence(self, state: Facts, *, kills: bool) -> str:
-        """Make it read-only; returns what holds that up, if anything.
+        """Make the server read-only. Return "" on success, or a description of what blocks the
+        change.
 
-        Only if it `kills` does it end sessions. MariaDB lets administrators write all the same, so
-        a lock holds them until `unlock`, and its scheduled events are stopped.
+        Blocking sessions are killed only if `kills` is set. MariaDB lets administrators write
+        despite `read_only`, so there a global read lock blocks them until `unlock`, and the event
+        scheduler is stopped.
         """
         if not kills and self._is_still_held():
             return self._held_up()
@@ -151,7 +167,7 @@ class OldSource:
         except ServerRefusedError as error:
             if error.code != _LOCK_WAIT_TIMEOUT:
                 raise
-            if not kills:  # applications go on meanwhile
+            if not kills:  # let applications write until the next attempt
                 self._server.perform(statements.restoring(look(self._server), Before.of(state)))
             self._holders = {int(row["Id"]): row for row in _long_sessions(self._server)}
             self._retry_at = time.monotonic() + RETRY_SECONDS
@@ -160,7 +176,9 @@ class OldSource:
         return ""
 
     def shut(self) -> Facts:
-        """Make a server that is no longer the source read-only, whoever writes there."""
+        """Make a server that is no longer the source read-only, killing any sessions that are in
+        the way. Return the server's new state.
+        """
         for _ in range(_SHUT_TRIES):
             state = look(self._server)
             if "super_read_only" in state.guards:
@@ -206,13 +224,14 @@ class OldSource:
                     self._clear_the_way(other, state, fenced, own)
                 fenced.result()
             finally:
-                if not fenced.done():  # the thread keeps that connection
+                if not fenced.done():  # the background thread still uses the old connection
                     self._server = server.twin()
 
     def _second(self) -> Server:
         """Open a second connection, raising `max_connections` for a moment if necessary.
 
-        A full server reserves only one for administrators, and the first connection has taken it.
+        A full server reserves only one connection for administrators, and the first connection has
+        taken it.
         """
         other = self._server.twin()
         try:
@@ -229,21 +248,29 @@ class OldSource:
         return other
 
     def expel(self) -> None:
-        """End the sessions that wait for the lock. If administrators write, let new sessions only
-        read; not otherwise, because that also stops the server from applying as a replica.
+        """Kill the sessions that wait for the global read lock.
+
+        If administrators are writing, also set `tx_read_only`, so that new sessions can only read.
+        The variable is not set otherwise, because it also stops the server from applying as a
+        replica.
         """
         blocked = self._blocked()
-        # Other users only get as far as the lock with the COMMIT of an earlier transaction.
+        # Ordinary users reach the lock only with the COMMIT of an earlier transaction, so any other
+        # statement is an administrator's.
         if any(not str(row["Info"]).upper().startswith("COMMIT") for row in blocked):
             self._server.ask("SET GLOBAL tx_read_only = ON")
         _kill(self._server, [int(row["Id"]) for row in blocked])
 
     def end_sessions(self) -> None:
-        """End all other sessions. Only after `shut`, when none of them waits for semi-sync."""
+        """Kill all other client sessions. Call this only after `shut`, when no session waits for
+        semi-sync.
+        """
         _kill(self._server, [int(row["Id"]) for row in _clients(self._server)])
 
     def _clear_the_way(self, other: Server, state: Facts, fenced: Future[None], own: int) -> None:
-        """End what holds up the lock. While that is pending, no other write begins."""
+        """Kill the sessions that block the pending change to read-only. While the change is
+        pending, no new write begins.
+        """
         pending_until = time.monotonic() + FENCE_SECONDS_MAX / 2
         ended: set[int] = set()
 
@@ -269,10 +296,11 @@ class OldSource:
         waiting = [row for row in rows if _awaits_replica(row)]
         is_hidden = not rights.sees_all_sessions(state)
         if is_hidden or any(_may_be_committing(row) for row in rows if row not in waiting):
-            return  # the user may not end that session
+            return  # the user may not see or kill a committing session
         if len(self._end(other, waiting)) < len(waiting) or state.semi_sync is None:
             return
-        # MySQL goes on waiting after a KILL. The clients are gone, so nothing is confirmed now.
+        # MySQL goes on waiting for the acknowledgement after a KILL. The clients are disconnected,
+        # so switching semi-sync off briefly confirms no commit.
         now = other.semi_sync()
         if now is not None and now.waiting and time.monotonic() < pending_until:
             try:
@@ -293,12 +321,13 @@ class OldSource:
 
 
 def end_commits(server: Server) -> None:
-    """Disconnect the clients whose commits may wait for semi-sync.
+    """Disconnect the clients whose commits may be waiting for semi-sync.
 
-    Idle sessions and readers stay. It needs no second connection.
+    Idle sessions and readers stay connected. This function needs no second connection.
     """
     rows = [row for row in _clients(server) if _may_be_writing(row)]
-    # The one that waits on behalf of a group goes last, or the others would be confirmed.
+    # Kill the session that waits on behalf of a commit group last, or the group's other commits
+    # would be confirmed.
     for row in sorted(rows, key=_awaits_replica):
         try:
             server.ask(f"KILL CONNECTION {row['Id']}")
@@ -316,10 +345,10 @@ def _may_be_writing(row: Row) -> bool:
 
 
 def _clients(server: Server) -> list[Row]:
-    """The sessions of others, without dumps and the server's own threads.
+    """List the other client sessions, leaving out binlog dumps and the server's own threads.
 
-    One that is shown as `Killed` counts: on MariaDB it may only have got KILL QUERY, and then its
-    client can still be told of a commit.
+    A session shown as `Killed` is included: on MariaDB it may only have received KILL QUERY, and
+    then its client can still get the confirmation of a commit.
     """
     own = server.ask("SELECT CONNECTION_ID() AS id")[0]["id"]
     return [
@@ -332,7 +361,7 @@ def _clients(server: Server) -> list[Row]:
 
 
 def _long_sessions(server: Server) -> list[Row]:
-    """The sessions whose statement has run for a second or more, the oldest first."""
+    """List the sessions whose statement has run for a second or more, the oldest first."""
     rows = [row for row in _clients(server) if row["Command"] != "Sleep" and row["Time"]]
     return sorted(
         (row for row in rows if row["State"] not in _BLOCKED), key=lambda row: -row["Time"]
@@ -362,7 +391,9 @@ def _ends(future: Future[None]) -> bool:
 
 
 def in_background(work: Callable[[], _T]) -> Future[_T]:
-    """Run it in a thread that does not keep the command from ending."""
+    """Run `work` in a daemon thread, which does not keep the command from exiting, and return its
+    future.
+    """
     future: Future[_T] = Future()
 
     def run() -> None:

@@ -10,11 +10,14 @@ SEAL_SECONDS_MAX: Final = 2
 
 
 def install_semi_sync(server: Server, state: Facts) -> None:
-    """Install the plugin, which is off at first."""
+    """Install the semi-sync plugin without enabling it, lifting `super_read_only` for a moment if
+    necessary.
+    """
     try:
         server.perform(statements.installing(state))
     finally:
         if statements.is_sealed(state):
-            # A long statement of the applier holds this up; `read_only` is on all the same.
+            # A long statement of the applier can block `super_read_only`. If so, `read_only` is
+            # still on.
             server.ask(f"SET SESSION lock_wait_timeout = {SEAL_SECONDS_MAX}")
             server.attempt("SET GLOBAL super_read_only = ON")

@@ -1,4 +1,6 @@
-"""Decides whether a guard or a call-off may undo the read-only of a source. Pure."""
+"""Decides whether a guard, or the cancellation of a promotion, may make a read-only source writable
+again. This module does no I/O.
+"""
 
 from kingbus.procedures.shared.observations import Before, RelayState
 from kingbus.servers.facts import Facts
@@ -6,11 +8,11 @@ from kingbus.state.instances import Instance
 
 
 def is_operators(entry: Instance, facts: Facts) -> bool:
-    """Tell whether the source is read-only because an operator has made it so while it ran.
+    """Return whether an operator made the source read-only while it was running.
 
-    It is not if the server has been read-only since its start, as the manual's `read_only = ON`
-    makes it, or if a promotion has fenced it. MySQL 5.7 does not show where a value comes from, so
-    there only a restart after a recorded start is evidence.
+    This is not the case if the server has been read-only since its start, as with the manual's
+    `read_only = ON`, or if a promotion has fenced it. MySQL 5.7 does not show where a variable's
+    value comes from, so there the only evidence is a restart after a recorded start time.
     """
     if facts.is_writable or entry.awaits_opening:
         return False

@@ -1,6 +1,6 @@
-"""The record of a promotion in the relay's log, through the admin API.
+"""Stores and updates the record of a promotion in the relay's log, through the admin API.
 
-While a member is too old for it, the record exists only in the command that runs.
+While any member runs a version without such records, the record exists only in the running command.
 """
 
 from dataclasses import replace
@@ -22,7 +22,8 @@ from kingbus.statements.statement import Table
 class Records:
     """Stores the progress of a promotion.
 
-    All methods block, and raise AdminApiError: with OTHER_PROMOTION if somebody came first.
+    All methods block and raise AdminApiError. The error's code is OTHER_PROMOTION if another
+    promotion was recorded first.
     """
 
     def __init__(self, member: Member, channel: str) -> None:
@@ -39,7 +40,7 @@ class Records:
         has_semi_sync: bool,
         abandons: bool,
     ) -> Record:
-        """Record a new promotion, or continue the open one of the same candidate."""
+        """Record a new promotion, or continue an unfinished promotion of the same candidate."""
         if not relay.keeps_promotions:
             return Record(
                 state=BEGUN, replaces=relay.source, candidate=candidate, had_semi_sync=has_semi_sync
@@ -67,7 +68,9 @@ class Records:
             raise TakenError(f"the promotion of {last['candidate']} has begun meanwhile")
 
     def note_fence(self, record: Record, before: Before, schedule: Schedule | None) -> Record:
-        """Store how a server is, before it is made read-only. Its first note counts."""
+        """Store a server's settings before it is made read-only. If they are stored already, the
+        earlier values are kept.
+        """
         if any(each.address == before.address for each in record.fenced):
             return record
         if not record.id:

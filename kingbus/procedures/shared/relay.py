@@ -1,4 +1,4 @@
-"""The relay's part in a promotion, through the admin API of any member."""
+"""The requests that a promotion sends to the relay, through the admin API of any member."""
 
 import secrets
 from collections.abc import Mapping
@@ -61,19 +61,22 @@ class Relay:
         return relay_state(status, self.sources["nodes"], to=self._request.to)
 
     def verdict(self, *, with_old_source: bool) -> Judgement:
-        """Ask the relay to judge the candidate.
+        """Ask the relay whether the candidate can become the source.
 
-        `with_old_source` also asks the old source, which may take a second. The change of the
-        source asks it in any case.
+        With `with_old_source`, the relay also queries the old source, which may take a second. The
+        actual change of source always queries the old source.
         """
         found = self._request.compare(self._member.api, ignores_old_source=not with_old_source)
-        # Somebody writes there already, so what it lacks may conflict with that.
+        # Clients already write to this candidate, so the transactions that it lacks may conflict
+        # with their writes.
         is_in_use = found.get("code") == "stray" and found["extra_transactions"]
         is_unfit = is_in_use and not self._request.accept_errant
         return replace(Judgement.of(found), verdict="unfit" if is_unfit else found["verdict"])
 
     def hears(self, address: str) -> bool:
-        """Whether a server answers the relay at once. For any thread."""
+        """Return whether the server at `address` answers the relay promptly. Any thread may call
+        this method.
+        """
         with suppress(AdminApiError):
             found = self._member.api.get_binlog_syncer_candidates(
                 to=address, accept_loss=True, channel=self._channel, seconds=HEAR_SECONDS_MAX
@@ -82,25 +85,29 @@ class Relay:
         return False
 
     def instances(self, relay: RelayState) -> dict[str, InstanceData]:
-        """The recorded servers by address; none while a member is too old for the record."""
+        """Return the recorded servers by address, or nothing while any member runs a version that
+        does not record instances.
+        """
         if not relay.keeps_instances:
             return {}
         rows = self._member.api.get_instances(compare=False, channel=self._channel)
         return {row["address"]: row for row in rows}
 
     def suspect(self, server: Server, facts: Facts) -> str:
-        """Report a sighting of a source, and return why it is suspect; "" if it is not."""
+        """Report a source's start time and flush settings to the relay. Return why its rows may be
+        wrong, or "" if it is not suspect.
+        """
         return sightings.report_start(self._member, self._channel, server, facts)
 
     def keep_tls(self, tls: Mapping[str, str]) -> None:
-        """Store the TLS settings with which the candidate will rejoin some day."""
+        """Store the TLS settings that the candidate will use if it later rejoins as a replica."""
         body: EditInstance = {"address": self._request.to, "tls": dict(tls)}
         self._member.api.put_instances(body, channel=self._channel)
 
     def note_fence(self, relay: RelayState, source: Facts) -> None:
-        """Record that a guard may open the source again if its promotion is called off.
+        """Record that a guard may make the source writable again if the promotion is called off.
 
-        That is not so if an operator has made it read-only.
+        Nothing is recorded if an operator has made the source read-only.
         """
         row = self.instances(relay).get(source.address)
         if row and "awaits_opening" in row and not is_operators(Instance.of(row), source):
@@ -112,9 +119,10 @@ class Relay:
                     raise
 
     def note_reopened(self, relay: RelayState, address: str) -> None:
-        """Record that a call-off has undone its fence, so that a later read-only is an operator's.
+        """Record that calling off the promotion made the source writable again, so that a later
+        read-only state is attributed to an operator.
 
-        The receiver records that too, but only once it reaches the source.
+        The receiver records this too, but only once it reaches the source.
         """
         with suppress(AdminApiError):
             row = self.instances(relay).get(address)
@@ -123,14 +131,18 @@ class Relay:
                 self._member.api.put_instances(body, channel=self._channel)
 
     def note_start(self, relay: RelayState, source: Facts) -> None:
-        """Record the start of a source that is writable and protected, to recognize a restart."""
-        with suppress(AdminApiError):  # a guard records it too
+        """Record the start time of a writable source with semi-sync enabled, so that a later
+        restart can be recognized.
+        """
+        with suppress(AdminApiError):  # a guard also records the start time
             if relay.keeps_instances and source.is_writable:
                 body: EditInstance = {"address": source.address, "started": source.started}
                 self._member.api.put_instances(body, channel=self._channel)
 
     def listeners(self) -> list[Address]:
-        """The members' listeners, the best first."""
+        """List the addresses at which the members accept replicas: live nodes first, and among them
+        the leader.
+        """
         nodes = sorted(self.sources["nodes"], key=lambda node: (not node["up"], not node["leader"]))
         return [Address(host=node["host"], port=node["port"]) for node in nodes]
 
@@ -202,13 +214,17 @@ class Relay:
 
 
 def is_safety_pending(status: SyncerStatusData) -> bool:
-    """Whether the log has yet to say if commits are safe. Older leaders do not tell."""
+    """Return whether the relay's log has yet to record if commits are safe. Leaders of older
+    versions do not report this, and yield False.
+    """
     is_decided = status.get("safety_is_stored", True) or status.get("known_loss")
     return status["semi_sync_active"] and status.get("keeps_promotions", False) and not is_decided
 
 
 def await_safety(member: Member, channel: str) -> list[str]:
-    """Wait until the next failover could rely on the new source's semi-sync. Returns notes."""
+    """Wait until the next failover could rely on the new source's semi-sync. Return a note for the
+    operator if the wait fails.
+    """
 
     def turn() -> str | None:
         status = member.api.get_binlog_syncer_status(channel=channel, seconds=ASK_SECONDS_MAX)
@@ -222,10 +238,13 @@ def await_safety(member: Member, channel: str) -> list[str]:
 
 
 def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: str) -> RelayState:
-    """Read the receiver's status, also that of 0.2.0."""
+    """Convert the receiver's status to a RelayState. The status format of version 0.2.0 is accepted
+    too.
+    """
     present, retired = status["current_addr"], status.get("retired")
     if retired is None:
-        # It names the candidate that it tried last, and puts the old source after the new one.
+        # Version 0.2.0 reports the candidate that it tried last as the current address, and lists
+        # the old source after the new source.
         is_sure = status["status"] == "running" and present
         present = present if is_sure else status["mysql_addr"]
         others = [each for each in status["mysql_addrs"] if each != present]
@@ -240,8 +259,8 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
     }
     sources = [each for each in (own, *retired) if each["mysql_addr"] != to]
     former = sources[0] if sources else _NO_SOURCE
-    # A source that was lost in its first moments has not been asked, and had its predecessor's.
-    # But that semi-sync was off there says nothing: a demotion switches it off.
+    # A source that was lost right after its promotion has no recorded semi-sync settings, so use
+    # its predecessor's. Skip predecessors with semi-sync off, because a demotion switches it off.
     earlier = (each.get("semi_sync") or {} for each in retired)
     semi_sync = former.get("semi_sync") or next(
         (each for each in earlier if each.get("enabled") == "ON"), None

@@ -59,6 +59,8 @@ def _is_reusable(user: UserData, channel: str) -> bool:
 
 
 def is_created(name: str, server_id: int) -> bool:
-    """Tell whether a command has chosen this name for the replica with this server id."""
+    """Return whether `name` is a user name that `choose` generates for the replica with this server
+    id.
+    """
     short = f"{REPLICA}{server_id}"
     return name == short or name.startswith(f"{short}_")

@@ -21,15 +21,17 @@ _LOCK: Final = Need(
 )
 
 SWITCH: Final[Needs] = (SET_VARIABLES,)
-"""Needed at a source whose semi-sync is switched."""
+"""The privileges needed to switch semi-sync on or off at a source."""
 FENCE: Final[Needs] = (*SEE_REPLICATION, SET_VARIABLES, _LOCK)
-"""Needed at a server that is made read-only."""
+"""The privileges needed to make a server read-only."""
 INSTALL: Final = INSTALL_PLUGIN
 END_SESSIONS: Final[Needs] = (
     Need(purpose="end sessions that hold up read-only", mysql=("PROCESS", "CONNECTION_ADMIN")),
     Need(purpose="end those of administrators", mysql=("SYSTEM_USER",)),
 )
-"""Needed to end sessions. Not checked beforehand: without them the promotion waits."""
+"""The privileges needed to kill sessions. They are not checked beforehand: without them, the
+promotion waits for the sessions to end.
+"""
 END_COMMITS: Final[Needs] = (
     Need(
         purpose="end the commits that wait",
@@ -46,9 +48,9 @@ MOVE_EVENTS: Final[Needs] = (
         mariadb=("SET USER", "BINLOG ADMIN"),
     ),
 )
-"""Needed if the old source has scheduled events.
+"""The privileges needed if the old source has scheduled events.
 
-Without `EVENT` those are unseen, and a note says so.
+Without `EVENT`, the promotion cannot see the events, and reports that in a note.
 """
 
 ALWAYS: Final = PROMOTE + FENCE
@@ -56,10 +58,10 @@ SOMETIMES: Final = END_SESSIONS + MOVE_EVENTS + INSTALL + SEE_GROUP + EXPLAIN_WO
 
 
 def check(server: Facts, needs: Needs) -> None:
-    """Raise PromotionError if the user lacks one of them at this server."""
+    """Raise PromotionError if the user lacks one of the privileges in `needs` at this server."""
     server.require(needs, error=PromotionError)
 
 
 def sees_all_sessions(server: Facts) -> bool:
-    """Whether the user's process list is complete."""
+    """Return whether the user sees the sessions of all users in the process list."""
     return server.grants.allow("PROCESS")

@@ -11,7 +11,9 @@ _NAMED_MAX: Final = 500
 
 
 def beyond(server: Facts, gtids: GtidSet, had: GtidSet) -> GtidSet:
-    """The part of `gtids` that is not in `had`. Of a MariaDB domain only the end counts."""
+    """Return the part of `gtids` that is not in `had`. On MariaDB, only the last GTID of each
+    domain is compared.
+    """
     if server.dialect.flavor != MARIADB:
         return gtids.subtract(had)
     return GtidSet.parse(str(Position.of(gtids).beyond(Position.of(had))))

@@ -1,7 +1,9 @@
-"""Tells the relay what a command or a guard has seen of a server's rows.
+"""Reports sightings to the relay: a server's start time, flush settings and replication filters, as
+a command or guard has observed them.
 
-The relay decides whether the server is suspect; see `state/suspects.py`. It sees less by itself,
-because its own account has few privileges.
+From a sighting, the relay decides whether the server's rows may differ from the source's; see
+`state/suspects.py`. The relay cannot observe as much by itself, because its own account has few
+privileges.
 """
 
 import math
@@ -34,7 +36,12 @@ _REPEAT_SECONDS: Final = 10.0
 
 
 def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
-    """Extract a sighting. `ours` are the addresses and identities of the relay and its sources."""
+    """Extract a server's start time, flush settings and replication filters from its observed
+    state.
+
+    `ours` contains the addresses and identities of the relay and its sources, and selects the
+    replication channels to include.
+    """
     return Signs(
         address=facts.address,
         uuid=facts.uuid,
@@ -47,17 +54,19 @@ def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
 
 
 def report_start(member: Member, channel: str, server: Server, facts: Facts) -> str:
-    """Report a server's start and flushing, but not its filters.
+    """Report a server's start time and flush settings to the relay, but not its replication
+    filters.
 
-    Returns why the server is suspect; "" if it is not.
+    Returns why the server's rows may differ from the source's, or "" if the server is not suspect.
     """
     return answer_to(member, channel, server, sighting_of(facts, frozenset()))["suspect"]
 
 
 def answer_to(member: Member, channel: str, server: Server, sighting: Sighting) -> SightingData:
-    """Report a sighting, with what the relay wants to know about the server's binary log.
+    """Send an observation of a server to the relay, and return the relay's answer.
 
-    Raises AdminApiError and ServerError.
+    If the relay asks for details of the server's binary log, the observation is sent again with
+    them. Raises AdminApiError and ServerError.
     """
 
     def send(each: Sighting) -> SightingData:
@@ -77,7 +86,9 @@ def answer_to(member: Member, channel: str, server: Server, sighting: Sighting) 
 
 
 class Reporter:
-    """Reports the sightings of one server, but only those that differ from the previous one."""
+    """Reports the observations (sightings) of one server to the relay, leaving out any that equal
+    the previous observation.
+    """
 
     def __init__(self, member: Member, channel: str) -> None:
         self._member = member
@@ -87,9 +98,11 @@ class Reporter:
         self._repeat_at = math.inf
 
     def suspect(self, server: Server, sighting: Sighting, *, recorded: str | None = None) -> str:
-        """Return why the server is suspect; "" if it is not.
+        """Return why the server's rows may differ from the source's, or "" if the server is not
+        suspect.
 
-        The relay is asked if the sighting is new, or if `recorded` differs from its last answer.
+        The relay is asked again if the sighting has changed, or if the reason in `recorded` differs
+        from the relay's last answer.
         """
         is_due = time.monotonic() >= self._repeat_at
         if is_due or sighting != self._last or recorded not in {None, self._suspect}:

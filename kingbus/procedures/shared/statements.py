@@ -1,4 +1,6 @@
-"""The SQL of a promotion's steps, in the server's own syntax. None of it is logged with a GTID."""
+"""Builds the SQL of a promotion's steps in each server's own syntax. None of these statements is
+logged with a GTID.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
@@ -13,24 +15,30 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import MARKER_VALUE, SemiSync, plugin_for
 
 CHANNEL: Final = "kingbus_promotion"
-"""The promotion's own replication channel, so that the others keep their settings."""
+"""The name of the promotion's temporary replication channel. A separate channel leaves the settings
+of the other channels unchanged.
+"""
 
 Undoable: TypeAlias = dict[str, list[str]]
-"""Statements in their order, each with those that undo it."""
+"""A sequence of statements, each mapped to the statements that undo it."""
 
 
 # -- read-only ------------------------------------------------------------------------------
 
 
 def fence(dialect: Dialect) -> str:
-    """Make the old source read-only, if possible also after a restart."""
+    """Build the statement that makes the old source read-only, persistently if the server supports
+    that.
+    """
     if dialect.is_mariadb:
         return "SET GLOBAL read_only = ON"
     return f"SET {dialect.lasting_scope} super_read_only = ON"
 
 
 def restoring(server: Facts, before: Before) -> list[str]:
-    """Undo a fence: leave the server as it was, also after a restart."""
+    """Build the statements that undo a fence, restoring both the current and the persisted settings
+    from `before`.
+    """
     statements = []
     # SET PERSIST_ONLY would need a privilege of its own.
     if server.persisted_guard == "ON" != before.persisted:
@@ -51,7 +59,7 @@ def scheduler(value: str) -> str:
 
 
 def opening(server: Facts) -> list[str]:
-    """Make a server writable."""
+    """Build the statements that make a server writable."""
     return [
         f"SET {'PERSIST' if name in server.persisted else 'GLOBAL'} {name} = OFF"
         for name in GUARDS
@@ -63,7 +71,9 @@ def opening(server: Facts) -> list[str]:
 
 
 def installing(server: Facts) -> list[str]:
-    """Install the plugin, which is off at first. `read_only` stays on meanwhile."""
+    """Build the statements that install the semi-sync plugin without enabling it. They lift
+    `super_read_only`, but leave `read_only` on.
+    """
     install = plugin_for(server.dialect).installing
     return ["SET GLOBAL super_read_only = OFF", install] if is_sealed(server) else [install]
 
@@ -77,9 +87,11 @@ def switch(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
 
 
 def marking(server: Facts) -> list[str]:
-    """Persist a marker if the server's configuration enables semi-sync.
+    """Build the statement that persists a marker if the server's configuration file enables
+    semi-sync.
 
-    Run this before semi-sync is switched on, after which that can no longer be seen.
+    Run the statement before switching semi-sync on, because afterwards the configured value can no
+    longer be seen.
     """
     if server.semi_sync is None or not server.configures_semi_sync:
         return []
@@ -87,7 +99,11 @@ def marking(server: Facts) -> list[str]:
 
 
 def switching_off(server: Facts) -> list[str]:
-    """Undo `switching_on`. Nothing stays persisted but an OFF that overrides the configuration."""
+    """Build the statements that undo `switching_on`.
+
+    They remove all persisted semi-sync settings, except an OFF that overrides the server's
+    configuration file.
+    """
     if (own := server.semi_sync) is None:
         return []
     kept = {own.variable("enabled")} if server.configures_semi_sync else set()
@@ -98,7 +114,9 @@ def switching_off(server: Facts) -> list[str]:
 
 
 def fitting(required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool) -> dict[str, str]:
-    """The settings for the candidate, which must not wait for more replicas than it has."""
+    """Adapt the required semi-sync settings to the candidate, which must not wait for more replicas
+    than it has.
+    """
     settings = {name: required[name] for name in own.settings if required.get(name)}
     settings.pop("enabled", None)
     if count := settings.get("wait_for_replica_count"):
@@ -110,7 +128,8 @@ def fitting(required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool)
 def switching_on(server: Facts, settings: Mapping[str, str]) -> list[str]:
     own, scope = server.semi_sync, server.dialect.lasting_scope
     assert own is not None, "the plugin is installed"
-    # After a timeout it would stay asynchronous until a replica has acknowledged its last commit.
+    # After a timeout the server would stay asynchronous until a replica has acknowledged its last
+    # commit, so switch semi-sync off first.
     statements = [switch(own, "OFF")] if own.is_enabled and not own.is_waiting else []
     statements += [
         f"SET {scope} {own.variable(name)} = {value if value.isdecimal() else quoted(value)}"
@@ -127,7 +146,9 @@ def start(dialect: Dialect, name: str) -> str:
 
 
 def _letting_apply(server: Facts) -> Undoable:
-    """Switch off the `tx_read_only` of a former MariaDB source, which would stop the applier."""
+    """Build the statement that switches off `tx_read_only` at a former MariaDB source, where the
+    setting would stop the applier.
+    """
     return {"SET GLOBAL tx_read_only = OFF": []} if "tx_read_only" in server.guards else {}
 
 
@@ -136,15 +157,18 @@ def starting(server: Facts, link: ReplicaStatus) -> list[str]:
 
 
 def discards_relay_log(server: Facts, link: ReplicaStatus) -> bool:
-    """Whether starting this channel would discard its relay log.
+    """Return whether starting this channel would discard its relay log.
 
-    MariaDB does that when a channel that uses GTIDs starts after both its threads stopped.
+    MariaDB discards the relay log when a channel that uses GTIDs starts after both its threads
+    stopped.
     """
     return server.dialect.is_mariadb and link.is_stopped and link.received is not None
 
 
 def applying(server: Facts, link: ReplicaStatus) -> Undoable:
-    """Apply the relay log, and receive nothing."""
+    """Build the statements that make a channel apply its relay log without receiving anything
+    new.
+    """
     dialect, statements = server.dialect, _letting_apply(server)
     if discards_relay_log(server, link):
         file, position = link.applied_until
@@ -161,12 +185,14 @@ def stopping(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
 
 
 def cutting(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
-    """Receive nothing more, but go on applying."""
+    """Build the statements that stop the channels' I/O threads and leave their appliers running."""
     return [dialect.on_channel(dialect.stop, link.name, "IO_THREAD") for link in links]
 
 
 def can_attach(server: Facts, node: Address) -> bool:
-    """MariaDB refuses a second channel to one address, even if the first is stopped."""
+    """Return whether the server can add a channel to `node`. MariaDB refuses a second channel to
+    one address, even if the first is stopped.
+    """
     taken = {link.address for link in server.links if link.name != channel_for(server)}
     return not (server.dialect.is_mariadb and str(node) in taken)
 
@@ -185,7 +211,9 @@ def attaching(
     password: str,
     tls: bool | Mapping[str, str],
 ) -> Undoable:
-    """Replicate from a node of the relay instead of through `links`."""
+    """Build the statements that make the server replicate from a node of the relay instead of
+    through the channels in `links`.
+    """
     dialect, name = server.dialect, channel_for(server)
     *_, attach, starts = attachment.attaching(
         sources,
@@ -223,7 +251,9 @@ def detaching(dialect: Dialect, names: Iterable[str]) -> list[str]:
 
 
 def unlisting(name: str, group: str) -> str:
-    """Remove the relay from a channel's source list, which outlasts the channel."""
+    """Build the statement that removes the relay from a channel's failover source list. MySQL keeps
+    that list even after the channel is removed.
+    """
     return (
         f"SELECT asynchronous_connection_failover_delete_managed({quoted(name)}, {quoted(group)})"
     )

@@ -1,4 +1,6 @@
-"""Collects the evidence with which `channels` classifies a server's channels. Changes nothing."""
+"""Collects the evidence that the module `channels` needs to classify a server's replication
+channels. This module changes nothing at any server.
+"""
 
 import re
 from collections.abc import Iterator
@@ -46,12 +48,16 @@ def executed_at(server: Server) -> GtidSet:
 
 
 def place_of(server: Server) -> str:
-    """Read what tells a server from another with the same server id; see `Upstream`."""
+    """Read the host name and port that a server reports, which distinguish it from another server
+    with the same server id.
+    """
     return "{}:{}".format(*server.rows("SELECT @@GLOBAL.hostname, @@GLOBAL.port")[0])
 
 
 def history_of(relay: RelayState, gtids: GtidSet, source_place: str = "") -> History:
-    """Describe the relay's source for `channels`. `gtids` are the source's and the relay's."""
+    """Build the description of the relay's source against which replication channels are
+    classified. `gtids` are the GTIDs of the source and the relay.
+    """
     source = frozenset({relay.source, relay.source_uuid}) - {""}
     return History(
         gtids=gtids,
@@ -63,9 +69,11 @@ def history_of(relay: RelayState, gtids: GtidSet, source_place: str = "") -> His
 
 
 def channels_at(server: Server, facts: Facts, account: Account, history: History) -> list[Channel]:
-    """Classify a server's channels, apart from the temporary ones of kingbus.
+    """Classify a server's replication channels by origin, leaving out the temporary channels of
+    kingbus.
 
-    The operator's login is tried at a channel's other end only if its answer is needed.
+    The operator's login is tried at a channel's upstream server only if the classification needs
+    that server's answer.
     """
 
     def classified(channel: Channel) -> Channel:
@@ -89,9 +97,10 @@ def channels_at(server: Server, facts: Facts, account: Account, history: History
 
 
 def _seen(server: Server, link: ReplicaStatus) -> GtidSet:
-    """Read GTIDs that a channel has received.
+    """Read GTIDs that a replication channel has received.
 
-    MariaDB shows one position for all channels, so there they come from the relay log itself.
+    MariaDB shows one position for all channels, so on MariaDB the GTIDs are read from the channel's
+    relay log.
     """
     if not server.dialect().is_mariadb:
         return link.received or GtidSet()
@@ -107,7 +116,9 @@ def _seen(server: Server, link: ReplicaStatus) -> GtidSet:
 
 
 def _upstreams(link: ReplicaStatus, account: Account, history: History) -> Iterator[Upstream]:
-    """Ask the servers from a channel's other end up to the source, as far as they answer."""
+    """Yield the chain of servers from a channel's upstream server towards the source, as far as
+    they answer.
+    """
     for _ in range(_TIERS_MAX):
         upstream = _ask(link, account, history)
         if upstream is None:
@@ -137,7 +148,9 @@ def _leads_home(link: ReplicaStatus, history: History, *, is_mariadb: bool) -> b
 
 
 def _ask(link: ReplicaStatus, account: Account, history: History) -> Upstream | None:
-    """Describe the server at a channel's other end; None if it cannot be asked."""
+    """Query the server from which a channel replicates. Return None if that server cannot be
+    queried.
+    """
     with suppress(KingbusError), closing(account.at(link.address, seconds=LOGIN_SECONDS)) as other:
         facts = look(other)
         # Seen from this machine, the address may lead to another server than from the replica.
