@@ -1,4 +1,4 @@
-"""What this member publishes about itself in the log."""
+"""Publishes this member's attributes, such as its version and addresses, in the Raft log."""
 
 from collections.abc import Awaitable, Callable
 
@@ -15,10 +15,10 @@ from kingbus.state.command import ADVERTISED_VERSION
 
 
 class OwnAttributes:
-    """Keeps this member's attributes in the log up to date.
+    """Keeps this member's attributes in the Raft log up to date.
 
-    `fixed` are those that do not change while the node runs. `store` replicates attributes and
-    returns when they are applied here.
+    `fixed` holds the attributes that do not change while the node runs. `store` replicates
+    attributes and returns once this node has applied them.
     """
 
     def __init__(
@@ -47,17 +47,20 @@ class OwnAttributes:
         self._store = store
 
     async def announce(self) -> None:
-        """Store the attributes if the log has others and there is a leader; KingbusErrors."""
+        """Replicate this member's attributes if they differ from the log and there is a leader.
+
+        Raises a KingbusError if the attributes cannot be replicated.
+        """
         current = self._current()
         if not self._new_voter.has_passed:
-            return  # the check searches the log for traces of this member
+            return  # that check looks for this member's earlier entries, so write none yet
         if self._view.state().members.get(current.member_id) == current:
             return
         if self._node.status().leader_id and self._node.cluster.get(current.member_id) is not None:
             await self._store(current)
 
     def _current(self) -> MemberAttributes:
-        """Each of these fields is published only once all members understand it."""
+        """Build this member's attributes, leaving out fields that some member cannot read yet."""
         version = self._view.lowest_version()
         attributes = MemberAttributes(
             peer_tls=(

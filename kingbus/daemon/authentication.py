@@ -1,7 +1,8 @@
-"""What this member knows about the credentials that its cluster requires.
+"""Tracks which credentials the cluster requires for requests to the admin API.
 
-The log decides, see `state.authentication`. But a member's log is behind after a start, a join or
-a snapshot, so it asks the others then, and uses their answer until it has applied as much.
+The Raft log holds that decision; see `state.authentication`. A member's log is behind after a
+start, a join or a snapshot. The member then asks its peers, and uses their answer until it has
+applied as many entries as the peer that answered.
 """
 
 import json
@@ -33,16 +34,17 @@ CALL_METHOD: Final = "authentication"
 CALL_SECONDS_MAX: Final = 1.0
 POLL_SECONDS: Final = 0.5
 UPGRADE_SECONDS: Final = 5.0
-"""How often the members are asked while one of them runs an earlier version."""
+"""The interval at which peers are polled while any member runs an earlier version."""
 WAIT_SECONDS_MAX: Final = 5.0
-"""How long a request waits for a new member's first answer."""
+"""How long an API request waits for a new member to learn whether credentials are required."""
 
 
 class ClusterAuthentication:
-    """`is_open` if this member's own configuration requires no credentials.
+    """Finds out which credentials the cluster requires, from the log or from peers.
 
-    `foreseen` are the members that a member with an empty log knows of. `has_joined` if the cluster
-    is older than this member's log.
+    `is_open` is true if this member's own configuration requires no credentials. `foreseen` is the
+    membership that a member with an empty log expects. `has_joined` is true if this member joined a
+    cluster that already existed.
     """
 
     def __init__(
@@ -64,7 +66,7 @@ class ClusterAuthentication:
         self._call = call
         self._is_far_behind = is_far_behind
         self._heard = (0, Authentication())
-        """The answer of the member that had applied most, with that index."""
+        """The applied index and the required credentials that the most advanced peer reported."""
         self._has_asked = False
         self._has_answer = False
         self._news = trio.Event()
@@ -72,32 +74,40 @@ class ClusterAuthentication:
         self._has_met_older = False
 
     def load(self, credentials: Credentials, *, cluster_id: int) -> None:
-        """Make the verifiers of this member's tokens. Blocks."""
-        salt = b"kingbus token %x" % cluster_id  # the same at each start, so the log stays as it is
+        """Compute the verifiers (salted hashes) of this member's tokens. This call blocks."""
+        salt = b"kingbus token %x" % cluster_id  # a fixed salt, so a restart adds no log entry
         for token, only_reads in ((credentials.token, False), (credentials.read_token, True)):
             if token is not None:
                 made = verifier_of(token.reveal().encode(), salt=salt, only_reads=only_reads)
                 self._configured.tokens.append(made)
 
     def announcement(self) -> Authentication | None:
-        """What this member publishes with its attributes, once all members understand it."""
+        """Return the authentication settings to publish with this member's attributes.
+
+        Returns None until all members are known to understand that field.
+        """
         state, present = self._view.state(), self._present()
         own = state.members.get(self._id)
         if own is None:
-            return None  # until then it may not know the versions of the others
+            return None  # before its own entry, it may not know its peers' versions
         all_are_known = state.has_identity or present <= state.members.keys()
         if not own.HasField("authentication") and (self._is_upgrading or not all_are_known):
             return None
         return to_announce(self._id, self._configured, state.members, present)
 
     def newest(self) -> tuple[int, Authentication]:
-        """What the cluster requires as far as is known here, and the index at which it did."""
+        """Return the newest known requirement for credentials, after the log index it dates
+        from.
+        """
         if self._heard[0] > self._view.applied():
             return self._heard
         return self._view.applied(), of_cluster(self._view.state().members, self._present())
 
     async def required(self) -> Authentication:
-        """What the cluster requires. Raises UnavailableError if this member does not know yet."""
+        """Return the credentials that the cluster requires.
+
+        Raises UnavailableError if this member has not found out within WAIT_SECONDS_MAX.
+        """
         with trio.move_on_after(WAIT_SECONDS_MAX):
             while not self._has_asked or self._is_undecided:
                 await self._news.wait()
@@ -109,7 +119,7 @@ class ClusterAuthentication:
         return self.newest()[1]
 
     def problems(self) -> Iterator[Problem]:
-        """The members that will require credentials after the upgrade, and do not yet."""
+        """Yield a problem during an upgrade if only some of the members require credentials yet."""
         if self._is_upgrading:
             known = self._openness | {self._id: _openness(self._configured.required)}
             if text := mixed_warning(
@@ -118,17 +128,17 @@ class ClusterAuthentication:
                 yield Problem(code="auth-mixed", text=text)
 
     async def handle_call(self, caller: int, body: bytes) -> bytes:
-        """Tell another member what the cluster requires."""
+        """Answer a peer that asks which credentials the cluster requires."""
         del caller, body
         index, required = self.newest()
         answer = {"index": index, "is_known": self._is_known, "own": self._configured.required}
         return json.dumps(answer | {"cluster": packed(required)}).encode()
 
     async def run(self) -> None:
-        """Ask the other members whenever the log is not enough, until cancelled."""
+        """Poll the peers whenever this member's log may be outdated. Runs until cancelled."""
         next_probe, was_required = trio.current_time(), False
         while True:
-            # Requests wait for the first round, so that one has no probes.
+            # API requests wait for the first round, so that round skips the slow probes.
             probes = self._has_asked and self._is_upgrading and trio.current_time() >= next_probe
             is_open = not self._configured.required
             is_behind = self._view.is_behind() or self._is_far_behind()
@@ -158,7 +168,8 @@ class ClusterAuthentication:
             self._has_answer |= answer["is_known"]
             if answer["index"] > self._heard[0]:
                 self._heard = answer["index"], unpacked(answer["cluster"], Authentication())
-        elif reply.status == 404:  # with a member of an earlier version, the log requires nothing
+        # while a member runs an earlier version, the log requires nothing
+        elif reply.status == 404:
             self._has_answer = self._has_met_older = True
             if probes:
                 await self._probe(member)
@@ -212,7 +223,11 @@ class ClusterAuthentication:
 
     @property
     def _is_known(self) -> bool:
-        """A member's own attributes follow everything that was decided before it joined."""
+        """Whether this member's knowledge of the required credentials is recent enough to use.
+
+        Once a member has applied its own attributes, it has also applied everything that was
+        decided before it joined.
+        """
         if self._has_answer or not self._others():
             return True
         if self._is_far_behind():

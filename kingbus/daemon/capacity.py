@@ -1,4 +1,4 @@
-"""Whether this node can store more transactions, and why not."""
+"""Tells whether this node can store more transactions, and gives the reason if it cannot."""
 
 from kingbus.daemon.disk import NodeDisk
 from kingbus.daemon.full_disk import Room
@@ -8,7 +8,7 @@ from kingbus.retention.purger import Purger
 
 
 class Capacity:
-    """Combines the state of the disk, of the reserve and of the writes in progress."""
+    """Decides whether more data fits, from the disk, the reserve and the writes in progress."""
 
     def __init__(self, *, node: RaftDriver, room: Room, disk: NodeDisk, purger: Purger) -> None:
         self._node = node
@@ -22,17 +22,21 @@ class Capacity:
         return bool(self._room.reason)
 
     def is_full(self) -> bool:
-        """Whether receivers have to pause."""
+        """Return whether receivers must pause because the disk or the reserve is full."""
         if self._room.reason:
-            return True  # no purge is due and no setting helps: the disk itself is full
+            return True  # the disk itself is full, so neither a purge nor a setting helps
         return self._disk.is_full(self._node.uncommitted_bytes, only_open_left=self._has_purged_all)
 
     def disk_fault(self) -> str:
-        """Why the disk accepts nothing new; empty if it does."""
+        """Return the reason why the disk accepts no writes, or an empty string if it accepts
+        them.
+        """
         return self._room.reason or stalled_disk(self._node.writing_seconds)
 
     def is_stuck(self) -> bool:
-        """Whether replicas get nothing new here, because of the disk or a snapshot."""
+        """Return whether a disk fault or a snapshot keeps new transactions from this node's
+        replicas.
+        """
         return bool(self.disk_fault()) or self._node.status().is_installing
 
     def _has_purged_all(self) -> bool:

@@ -14,66 +14,72 @@ from kingbus.retention.departures import Departure
 
 
 class ChannelView:
-    """Can be built before the channels, which depend on most of the objects that use it."""
+    """Runs queries and actions on all channels of a node.
+
+    The view can be built before the channels exist. That is needed because the channels depend on
+    most of the objects that use the view.
+    """
 
     def __init__(self, channels: Callable[[], Channels]) -> None:
         self._channels = channels
 
     def by_name(self) -> Mapping[str, Channel]:
-        """All channels by name, the default one first."""
+        """Return all channels by name, with the default channel first."""
         return self._channels().all()
 
     def all(self) -> Iterable[Channel]:
-        """All channels, the default one first."""
+        """Return all channels, with the default channel first."""
         return self._channels().all().values()
 
     # --- sources --------------------------------------------------------------------------------
 
     def source_tls_options(self) -> Iterator[TlsOptions]:
-        """The TLS options of every channel's source."""
+        """Yield the TLS options of every channel's source."""
         for channel in self.all():
             if (source := channel.state.source_config) is not None:
                 yield source.tls
 
     def default_quiet_at(self) -> float | None:
-        """`Receiver.quiet_at` of the default channel."""
+        """Return `Receiver.quiet_at` of the default channel's receiver."""
         return self._channels().default.receiver.quiet_at
 
     # --- listeners and their replicas -----------------------------------------------------------
 
     def listeners(self) -> list[BinlogServer]:
-        """The listeners of all channels."""
+        """Return the binlog servers of all channels."""
         return [each.server for each in self.all()]
 
     def listeners_by_number(self) -> dict[int, BinlogServer]:
-        """The listeners by channel number."""
+        """Return the binlog servers of all channels, by channel number."""
         return {each.number: each.server for each in self.all()}
 
     def advertised(self) -> list[Advertised]:
-        """Where replicas reach the listeners for which that is configured."""
+        """Return the address that each channel advertises to replicas, where one is configured."""
         return [address for each in self.all() if (address := each.advertised) is not None]
 
     def default_dumped_files(self) -> Iterator[str]:
-        """The files that dumps of the default channel are reading."""
+        """Return the binlog files that the default channel's replicas are reading."""
         return (file for _, file in self._channels().default.server.reading())
 
     def replica_hosts(self) -> Iterator[tuple[str, str]]:
-        """Uuid and host of every attached replica."""
+        """Yield the UUID and host of every connected replica."""
         for channel in self.all():
             yield from channel.server.connections.hosts()
 
     def replica_certificates(self) -> Iterator[tuple[int, str]]:
-        """Expiry and host of the certificate of every replica that has one."""
+        """Yield the certificate's expiry time and the host of each replica that has a
+        certificate.
+        """
         for channel in self.all():
             yield from channel.server.connections.certificates()
 
     def attempts(self) -> Iterator[Attempt]:
-        """The recent attempts of replicas to attach."""
+        """Yield the recent connection attempts of replicas, on all channels."""
         for channel in self.all():
             yield from channel.server.attempts.all(trio.current_time())
 
     def take_departures(self) -> Iterator[tuple[int, Departure]]:
-        """The dumps that have ended since the last call, with their channels' numbers."""
+        """Yield the channel number and details of each dump that has ended since the last call."""
         for channel in self.all():
             for each in channel.server.take_left():
                 yield channel.number, each
@@ -86,12 +92,12 @@ class ChannelView:
             channel.listener.apply_users()
 
     async def reseal_passwords(self) -> None:
-        """Seal every source's password with the present cluster key."""
+        """Encrypt every source's stored password again, with the current cluster key."""
         for channel in self.all():
             await channel.source.stored.reseal_password()
 
     async def use_passwords(self, credentials: Credentials) -> list[str]:
-        """Use passwords that were read again; returns a warning for each that is not used."""
+        """Apply reloaded passwords, and return a warning for each password that is not used."""
         unused: list[str] = []
         for channel in self.all():
             channel.give_passwords(credentials)

@@ -31,10 +31,10 @@ RESTART_SECONDS: Final = 5.0
 
 
 class Channels:
-    """The channels of a node.
+    """Creates, runs and removes the channels of a node.
 
-    `relays` has the logs of all channels, `build` creates a channel by name, `changed` is as for
-    `reconcile`.
+    `relays` has the logs of all channels, and `build` creates a channel by name. `changed` returns
+    an event that is set when configuration is applied or the leader changes.
     """
 
     def __init__(
@@ -52,10 +52,10 @@ class Channels:
         self._served: Mapping[str, ChannelLog] = {}
 
     def all(self) -> Mapping[str, Channel]:
-        """All channels by name, in the order in which they were added, the default one first.
+        """Return all channels by name, in the order of their creation, the default channel first.
 
-        Every change replaces the mapping. After a removal, the same name may belong to another
-        channel.
+        Every change replaces the mapping instead of modifying it. After a removal, the same name
+        may belong to another channel.
         """
         named = self._relays.named
         if named != self._served:
@@ -75,7 +75,10 @@ class Channels:
         return {name: each for name, each in self.all().items() if each is not self.default}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run all channels. Counts as started once all present ones have tried to listen."""
+        """Run all channels, and start and stop channels as the log adds and removes them.
+
+        The task counts as started once all existing channels have tried to listen.
+        """
         running: dict[Channel, trio.CancelScope] = {}
         async with trio.open_nursery() as nursery:
             while True:

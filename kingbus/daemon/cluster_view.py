@@ -1,4 +1,4 @@
-"""What this node knows about its cluster at the moment, from Raft and from the applied log."""
+"""Answers queries about the cluster's current state, from Raft and from the applied log."""
 
 import trio
 
@@ -9,69 +9,75 @@ from kingbus.state.relay_state import RelayState
 
 
 class ClusterView:
-    """Read-only queries. They are methods, so that each can be passed on as a callback."""
+    """Read-only queries about the cluster. Each is a method, so it can be passed as a callback."""
 
     def __init__(self, node: RaftDriver, relays: Relays) -> None:
         self._node = node
         self._relays = relays
 
     def state(self) -> RelayState:
-        """The applied state. The object can be replaced, so do not keep it."""
+        """Return the applied relay state. The object can be replaced, so callers must not keep
+        it.
+        """
         return self._relays.state
 
     def applied(self) -> int:
-        """The index up to which `state` is known."""
+        """Return the index of the last log entry that was applied to `state`."""
         return self._relays.applied_index
 
     def changed(self) -> trio.Event:
-        """The event that is set when configuration is next applied."""
+        """Return an event that is set when the next configuration change is applied."""
         return self._relays.changed
 
     def cluster(self) -> Cluster:
-        """The members."""
+        """Return the cluster's current membership."""
         return self._node.cluster
 
     def leads(self) -> bool:
-        """Whether this member is the leader and can propose."""
+        """Return whether this member is the leader and can propose entries."""
         return self._node.leadership.is_ready
 
     def is_behind(self) -> bool:
-        """Whether a snapshot has left the state at the start of the log."""
+        """Return whether a snapshot has reset the state to the log's start, so that it is
+        outdated.
+        """
         return self._node.status().is_installing
 
     def knows_versions(self) -> bool:
-        """Whether there is a leader, and the applied log has the version of all who are up."""
+        """Return whether there is a leader and the versions of all running members are applied."""
         status = self._node.status()
         up = {status.leader_id, *status.up}
         return bool(status.leader_id) and all(map(self.took_part, up))
 
     def members_before(self, version: int) -> list[str]:
-        """The names of the members that have announced an earlier log version."""
+        """Return the names of the members whose announced log version is lower than `version`."""
         state = self._relays.state
         known = (member for member in self._node.cluster if member.id in state.members)
         return [each.name for each in known if state.lowest_version([each.id]) < version]
 
     def lowest_version(self) -> int:
-        """The command version that every member understands."""
+        """Return the highest command version that every member understands."""
         return self._relays.state.lowest_version(member.id for member in self._node.cluster)
 
     def other_members(self) -> list[int]:
-        """The ids of the other members."""
+        """Return the ids of the other members."""
         return [each.id for each in self._node.cluster if each.id != self._node.member_id]
 
     def connected_members(self) -> frozenset[int]:
-        """The ids of the other members that are up."""
+        """Return the ids of the other members that are up."""
         return frozenset(self._node.status().up - {self._node.member_id})
 
     def has_heard(self, member_id: int) -> bool:
-        """Whether a member is this one, or has sent it messages."""
+        """Return whether `member_id` is this member, or a peer from which a message has arrived."""
         return member_id == self._node.member_id or self._node.peers.was_heard(member_id)
 
     def took_part(self, member_id: int) -> bool:
-        """Whether a member has ever announced itself in the applied log."""
+        """Return whether a member has ever published its attributes in the applied log."""
         return member_id in self._relays.state.members
 
     def announced_key_id(self) -> str:
-        """The id of the cluster key in the log; empty if there is none yet."""
+        """Return the id of the cluster key in the log, or an empty string if there is no key
+        yet.
+        """
         announced = self._relays.state.cluster_key
         return announced.key_id if announced is not None else ""

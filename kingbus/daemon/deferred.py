@@ -6,7 +6,7 @@ _T = TypeVar("_T")
 
 
 class Deferred(Generic[_T]):
-    """Bound once during construction; calling it returns the object."""
+    """A placeholder for an object that is built later. After `bind`, a call returns the object."""
 
     def __init__(self) -> None:
         self._value: _T | None = None
@@ -17,6 +17,6 @@ class Deferred(Generic[_T]):
         self._value = value
 
     def __call__(self) -> _T:
-        """The object, which constructors must not ask for."""
+        """Return the bound object. Constructors must not call this, as it may not be bound yet."""
         assert self._value is not None, "used before it was built"
         return self._value

@@ -1,8 +1,8 @@
-"""How much of the reserve a node's log and index use.
+"""Measures how much of the reserve (`reserve-data-size`) a node's log and index use.
 
-Owns the share that is counted for the index: a fixed minimum, so that the log never has to shrink
-all at once, or the most that the index used lately. RocksDB regularly rewrites its tables and then
-has them twice, so its present size says little about the next moment. Must not know what is decided
+The index is charged either a fixed minimum, so that the log never has to shrink all at once, or its
+recent peak size. RocksDB regularly rewrites its tables and then stores them twice, so the current
+size says little about the next moment. This module must not depend on the decisions that are made
 from these numbers.
 """
 
@@ -16,9 +16,11 @@ from kingbus.storage.state_store import StateStore
 from kingbus.threads import Threads
 
 DECAY: Final = 0.9995
-"""Multiplied with the recorded maximum at each measurement; halves it in twenty minutes."""
+"""The factor applied to the index's recorded peak size at each measurement. It halves the peak in
+twenty minutes.
+"""
 HEADROOM: Final = 8
-"""This part of the share is kept free above the recorded maximum."""
+"""The index's minimum share, divided by this number, is kept free above the recorded peak size."""
 
 
 class NodeDisk:
@@ -27,7 +29,9 @@ class NodeDisk:
     def __init__(
         self, *, store: LogStore, database: StateStore, runner: Threads, exceeds: bool = False
     ) -> None:
-        """`exceeds`: the open file may be larger than the reserve."""
+        """Start tracking the usage. With `exceeds`, the open binlog file may outgrow the
+        reserve.
+        """
         self._store = store
         self._database = database
         self._runner = runner
@@ -38,18 +42,20 @@ class NodeDisk:
         self._caught_up_at: tuple[int, int] | None = None  # the last segment's start and size
 
     def set_catching_up(self, *, is_on: bool) -> None:
-        """The member begins to catch up, or has applied and packed what it lacked."""
+        """Record that the member starts to catch up, or has applied and packed its whole
+        backlog.
+        """
         self._is_catching_up = is_on
         self._store.preallocates = not is_on
         starts, sizes = self._store.segment_sizes()
         self._caught_up_at = starts[-1], sizes[-1]
 
     def _passing_bytes(self, usage: Usage) -> int:
-        """The bytes that the log takes only temporarily, because the member catches up.
+        """Return how many bytes the log occupies only temporarily, because the member catches up.
 
-        Until it has, that is all of them. Afterwards its segments end elsewhere than those of the
-        others, so up to one more is not packed yet. That one uses the next segment's space, until
-        as much has been written.
+        During the catch-up, the whole log counts as temporary. Afterwards the member's segments end
+        at other entries than its peers' segments, so up to one extra segment is not packed yet.
+        That segment uses the space of the next segment, until a segment's worth has been written.
         """
         if self._is_catching_up:
             return sum(usage.sizes)
@@ -63,7 +69,7 @@ class NodeDisk:
         return left
 
     def usage(self) -> Usage:
-        """The present usage."""
+        """Return the current disk usage of the log and the index."""
         store = self._store
         starts, sizes = store.segment_sizes()
         usage = Usage(
@@ -79,15 +85,15 @@ class NodeDisk:
         return replace(usage, passing_bytes=passing) if passing else usage
 
     def held_bytes(self) -> int:
-        """The disk space that log and index use or have reserved."""
+        """Return the disk space that the log and the index use or have reserved."""
         usage = self.usage()
         return (usage.footprint if usage.sizes else 0) + usage.index_bytes
 
     def is_full(self, pending_bytes: int, *, only_open_left: Callable[[], bool]) -> bool:
-        """Whether the reserve has no room left after what is proposed and not written yet.
+        """Return whether the reserve is full, counting `pending_bytes` of unwritten proposals.
 
-        `only_open_left` returns whether no purge can free space; it is called only if the reserve
-        is full. Then the reserve may be exceeded, if so configured.
+        `only_open_left` returns whether no purge can free any more space, and is called only if the
+        reserve is full. In that case the reserve may be exceeded, if so configured.
         """
         if self._store.has_room(pending_bytes):
             return False
@@ -99,6 +105,6 @@ class NodeDisk:
             taken = await self._runner(self._database.disk_bytes)
         except OSError:
             return  # a write will report the problem with the disk
-        # A replay writes much faster than a source, so its peaks say nothing about later.
+        # A replay writes much faster than a source, so its peak sizes are not remembered.
         self._most = max(float(taken), 0.0 if self._is_catching_up else self._most * DECAY)
         self._store.index_bytes = max(self._share, int(self._most) + self._share // HEADROOM)

@@ -1,6 +1,7 @@
-"""What a leader needs: a sound log, space on its disk, and a way to each source.
+"""Checks which voters are fit to lead: an undamaged log, disk space and access to each source.
 
-Collects these facts, here and from the other voters. `node.fitness` decides by them.
+This module collects the observations from this node and the other voters. `node.fitness` decides
+from them whether the leadership should move.
 """
 
 import json
@@ -19,11 +20,13 @@ from kingbus.transport.transport import Transport
 
 CALL_METHOD: Final = "fitness"
 ANSWER_SECONDS: Final = 0.35
-"""How long a voter waits for a source. The leader waits twice, so a close race keeps it leading."""
+"""How long a voter waits for a source to answer. The leader tries twice, so it wins a close
+race.
+"""
 
 
 class Duties:
-    """Implements `node.handover.Duties`."""
+    """Reports this node's and its peers' fitness to lead. Implements `node.handover.Duties`."""
 
     def __init__(
         self, *, transport: Transport, room: Room, channels: ChannelView, damages: Damages
@@ -51,7 +54,7 @@ class Duties:
                 for member_id in voters:
                     nursery.start_soon(ask, member_id)
                 nursery.start_soon(self._access)
-        # Once more, after the others: the source may have come back in between.
+        # Check our own access again after the peers answered: the source may have come back.
         access = await self._access()
         semi_sync = frozenset(name for name, each in self._pulled().items() if each.has_semi_sync)
         own = Fitness(
@@ -67,7 +70,10 @@ class Duties:
         return {name: each for name, each in reaches.items() if each.is_pulled}
 
     async def _access(self, member_id: int | None = None) -> dict[str, Access]:
-        """How far this member, or one that is too old for CALL_METHOD, gets at each source."""
+        """Check this member's access to each source, and return the results by channel name.
+
+        With `member_id`, check the access of that peer, whose version is too old for CALL_METHOD.
+        """
         found = {}
 
         async def ask(name: str, reach: SourceReach) -> None:

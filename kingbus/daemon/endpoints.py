@@ -1,4 +1,6 @@
-"""The admin API and the metrics over HTTP: who may use them, and how they stop."""
+"""Starts and stops the HTTP servers of the admin API and the metrics, and sets their access
+rules.
+"""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -31,7 +33,10 @@ class Endpoints:
         tls: AdminTls | None,
         of_cluster: Callable[[], Awaitable[Authentication]] | None = None,
     ) -> None:
-        """`tls` is set if admin-url is https; `of_cluster` is that of `Access`."""
+        """Prepare the servers. `tls` is set if admin-url is https.
+
+        `of_cluster` returns the credentials that the cluster requires, and is passed to `Access`.
+        """
         self._of_cluster = of_cluster
         self._options = options
         self._tls = tls
@@ -41,7 +46,7 @@ class Endpoints:
         self.admin_url = self._real_admin_url()
 
     def _real_admin_url(self) -> str:
-        """The admin API's URL: the configured one, unless it had to listen elsewhere."""
+        """Return the admin API's URL: the configured URL, unless the socket is bound elsewhere."""
         config, bound = self._options.config, bound_address(self._sockets.admin)
         as_configured = config.admin_listen == config.admin_url.address
         if as_configured and bound.port == config.admin_url.address.port:

@@ -1,8 +1,9 @@
-"""Whether this member's accounts are recent enough to decide a login.
+"""Decides whether this member's copy of the user accounts is recent enough to check a login.
 
-They are not while it is new, replays its own log, or knows that it is far behind. A member that
-merely has no leader knows nothing newer, and serves what it has. One that lacks much of the log
-notes that in a file, so that a restart without a leader does not bring old accounts back.
+The accounts are outdated while the member is new, replays its own log, or knows that it is far
+behind. A member that merely has no leader knows of nothing newer, and uses the accounts that it
+has. A member that lacks much of the log records that in a file, so that a restart without a leader
+does not bring old accounts back.
 """
 
 from collections.abc import Callable
@@ -23,15 +24,17 @@ from kingbus.threads import Threads
 WAIT_SECONDS_MAX: Final = 2.0
 """How long a login waits for the member to catch up."""
 START_SECONDS: Final = 1.5
-"""For so long after the start, logins wait for a leader to say what this member has missed."""
+"""For this long after the start, logins wait for a leader to report how far behind this member
+is.
+"""
 CHECK_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 0.5
 
 
 class Freshness:
-    """Holds back logins while this member's accounts are outdated.
+    """Delays logins while this member's accounts are outdated.
 
-    Run `run` in the member's nursery. `is_disk_full` means that nothing can be applied.
+    Start `run` in the member's nursery. While `is_disk_full` returns true, no entry can be applied.
     """
 
     def __init__(
@@ -57,7 +60,7 @@ class Freshness:
         self._needed = self._noted
 
     async def wait(self) -> bool:
-        """Whether logins can be decided here; waits a moment for that."""
+        """Wait briefly for the accounts to be up to date, and return whether they are."""
         deadline = trio.current_time() + WAIT_SECONDS_MAX
         while (is_outdated := self._is_outdated()) or self._is_starting():
             if trio.current_time() >= deadline:
@@ -66,10 +69,10 @@ class Freshness:
         return not is_outdated
 
     def is_far_behind(self) -> bool:
-        """Whether this member has fallen far behind, and still lacks what it lacked then."""
+        """Return whether this member fell far behind, and has not yet applied that backlog."""
         node = self._node
         if node.leadership.is_ready:
-            self._needed = 0  # in a forced new cluster, the rest never comes
+            self._needed = 0  # in a forced new cluster, the backlog never arrives
         elif (catch_up := node.status().catch_up) is not None:
             self._needed = max(self._needed, node.known_commit, catch_up.begin + 1)
         elif node.known_commit - node.applied > FAR_ENTRIES:
@@ -86,9 +89,9 @@ class Freshness:
         return node.applied < max(self._stored, missed)
 
     def _is_new(self) -> bool:
-        """Whether this member has yet to apply what was committed before it joined.
+        """Return whether this member has yet to apply entries that were committed before it joined.
 
-        A member's own attributes follow everything that was decided before it first ran.
+        In the log, a member's own attributes come after everything decided before its first run.
         """
         node, announced = self._node, self._view.state().members
         if node.member_id in announced or node.leadership.is_ready or node.lag.was_answered:
@@ -101,7 +104,10 @@ class Freshness:
         return self._started is None or trio.current_time() < self._started + START_SECONDS
 
     async def run(self) -> None:
-        """Keep the file up to date, until cancelled."""
+        """Record in BEHIND_FILE which index this member must reach while it is far behind.
+
+        The file is removed once the member has caught up. Runs until cancelled.
+        """
         self._started = trio.current_time()
         while True:
             if self.is_far_behind():

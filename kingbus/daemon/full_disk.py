@@ -1,9 +1,9 @@
-"""A full disk: the node reports it, and waits for space.
+"""Handles a full disk: the node reports the problem and waits for free space.
 
-Three things can need space: the log for its next segment, a write to the log, and the database once
-it has used up its ballast. While one of them waits, the receiver is paused and a leader transfers
-leadership. Applied data is still served. Once there is space, everything continues without help.
-Must not know what fills the disk.
+Three things can need space: the log's next segment, a write to the log, and the database once it
+has used up its ballast file. While any of them waits, the receiver is paused and a leader transfers
+leadership. Applied data is still served. Once there is space, everything continues by itself. This
+module must not depend on what fills the disk.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ POLL_SECONDS = 1.0
 
 
 class Room:
-    """Implements `node.machine.Room`."""
+    """Tracks whether the disk is full, and lets writers wait. Implements `node.machine.Room`."""
 
     def __init__(self, *, store: LogStore, ballast: Ballast, runner: Threads) -> None:
         self._store = store
@@ -40,7 +40,7 @@ class Room:
 
     @property
     def reason(self) -> str:
-        """What waits for space, in one sentence; empty if nothing does."""
+        """A sentence that says what is waiting for disk space, or an empty string if nothing is."""
         if trio.current_time() < self._waiting_until:
             return f"the disk is full and the log waits: {self._waiting}"
         if not self._ballast.is_held:
@@ -52,14 +52,14 @@ class Room:
     async def for_log(self, error: NoRoomError) -> None:
         """Wait until the log may have space; see `node.machine.Room`."""
         self._waiting = str(error)
-        # Longer than until the next attempt, during which the disk is still full.
+        # Report a full disk for longer than the pause, so that the report covers the retry too.
         self._waiting_until = trio.current_time() + 2 * POLL_SECONDS
         self._report()
         await trio.sleep(POLL_SECONDS)
 
     @property
     def takes_state(self) -> bool:
-        """Whether the state can be written."""
+        """Whether the disk has enough space to write the applied state to the database."""
         return self._ballast.is_held
 
     async def for_state(self) -> None:
@@ -86,7 +86,9 @@ class Room:
         self._ballast_checked.notify()
 
     def _report(self) -> bool:
-        """Update log and metric; returns whether the disk became full or has space again."""
+        """Log and export the disk's state, and return whether it changed between full and not
+        full.
+        """
         reason = self.reason
         metrics.STORAGE_DISK_FULL.set(bool(reason))
         if bool(reason) == bool(self._reported):

@@ -13,7 +13,7 @@ from kingbus.storage.log import LogStore
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gauges:
-    """The objects that those metrics describe."""
+    """Computes the metrics that are read from the node's objects at each scrape."""
 
     store: LogStore
     operations: Operations
@@ -22,7 +22,7 @@ class Gauges:
     channels: ChannelView
 
     def refresh(self) -> None:
-        """Set the metrics."""
+        """Update the gauges from the node's current state."""
         metrics.STORAGE_BYTES.set(self.store.bytes_used)
         metrics.STORAGE_RESERVE_BYTES.set(self.store.reserve_bytes)
         metrics.BUILD_INFO.labels(__version__).set(1)

@@ -1,6 +1,6 @@
-"""Repairs the damage that readers meet in this node's log, with the other members' entries.
+"""Repairs damage that readers find in this node's log, with entries fetched from other members.
 
-Owns when a repair is tried. `storage.live_repair` does the work.
+This module decides when a repair is tried. `storage.live_repair` performs the repair.
 """
 
 import time
@@ -29,16 +29,18 @@ _log = log.get_logger("daemon")
 POLL_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = (2.0, 120.0)
 PATROL_SECONDS: Final = 600.0
-"""The interval at which the ends of all segments are checked, and entries count as unverified."""
+"""The interval at which the ends of all segments are checked. Each time, the record of verified
+entries is cleared, so that readers verify them again.
+"""
 PAUSE_SECONDS: Final = 0.002
 """The pause after each MiB of a scan, which lets commits through."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Retry:
-    """When to retry a repair: at `at`, or once a peer has entry `missing`.
+    """When to retry a failed repair: at the time `at`, or once a peer has the entry `missing`.
 
-    Each attempt scans the whole segment.
+    Retries are limited because each attempt scans the whole segment.
     """
 
     at: float = 0.0
@@ -47,9 +49,10 @@ class _Retry:
 
 
 class Healer:
-    """Run `run` in the member's nursery.
+    """Repairs damaged segments of the log in the background. Start `run` in the member's nursery.
 
-    `wake_writer` makes the log close a damaged active segment. `record` writes an event.
+    `wake_writer` makes the log close a damaged active segment. `record` adds an event to the
+    cluster's event journal.
     """
 
     def __init__(
@@ -68,7 +71,7 @@ class Healer:
         self._work = trio.Event()
 
     async def run(self) -> None:
-        """Repair until cancelled."""
+        """Wait for reports of damage and repair the segments, until cancelled."""
         damages, token = self._store.damages, trio.lowlevel.current_trio_token()
         damages.wake = partial(token.run_sync_soon, self._wake)
         retries: dict[Damage, _Retry] = {}
@@ -115,7 +118,7 @@ class Healer:
             if str(error) != damage.obstacle:
                 _log.error("the log is not repaired yet", damage=damage.text, reason=str(error))
             damage.obstacle, retry.at = str(error), trio.current_time() + retry.backoff.next()
-            self._store.damages.allow_reads()  # a part of it may be repaired
+            self._store.damages.allow_reads()  # part of the segment may be repaired
             return
         if done is not None:
             _log.warning(
@@ -123,7 +126,7 @@ class Healer:
             )
             self._record(f"repaired its log: {done.path.name}: {done.what}")
         else:
-            await trio.sleep(POLL_SECONDS)  # a reader may fail again where the scan does not
+            await trio.sleep(POLL_SECONDS)  # avoid a busy loop if only readers hit the fault
 
 
 def _pause() -> None:

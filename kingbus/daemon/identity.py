@@ -1,8 +1,8 @@
-"""Gives a new cluster the random number from which its server ids and uuids are derived.
+"""Gives a new cluster the random number from which its server ids and UUIDs are derived.
 
-The cluster id cannot serve: it follows from `initial-cluster`, so it is the same wherever one
-manifest is deployed. The first leader draws the number before it announces the cluster key. A log
-that has the key without a number keeps what is derived from the cluster id.
+The cluster id is not suitable: it is computed from `initial-cluster`, so it is the same wherever
+one manifest is deployed. The first leader draws the number before it announces the cluster key. If
+a log has the key but no number, the ids continue to be derived from the cluster id.
 """
 
 import secrets
@@ -18,14 +18,15 @@ from kingbus.state.command import version_needed
 
 MEMBERS_SECONDS_MAX: Final = 15.0
 NEEDED_SECONDS_MAX: Final = 3.0
-"""How long the first leader waits for all members to say which version they run; and how long if
-the identity or the key is needed."""
+"""How long the first leader waits for all members to publish their versions: MEMBERS_SECONDS_MAX
+normally, and NEEDED_SECONDS_MAX if a client already waits for the identity or the cluster key.
+"""
 WAIT_SECONDS_MAX: Final = 5.0
-"""How long a client waits for the identity."""
+"""How long a client waits for the cluster's server id and UUID to be drawn."""
 
 
 class IdentityDraw:
-    """Draws the number on the leader, and lets clients wait for it on any member."""
+    """Draws the cluster's random identity on the leader, and lets clients wait for it."""
 
     def __init__(self, node: RaftDriver, relays: Relays) -> None:
         self._node = node
@@ -34,7 +35,11 @@ class IdentityDraw:
         self._is_needed = False
 
     async def step(self, *, needs_key: bool = False) -> bool:
-        """Draw the number if it is time; False while the key has to wait for it. KingbusErrors."""
+        """Propose the random identity if this node leads and the members' versions allow it.
+
+        Returns False while the cluster key has to wait for the identity. Raises a KingbusError if
+        the proposal fails.
+        """
         state, node = self._relays.state, self._node
         if state.has_identity:
             return True
@@ -53,7 +58,7 @@ class IdentityDraw:
         return True
 
     async def wait(self) -> bool:
-        """Wait a moment until this node knows the identity; returns whether it does."""
+        """Wait briefly until this node knows the cluster's identity, and return whether it does."""
         self._is_needed = True
         with trio.move_on_after(WAIT_SECONDS_MAX):
             while not self._relays.state.has_identity:

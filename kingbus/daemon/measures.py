@@ -1,6 +1,7 @@
-"""Measures this member's machine for `kingbus doctor`: disk, log and open files.
+"""Measures this member's machine for `kingbus doctor`: disk space, write latency and open files.
 
-Owns the window in which writes to the log are timed. Must not know what is a problem.
+This module sets the time window in which writes to the log are timed. It must not judge which
+values are a problem.
 """
 
 import os
@@ -22,14 +23,14 @@ from kingbus.threads import Threads
 
 POLL_SECONDS: Final = 10.0
 SAMPLES: Final = 30
-"""The measurements of five minutes, so that older slowness does not count."""
+"""The number of samples that are kept. They span five minutes, so older slow writes are ignored."""
 WRITES_MIN: Final = 20
-"""With fewer writes, a single one would decide."""
+"""The fewest writes for which a latency is reported. With fewer, one write would decide it."""
 QUANTILE: Final = 0.99
 
 
 class Measures:
-    """The measurements; `run` takes them. `directory` is the data directory."""
+    """Samples this machine's disk and open files in `run`. `directory` is the data directory."""
 
     def __init__(
         self,
@@ -61,7 +62,7 @@ class Measures:
             await trio.sleep(POLL_SECONDS)
 
     def now(self) -> MeasuresData:
-        """The results of the last measurement."""
+        """Return the results of the latest measurement."""
         reach = self._purger.reach_seconds()
         return MeasuresData(
             open_files=self._open_files,
@@ -77,7 +78,7 @@ class Measures:
 
 
 def _measure(directory: Path) -> tuple[int | None, int | None]:
-    """Open files and free bytes; None if the system does not provide them."""
+    """Return the number of open files and the disk's free bytes, each None if unavailable."""
     try:
         stats = os.statvfs(directory)
     except OSError:
@@ -86,10 +87,10 @@ def _measure(directory: Path) -> tuple[int | None, int | None]:
 
 
 def write_seconds(samples: Sequence[Mapping[float, int]]) -> float | None:
-    """The time within which 99 of 100 writes were done between the first and the last sample.
+    """Return the 99th percentile of the write latency between the first and the last sample.
 
-    A sample has the number of writes so far by the longest time that they took. None after too few
-    writes.
+    Each sample is a cumulative histogram, which maps an upper bound in seconds to the number of
+    writes so far. Returns None if there were too few writes.
     """
     if not samples:
         return None

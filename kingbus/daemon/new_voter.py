@@ -1,10 +1,10 @@
 """Checks that a voter which starts with an empty directory is new to the cluster.
 
-A voter that lost its directory has forgotten its votes and must not vote again. If no peer knew at
-the start, the log shows it: until the check has passed this member writes nothing about itself, so
-any entry about it is older. It may also have lost the cluster key with its directory, and get no
-log without it. Then the other members still answer. The directory is marked until the check has
-passed, so a restart does not skip it.
+A voter that lost its directory has forgotten its votes and must not vote again. If no peer could
+reveal that at the start, the log reveals it: this member writes nothing about itself until the
+check has passed, so any entry about the member is from an earlier life. The member may also have
+lost the cluster key with its directory, and then receives no log. In that case it asks the other
+members. The directory is marked until the check has passed, so a restart does not skip the check.
 """
 
 from collections.abc import Callable
@@ -22,14 +22,15 @@ from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import UNCONFIRMED_FILE
 from kingbus.threads import Threads
 
-_RETRY_SECONDS = 1.0  # without a leader there is nothing to compare
+_RETRY_SECONDS = 1.0  # the pause while there is no leader to read the log from
 
 
 class NewVoterCheck:
-    """The check. `has_passed` is true from the start if none is needed; otherwise `passed` is
-    called.
+    """Checks that the log has no trace of a voter that started with an empty directory.
 
-    `ask` asks the others again while there is no log; it is None if this member has the key.
+    `has_passed` is true from the start if no check is needed. Otherwise `passed` is called when the
+    check succeeds. `ask` queries the other members while no log arrives, and is None if this member
+    has the cluster key.
     """
 
     def __init__(
@@ -56,7 +57,7 @@ class NewVoterCheck:
         self.has_passed = prepared.path != "start" and not self._mark.exists()
 
     async def run(self) -> None:
-        """Read everything committed. Raises BootstrapError if the log knows this voter."""
+        """Wait for all committed entries, and raise BootstrapError if the log knows this voter."""
         if self.has_passed:
             return
         applied = False
@@ -74,13 +75,16 @@ class NewVoterCheck:
         self._passed()
 
     def _confirm(self) -> None:
-        """Remove the mark durably, before this member writes about itself. Blocks."""
+        """Durably remove UNCONFIRMED_FILE, before this member writes about itself. Blocks."""
         if self._mark.exists():
             self._mark.unlink()
             LocalFileSystem().sync_directory(self._directory.path)
 
     async def _ask_others(self) -> None:
-        """Ask the other members until certificates are required: then all have taken part."""
+        """Ask the other members whether this voter has run before, and raise an error if so.
+
+        A cluster requires certificates only once all of its founding members have taken part.
+        """
         if self._ask is None:
             return
         own = self._identity.member_id

@@ -1,4 +1,4 @@
-"""The problems that this node raises about itself."""
+"""Collects the problems that this node reports about itself in the status."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -16,15 +16,15 @@ from kingbus.problems import OTHER, Problem
 
 
 class ProblemSource(Protocol):
-    """A part of the node that raises problems."""
+    """A component of the node that reports problems."""
 
     def problems(self) -> Iterable[Problem]:
-        """Its current problems."""
+        """Return the component's current problems."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeProblems:
-    """Collects the problems of all parts. Those that are not configured are None."""
+    """Collects the problems of all components. A component that is not configured is None."""
 
     opened: OpenedNode
     view: ClusterView
@@ -39,7 +39,7 @@ class NodeProblems:
     channels: ChannelView
 
     def all(self) -> Iterator[Problem]:
-        """The problems, in the order in which the status shows them."""
+        """Yield this node's problems, in the order in which the status shows them."""
         is_protected = self.authentication.newest()[1].required
         yield from self.opened.options.config.problems(is_protected=is_protected)
         yield from self.authentication.problems()

@@ -57,7 +57,7 @@ from kingbus.threads import Threads
 
 _log = log.get_logger("daemon")
 
-STOP_SECONDS_MAX = 8.0  # of the 10 seconds that are promised
+STOP_SECONDS_MAX = 8.0  # leaves a margin within the promised 10 seconds
 HANDOVER_SECONDS_MAX = 3.0
 
 
@@ -72,7 +72,10 @@ async def _either(*events: trio.Event) -> None:
 
 
 class NodeProcess:
-    """One running node. `sockets` are bound; the caller closes them and `opened`."""
+    """Runs and stops the tasks of one node.
+
+    `sockets` are already bound. The caller closes `sockets` and `opened`.
+    """
 
     def __init__(
         self, opened: OpenedNode, sockets: Sockets, runner: Threads, reopening: Reopening
@@ -89,7 +92,7 @@ class NodeProcess:
         self._transport = self._parts.consensus.transport
 
     async def load_keys(self) -> None:
-        """Load the cluster key and what clients see of it. Raises SecretErrors."""
+        """Load the cluster key, the certificates and the API tokens. Raises a SecretError."""
         security, authentication = self._parts.security, self._parts.control.authentication
         await security.keys.load()
         await security.listener_certificate.load()
@@ -98,16 +101,19 @@ class NodeProcess:
         await self._runner(load, self._options.credentials)
 
     def close(self) -> None:
-        """End the node's thread, before its log is closed. Blocks."""
+        """Stop the node's writer thread. Call this before closing the log. Blocks."""
         self._parts.consensus.writer.close()
 
     def next_options(self) -> Options:
-        """The options with which to open this node again."""
+        """Return the options with which to reopen this node, including reloaded passwords."""
         credentials = self._parts.control.reloading.latest or self._options.credentials
         return replace(self._options, credentials=credentials, joining=None)
 
     async def run(self, stop: Stop) -> Removed | None:
-        """Run until SIGTERM, SIGINT, removal, or a reason to reopen. Raises what ended a task."""
+        """Run the node until SIGTERM, SIGINT, its removal, or a reason to reopen it.
+
+        If a task fails, its error is raised.
+        """
         try:
             return await self._run(stop)
         except* DamagedDatabaseError:
@@ -135,7 +141,7 @@ class NodeProcess:
         data.purger.replicas.restore(await self._runner(data.replica_memory.read))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
-            # Before the first append can arrive.
+            # Start watching the lag before the first append can arrive.
             watch_lag = partial(self._reopening.watch_lag, parts.consensus.recipient)
             nursery.start_soon(tasks.run, "copy", watch_lag)
             await self._serve_peers(nursery)
@@ -172,7 +178,10 @@ class NodeProcess:
         return removed
 
     def _side_tasks(self) -> dict[str, Callable[[], Awaitable[None]]]:
-        """Tasks that commits do not need. Each must be able to start again after any error."""
+        """Return, by name, the background tasks that commits do not depend on.
+
+        Each task must be able to start again after any error.
+        """
         data, control = self._parts.data, self._parts.control
         tasks: dict[str, Callable[[], Awaitable[None]]] = {
             "donor": self._parts.consensus.donating.run,
@@ -208,7 +217,7 @@ class NodeProcess:
         await nursery.start(self._transport.serve, listener)
 
     async def _invite_absent(self) -> None:
-        # Without certificates: the invited node has no key yet.
+        # Dial without certificates, because the invited node has no cluster key yet.
         view, dial = self._parts.consensus.view, PeerTls(None).dial
         await invite_absent(self._node.member_id, view.cluster, view.connected_members, dial)
 
@@ -232,7 +241,7 @@ class NodeProcess:
     # --- stopping -------------------------------------------------------------------------------
 
     async def _report_failure(self, error: KingbusError) -> None:
-        """Tell the other members why this one exits, because operators will ask them."""
+        """Send the other members the reason for this node's exit, so that their status shows it."""
 
         async def report(member_id: int) -> None:
             with suppress(KingbusError):

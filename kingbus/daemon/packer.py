@@ -1,6 +1,6 @@
-"""Packs this node's closed segments in the background, once every member could read them.
+"""Packs this node's closed segments in the background, once every member could read the result.
 
-Owns when that happens. `storage.packing` does the work.
+This module decides when to pack. `storage.packing` does the packing.
 """
 
 import time
@@ -22,11 +22,11 @@ _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 2.0
 TURN_SECONDS: Final = 0.2
-"""The longest time in the thread, for which a stop has to wait."""
+"""The longest stretch of packing in the worker thread. A stop has to wait this long at most."""
 
 
 class SegmentPacker:
-    """Run `run` in the member's nursery."""
+    """Packs closed segments in the background. Start `run` in the member's nursery."""
 
     def __init__(self, store: LogStore, view: ClusterView) -> None:
         self._packing = Packing(store, head_bytes)
@@ -35,18 +35,20 @@ class SegmentPacker:
         self._hurried = trio.Event()
         self._is_stuck = False
         self.is_catching_up = False
-        """If so, the applied log cannot have the versions of members that joined later."""
+        """Whether the member is catching up. Its applied log then lacks the versions of later
+        members.
+        """
 
     def will_free_space(self) -> bool:
-        """Whether there is work that can go on."""
+        """Return whether a segment is due to be packed, and packing can make progress."""
         return not self._is_stuck and self._is_due()
 
     def hurry(self) -> None:
-        """Appends are waiting: pack what is due now, and without rests."""
+        """Start packing now, without pauses during a catch-up, because appends wait for space."""
         self._hurried.set()
 
     async def run(self) -> None:
-        """Pack until cancelled."""
+        """Pack segments as they become due, until cancelled."""
         try:
             while True:
                 with trio.move_on_at(next_beat(POLL_SECONDS)):
@@ -61,9 +63,9 @@ class SegmentPacker:
                 await self._runner(self._packing.discard)
 
     def _is_due(self) -> bool:
-        """Whether there is a segment to pack, and all members could read the packed form.
+        """Return whether there is a segment to pack, and all members could read the packed form.
 
-        Until the last member is upgraded, this one may be downgraded with its directory.
+        Until the last member is upgraded, this member may be downgraded and keep its directory.
         """
         view = self._view
         return (

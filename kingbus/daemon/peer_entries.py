@@ -1,4 +1,4 @@
-"""Committed entries for a member that repairs its log: asking for them, and answering."""
+"""Exchanges committed entries between members, so that a member can repair its damaged log."""
 
 import struct
 from contextlib import suppress
@@ -17,7 +17,7 @@ from kingbus.transport.transport import Transport
 CALL_METHOD: Final = "entries"
 CALL_SECONDS_MAX: Final = 5.0
 ENTRIES_MAX: Final = 1024
-"""The most entries in a reply, whose heads then fill at most half of it.
+"""The maximum number of entries in a reply. Their headers then fill at most half of the reply.
 
 Only a single large entry takes several replies.
 """
@@ -39,8 +39,12 @@ class PeerEntries:
         transport.register(CALL_METHOD, self._handle_call)
 
     async def fetch(self, lo: int, hi: int) -> list[Entry]:
-        """Entries lo to hi-1 or the first of them, from any member; empty if none has entry lo."""
-        # Not the applied members: the damage may be what keeps the present ones from being applied.
+        """Fetch the entries `lo` to `hi - 1`, or a prefix of them, from any member that has them.
+
+        Returns an empty list if no member has the entry `lo`.
+        """
+        # Take the members from the transport: the damage may keep the current membership from being
+        # applied.
         members, up = self._transport.peer_names(), self._view.connected_members()
         for member in sorted(members, key=lambda each: (each not in up, each != self._last_helper)):
             with suppress(KingbusError, ValueError, struct.error):

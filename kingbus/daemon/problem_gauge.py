@@ -12,14 +12,14 @@ from kingbus.daemon.site_gauge import export_answers
 from kingbus.health.table import TABLE
 
 WAIT_SECONDS_MAX: Final = 0.25
-"""If a member is slower to answer, the scrape has the result of the one before."""
+"""How long a scrape waits for a new examination before it uses the previous result."""
 STALE_SECONDS: Final = 10.0
-"""If an examination takes longer, the result of the one before says nothing any more."""
+"""If an examination of the cluster takes longer than this, the previous result counts as stale."""
 _STALE: Final = "request-failed"
 
 
 class ProblemGauge:
-    """`run` examines the cluster whenever `refresh` asks for it."""
+    """Updates the problem metrics. `run` examines the cluster whenever `refresh` requests it."""
 
     def __init__(self, examiner: Examiner) -> None:
         self._examiner = examiner
@@ -28,7 +28,7 @@ class ProblemGauge:
         self._wanted_at = 0.0
 
     async def refresh(self) -> None:
-        """Set the metrics, or begin to."""
+        """Request an examination of the cluster, and wait briefly for it to update the metrics."""
         if not self._wanted.is_set():
             self._wanted_at = trio.current_time()
             self._wanted.set()
@@ -39,7 +39,7 @@ class ProblemGauge:
             await self._done.wait()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Examine the cluster on each request and update the metrics, until cancelled."""
         while True:
             await self._wanted.wait()
             counts = Counter(

@@ -1,7 +1,7 @@
-"""One process, from its options to its exit code.
+"""Runs a node as a process: takes the options and returns the exit code.
 
-Owns the event loop, the setup of logging, the message for an error that ends the process, and
-closing what was opened. Must not know what a node consists of.
+This module starts the event loop, sets up logging, reports the error that ends the process, and
+closes everything that was opened. It must not depend on the components of a node.
 """
 
 import gc
@@ -31,8 +31,9 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 REMOVED_STATUS = 3
-"""The exit status of a removed member under systemd, which must not start it again. Elsewhere it is
-1, on which scripts rely."""
+"""The exit status of a removed member under systemd, which tells systemd not to restart it. Without
+systemd the status is 1, on which scripts rely.
+"""
 
 
 def main(options: Options) -> int:
@@ -41,7 +42,8 @@ def main(options: Options) -> int:
         raise RefusedError(
             "kingbus does not run under python -O: its assertions hold the invariants"
         )
-    # Imported modules stay for ever. `__main__` imported them with the collector off.
+    # Imported modules are never freed, so exclude them from garbage collection. `__main__` imported
+    # them with the collector off.
     gc.freeze()
     gc.enable()
     config = options.config
@@ -72,7 +74,7 @@ def main(options: Options) -> int:
 
 
 def _first(error: BaseException) -> BaseException:
-    """The first error in a group, which gives the reason better than the group."""
+    """Return the first error in an exception group, which explains more than the group does."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
@@ -107,7 +109,7 @@ async def _start_and_run(options: Options, stop: Stop) -> None:
 async def _run_once(
     options: Options, sockets: Sockets, stop: Stop, runner: Threads, reopening: Reopening
 ) -> Options:
-    """Open the node, run it and close it; returns the options for the next time."""
+    """Open the node, run it and close it. Return the options with which to reopen it."""
     with ExitStack() as stack:
         with sockets.lent() as lent:
             with stop.starting() as starting:
@@ -132,6 +134,6 @@ async def _run_once(
             if await is_superseded(options.config, opened.directory, runner):
                 raise ReplacedError(f"{options.config.name} was replaced while this node started")
             sys.stderr.write(f"removed from the cluster\n{removed_hint(options.config)}\n")
-        # Closing joins threads and syncs to disk.
+        # Close in a worker thread, because closing joins threads and syncs to disk.
         await runner(stack.close)
         return node.next_options()

@@ -22,13 +22,16 @@ from kingbus.state.recoveries import recoveries
 from kingbus.state.retention import Calendar
 
 SERVED_SECONDS: Final = 3600
-"""A server that has received everything may reconnect within this time."""
+"""The lease of a recovery whose server has received everything, in case the server reconnects."""
 
 _log = log.get_logger("daemon")
 
 
 class RecoveryLeases:
-    """The recoveries; `channels` returns the channels of this node."""
+    """Renews and expires the leases of point-in-time recoveries.
+
+    `channels` returns the channels of this node.
+    """
 
     def __init__(
         self,
@@ -43,7 +46,7 @@ class RecoveryLeases:
         self._operations = operations
         self._channels = channels
         self._calendar = Calendar()
-        self._served: set[int] = set()  # threads whose server has received everything
+        self._served: set[int] = set()  # ids of dumps that have sent everything
 
     async def step(self) -> None:
         """Renew, end and remove recoveries; call this often."""
@@ -72,8 +75,10 @@ class RecoveryLeases:
                 await self._operations.remove(user.name)
 
     async def _renew(self, user: User, dumps: Mapping[int, bool], now: float) -> None:
-        """Renew one recovery. `dumps` says for each thread whether its server has everything;
-        without one, the last server had everything when it left.
+        """Renew the lease of one recovery.
+
+        `dumps` says for each dump's thread id whether its server has received everything. If
+        `dumps` is empty, the last server had received everything when it disconnected.
         """
         is_served = all(dumps.values())
         is_news = not dumps or not self._served.issuperset(dumps)
@@ -87,10 +92,10 @@ class RecoveryLeases:
 
 
 def renewed(expires: int, now: float, *, is_served: bool, is_news: bool) -> int:
-    """When a recovery with connections expires.
+    """Return the new expiry time of a recovery that has connections.
 
-    A lease is renewed after half of its time. It is shortened only when a server here has just
-    received everything, because another node may serve a server that still lacks transactions.
+    A lease is renewed after half of its time. It is shortened only when a server on this node has
+    just received everything, because another node may serve a server that still lacks transactions.
     """
     seconds = SERVED_SECONDS if is_served else UNUSED_SECONDS
     is_short = expires < now + seconds / 2

@@ -1,7 +1,7 @@
-"""Why a process closes its node and opens it again, and what it does to the files in between.
+"""Decides when a process closes and reopens its node, and replaces the files in between.
 
-The reasons are a staged copy and a damaged database. Both are limited, so that a bad disk cannot
-keep a node reopening for ever.
+A node is reopened to install a downloaded copy, or to replace a damaged database. Both are limited
+in number, so that a bad disk cannot keep a node reopening for ever.
 """
 
 from collections import deque
@@ -31,7 +31,7 @@ POLL_SECONDS: Final = 0.5
 COPIES_MAX: Final = 4
 """A member that has not caught up after so many installed copies replays the rest."""
 FAILURES_MAX: Final = 4
-"""A member also replays the rest after it was reopened so often for a copy without any gain."""
+"""After this many failed reopenings for a copy, a member replays the log instead of copying."""
 DAMAGES_MAX: Final = 3
 DAMAGES_SECONDS: Final = 600.0
 """A database is replaced at most DAMAGES_MAX times in this period."""
@@ -78,7 +78,7 @@ class Reopening:
         self.wanted = trio.Event()
         self.was_ready = False
         self.damage = ""
-        """What was wrong with the database, until the member has caught up with a new one."""
+        """The damage that was found in the database, kept until the member has caught up again."""
         self._keeps_damage = False
         self._staged: Staged | None = None
         self._is_damaged = False
@@ -87,13 +87,16 @@ class Reopening:
         self._damaged_at: deque[float] = deque(maxlen=DAMAGES_MAX)
 
     def note_opened(self, opened: OpenedNode) -> None:
-        """The node is about to run."""
+        """Record whether the node that was just opened found its database damaged."""
         self._keeps_damage = opened.keeps_damage
         if opened.prepared.path == "restart":
             self.damage = opened.damage or self.damage
 
     def for_damage(self, database: StateStore) -> bool:
-        """Ask to reopen if the database is damaged and that may help; whether it was asked."""
+        """Request a reopening if the database is damaged and replacing it may help.
+
+        Returns whether such a reopening has been requested.
+        """
         now, times = trio.current_time(), self._damaged_at
         is_hopeless = len(times) == DAMAGES_MAX and now < times[0] + DAMAGES_SECONDS
         if database.damage and not self._is_damaged and not is_hopeless:
@@ -106,7 +109,10 @@ class Reopening:
     async def watch_index(
         self, node: RaftDriver, database: StateStore, record: Callable[[str], None]
     ) -> None:
-        """Wait for damage that any reader finds. `record` adds an event."""
+        """Poll the database for damage that a reader has found, and then request a reopening.
+
+        Once a replaced database has caught up, `record` is called to add an event.
+        """
         while self._keeps_damage or not self.for_damage(database):
             if node.lag.now().has_caught_up and not self._keeps_damage:
                 self._copies = CopyCount()
@@ -117,14 +123,16 @@ class Reopening:
             await trio.sleep_until(next_beat(POLL_SECONDS))
 
     async def watch_lag(self, recipient: Recipient) -> None:
-        """Wait for a staged copy."""
+        """Wait until `recipient` has downloaded a copy, then request a reopening to install it."""
         while self._copies.is_exhausted:  # noqa: ASYNC110  # `watch_index` polls for it as well
             await trio.sleep_until(next_beat(POLL_SECONDS))
         self._staged = await recipient.run()
         self.wanted.set()
 
     def switch_files(self) -> None:
-        """Do what the node was closed for. Blocks."""
+        """Set a damaged database aside and install a downloaded copy, with the node closed.
+        Blocks.
+        """
         if self._is_damaged:
             put_database_aside(self._data_dir, self.damage)
             remove_damaged_states(self._data_dir)

@@ -1,8 +1,8 @@
 """Keeps a member within its reserve while it catches up through Raft.
 
-Entries arrive unpacked, and before the purges that made room for them. So near the end of its
-reserve the member begins no segment until it has applied and packed what it has. It waits only for
-work of its own that can go on, and so never for ever.
+Entries arrive unpacked, and before the purges that freed space for them. So when the reserve is
+nearly full, the member starts no new segment until it has applied and packed the entries that it
+has. The member waits only for its own work that can make progress, so it never waits for ever.
 """
 
 from typing import Final
@@ -22,7 +22,10 @@ SPARE_SEGMENTS: Final = 3
 
 
 class Replay:
-    """Run `run` in the member's nursery."""
+    """Delays appends that would exceed the reserve during a catch-up.
+
+    Start `run` in the member's nursery.
+    """
 
     def __init__(
         self, *, node: RaftDriver, store: LogStore, disk: NodeDisk, packer: SegmentPacker
@@ -33,16 +36,18 @@ class Replay:
         self._packer = packer
 
     def must_wait(self, size: int) -> bool:
-        """Whether so many more bytes have to wait for space that this member is about to free."""
+        """Return whether an append of `size` bytes must wait for space that is about to be
+        freed.
+        """
         node, store = self._node, self._store
         self._check_behind()
         if store.spare_bytes - size >= SPARE_SEGMENTS * store.segment_bytes:
             return False
         if store.segment_sizes()[1][-1] + size < store.segment_bytes:
-            return False  # that space is allocated already
+            return False  # the bytes fit into the active segment, which is already allocated
         cannot_apply = node.gate.is_copying or bool(store.damage)
         if (cannot_apply or node.known_commit <= store.last_index()) and store.has_room(size):
-            return False  # it only repairs itself, and a commit may wait for this entry
+            return False  # the member is not catching up, and a commit may wait for this entry
         if self._packer.is_catching_up:
             self._packer.hurry()
             if self._packer.will_free_space():

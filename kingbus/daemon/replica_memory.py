@@ -1,6 +1,7 @@
-"""Keeps the table of replicas in a file, so that it survives a restart of all members.
+"""Keeps the table of known replicas in a file, so that it survives a restart of all members.
 
-The file is only a hint: what other members know and is newer wins, and a node starts without it.
+The file is only a hint: newer information from other members wins, and a node can start without the
+file.
 """
 
 import json
@@ -24,15 +25,22 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 PRECISION_SECONDS: Final = 60
-"""The file is not written more often only because replicas are still attached."""
+"""The precision of the stored last-seen times. Connected replicas cause one write per period."""
 REPLICAS_PER_PAUSE: Final = 100
-"""A larger table is checked less often, so that a thousand replicas cost no more than these."""
+"""The interval between checks of the table grows by one step for each this many replicas. A
+thousand replicas thus cost no more than a hundred.
+"""
 AWAY_SECONDS_MIN: Final = 2 * IDLE_ASK_SECONDS + 1
-"""No replica from the file may count as attached, however quick the restart was."""
+"""The minimum age given to a replica from the file, so that it never counts as connected, however
+quick the restart was.
+"""
 
 
 class ReplicaMemory:
-    """Run `run` in the node's nursery. `clock` is the wall clock."""
+    """Saves and restores the table of known replicas.
+
+    Start `run` in the node's nursery. `clock` is the wall clock.
+    """
 
     def __init__(
         self,
@@ -49,7 +57,7 @@ class ReplicaMemory:
         self._written: list[tuple[Need, float]] = []
 
     def read(self) -> list[Need]:
-        """The table, aged by the time since it was written. Blocks."""
+        """Read the table of replicas, adding the time since it was written to each age. Blocks."""
         path = self._directory.path / REPLICAS_FILE
         try:
             stored = json.loads(path.read_bytes())
@@ -94,5 +102,5 @@ class ReplicaMemory:
 
 def _older(need: Need, seconds: float) -> Need:
     age = need.seen_seconds_ago + seconds
-    # A mark has to stay newer than what it replaced.
+    # A marked entry keeps its exact age, so that it stays newer than the entry that it replaced.
     return replace(need, seen_seconds_ago=age if is_marked(need) else max(age, AWAY_SECONDS_MIN))

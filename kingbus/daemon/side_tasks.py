@@ -1,6 +1,7 @@
-"""Supervises the tasks that commits do not need: a failure is a problem, and is retried.
+"""Supervises side tasks, the background tasks that commits do not depend on.
 
-Owns which errors end the node even so.
+A failed side task is reported as a problem and restarted. This module also decides which errors are
+so serious that they end the node.
 """
 
 import traceback
@@ -23,7 +24,7 @@ _log = log.get_logger("daemon")
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 30.0
 PROBATION_SECONDS: Final = 15.0
-"""The problem ends when the task has run this long since its restart."""
+"""The problem of a failed task is cleared once the task has run this long since its restart."""
 FORGET_SECONDS: Final = 300.0
 """After this long without a failure, the back-off begins anew."""
 REASON_CHARACTERS_MAX: Final = 200
@@ -41,9 +42,10 @@ _COPIES: Final = frozenset({"kingbus.storage.packing", "kingbus.storage.packed_w
 
 
 def is_fatal(error: BaseException) -> bool:
-    """Whether the node cannot trust its log, state or key any more.
+    """Return whether `error` means that the node can no longer trust its log, state or key.
 
-    An assertion counts if it failed in their code, whichever task had called that.
+    A failed assertion is fatal if it comes from the code of the log or the state, whichever task
+    called that code.
     """
     if isinstance(error, BaseExceptionGroup):
         return any(is_fatal(each) for each in error.exceptions)
@@ -70,7 +72,9 @@ class SideTasks:
     async def run(
         self, name: str, task: Callable[[], Awaitable[None]], stop: trio.Event | None = None
     ) -> None:
-        """Run the task, and again after each failure until `stop` is set. Raises fatal errors."""
+        """Run `task`, and restart it after each failure until `stop` is set. Raises fatal
+        errors.
+        """
         stop = stop if stop is not None else trio.Event()
         while not stop.is_set():
             try:
@@ -83,14 +87,14 @@ class SideTasks:
 
     @contextmanager
     def attempt(self, name: str) -> Iterator[None]:
-        """Turn an error in the block into a problem, unless it is fatal."""
+        """Catch an error in the block and report it as a problem, unless the error is fatal."""
         try:
             yield
         except Exception as error:  # noqa: BLE001 - as above
             self._note(name, error)
 
     def is_due(self, name: str) -> bool:
-        """Whether the back-off allows another attempt."""
+        """Return whether the task `name` may run, because it is not backing off after a failure."""
         return name not in self._failures or trio.current_time() >= self._failures[name].retry_at
 
     def _note(self, name: str, error: Exception) -> None:

@@ -22,12 +22,12 @@ RETRY_SECONDS: Final = 0.1
 
 
 def is_supervised() -> bool:
-    """Whether a service manager has started this process."""
+    """Return whether a service manager such as systemd has started this process."""
     return bool(os.environ.get("NOTIFY_SOCKET"))
 
 
 async def keep_informed(stopping: trio.Event) -> None:
-    """Report that the node is ready, then regularly that its loop runs, and finally its stop."""
+    """Notify systemd that the node is ready, feed its watchdog regularly, and report the stop."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if not path:
         return
@@ -42,7 +42,7 @@ async def keep_informed(stopping: trio.Event) -> None:
 
 
 def _watchdog_seconds() -> float:
-    """How long the service manager waits for a report before it restarts the node."""
+    """Return how long the service manager waits for a report before it restarts the node."""
     period, own = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
     is_meant = os.environ.get("WATCHDOG_PID", own) == own
     return int(period) / 1e6 if is_meant and period.isdecimal() and int(period) else math.inf

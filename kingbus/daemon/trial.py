@@ -1,8 +1,9 @@
-"""Whether a restored cluster takes the place of a lost one, or is only a trial.
+"""Decides whether a restored cluster replaces a lost cluster, or is only a trial.
 
-The cluster that goes on writing the archive it was restored from is the successor. One that has
-another archive, or none, may run beside the original. That is decided at the first start, because
-the configuration may change after the restore; from then on the log has it (`SourceConfig.trial`).
+A cluster that goes on writing the archive from which it was restored is the successor. A cluster
+with another archive, or none, is a trial and may run beside the original. The decision is made at
+the first start, because the configuration may change after the restore. From then on the log stores
+the decision (`SourceConfig.trial`).
 """
 
 from pathlib import Path
@@ -19,7 +20,7 @@ TRIAL_TEXT: Final = (
 
 
 def place_of(archive: ArchiveSection | None) -> str:
-    """Where an archive is, however that was spelled; "" without one."""
+    """Return an archive's location in a normalized form, or "" if there is no archive."""
     if archive is None:
         return ""
     if archive.is_s3:
@@ -28,7 +29,10 @@ def place_of(archive: ArchiveSection | None) -> str:
 
 
 def note_restore(data_dir: Path, archive: ArchiveSection | None) -> None:
-    """Record where the directory came from; None if it takes over in any case. Blocks."""
+    """Record in the data directory which archive it was restored from. Blocks.
+
+    With None the record is removed, so that the cluster takes over whatever archive it has.
+    """
     path = data_dir / RESTORED_FILE
     if archive is not None:
         replace_file(path, f"{place_of(archive)}\n".encode(), mode=0o640)
@@ -38,8 +42,8 @@ def note_restore(data_dir: Path, archive: ArchiveSection | None) -> None:
 
 
 def begins_trial(data_dir: Path, archive: ArchiveSection | None) -> bool:
-    """Whether a start with this archive is a trial. Blocks."""
+    """Return whether a restored directory that starts with `archive` is a trial. Blocks."""
     path = data_dir / RESTORED_FILE
     if path.exists() and path.read_text().strip() == place_of(archive):
-        note_restore(data_dir, None)  # the successor stays one if its archive moves later
+        note_restore(data_dir, None)  # it stays the successor even if its archive moves later
     return path.exists()

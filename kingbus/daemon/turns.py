@@ -1,7 +1,7 @@
-"""How long one turn of the event loop takes.
+"""Measures how long each iteration of the event loop takes.
 
-A turn runs every task that was ready when it began. Heartbeats and elections wait for its end, so
-the longest turn bounds their delay.
+An iteration runs every task that was ready when it began. Heartbeats and elections wait for its
+end, so the longest iteration bounds their delay.
 """
 
 import time
@@ -12,11 +12,11 @@ import trio
 from kingbus import metrics
 
 NOTED_SECONDS = 0.005
-"""Most turns are shorter, and delay nothing."""
+"""Shorter iterations of the event loop delay nothing, and are left out of the histogram."""
 
 
 class TurnWatch(trio.abc.Instrument):
-    """Records long turns in the metrics. `clock` returns seconds."""
+    """Records long iterations of the event loop in the metrics. `clock` returns seconds."""
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
@@ -24,11 +24,11 @@ class TurnWatch(trio.abc.Instrument):
         self._longest = 0.0
 
     def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002
-        """A turn starts."""
+        """Note the time at which an iteration of the event loop starts."""
         self._began = self._clock()
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
-        """The turn has ended."""
+        """Record the duration of the iteration of the event loop that has just ended."""
         seconds = self._clock() - self._began
         if seconds >= NOTED_SECONDS:
             metrics.LOOP_TURN_SECONDS.observe(seconds)

@@ -1,8 +1,8 @@
-"""A password from a file or the environment, and how it gets into the log.
+"""Stores a password from a file or the environment in the replicated log.
 
-The log has precedence. The given password is used once, when it has changed since this node last
-read it. So it does not override a later change in the log. As long as the two differ, `warning`
-reports it.
+The password in the log has precedence. The configured ("given") password is stored only if it has
+changed since this node last read it, and so never overrides a later change in the log. While the
+two passwords differ, `GivenPassword.warning` reports the difference.
 """
 
 import math
@@ -26,23 +26,26 @@ RETRY_SECONDS_MAX: Final = 600.0
 
 
 class Stored(Protocol):
-    """The password in the log, as `GivenPassword` needs it."""
+    """The operations that `GivenPassword` needs on a password that is stored in the log."""
 
     def password(self) -> object | None:
-        """A value that changes with the password; None if there is none to compare with."""
+        """Return a value that changes with the stored password, or None if none is stored."""
 
     async def matches(self, password: Secret) -> bool:
-        """Whether it is this password."""
+        """Return whether `password` is the stored password."""
 
     async def replace(self, password: Secret) -> None:
-        """Replicate this password. Raises KingbusErrors, which leave the log unchanged."""
+        """Store `password` in the log. Raises a KingbusError and changes nothing if that fails."""
 
     async def may_retry(self) -> bool:
-        """Whether a refused password may be tried again."""
+        """Return whether a password that was refused may be tried again."""
 
 
 class GivenPassword:
-    """One password; `name` identifies it in the memory."""
+    """Tracks one configured password, and stores it in the log when it has changed.
+
+    `name` is the password's key in the `PasswordMemory`.
+    """
 
     def __init__(
         self,
@@ -53,7 +56,11 @@ class GivenPassword:
         runner: Runner,
         counts_first: bool = False,
     ) -> None:
-        """With `counts_first`, it is also used if nothing is remembered."""
+        """Create the tracker for one password.
+
+        With `counts_first`, the password overrides the log even if the node remembers no earlier
+        value of the password.
+        """
         self._name = name
         self._stored = stored
         self._memory = memory
@@ -71,7 +78,7 @@ class GivenPassword:
         self._backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
 
     def give(self, password: Secret | None, origin: str) -> None:
-        """Set the password; `origin` is the file or variable that has it."""
+        """Set the configured password. `origin` names the file or variable that it came from."""
         if password != self._given:
             self._given, self._compared = password, None
             self._differs = self._is_due = False
@@ -81,7 +88,7 @@ class GivenPassword:
         self._backoff.reset()
 
     def warning(self) -> str:
-        """A warning if the log has another password; otherwise empty."""
+        """Return a warning if the log has a different password, or else an empty string."""
         if not self._differs:
             return ""
         if self._refusal:
@@ -93,7 +100,7 @@ class GivenPassword:
         )
 
     async def step(self) -> None:
-        """Compare the passwords, and replicate the given one if that is due."""
+        """Compare the configured password with the log, and store it there if it has changed."""
         async with self._lock:
             await self._step()
 
@@ -118,7 +125,7 @@ class GivenPassword:
             self._refusal, known = error.explain(), self._refusal
             self._is_refused = status_of(error) != UnavailableError.status
             if not self._is_refused:
-                return  # for instance without a leader: the next step tries again
+                return  # a temporary failure, such as no leader: the next step retries
             if self._refusal != known:
                 _log.warning(self.warning())
             self._next_try = max(self._next_try, trio.current_time() + RETRY_SECONDS_MIN)
@@ -127,11 +134,15 @@ class GivenPassword:
             _log.info("a changed password was stored in the log", origin=self._origin)
 
     async def _compare(self, given: Secret, stored: object) -> None:
-        """Decide whether to use the given password. One that equals the log's is remembered."""
+        """Decide whether the configured password has to replace the stored password.
+
+        If not, the configured password is recorded in the `PasswordMemory` as already seen.
+        """
         is_first = self._compared is None
         differs = not await self._stored.matches(given)
         held = await self._runner(self._memory.held, self._name, given) if is_first else None
-        # If the log's password has changed while this runs, that is the later change.
+        # Only the first comparison can lead to a replacement. If the log's password changes while
+        # the node runs, the log has the newer password.
         is_due = differs and is_first and (self._counts_first if held is None else not held)
         if not is_due and not held:
             await self._runner(self._memory.keep, self._name, given)

@@ -1,8 +1,9 @@
-"""The configured source and listener, and how they get into the log.
+"""Stores the configured source, listener and channels in the replicated log.
 
-The log has precedence: the configuration only provides its first values, and later differences are
-reported. The arguments of a standalone node override its log. Changed passwords are always used,
-see `given_password`. Must not know how anything is replicated.
+The log has precedence: the configuration only provides the initial values, and later differences
+are reported as warnings. There are two exceptions. The arguments of a standalone node override its
+log, and changed passwords are always used (see `given_password`). This module must not depend on
+how anything is replicated.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -37,13 +38,16 @@ _log = log.get_logger("daemon")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChannelSettings:
-    """The configuration of one channel; `key` is its prefix in messages, with a dot at its end."""
+    """The configuration of one channel.
+
+    `key` is the prefix of the channel's configuration keys in messages, such as `channels.shop.`.
+    """
 
     key: str = ""
     source: SourceConfig | None = None
     source_password: Secret | None = None
     source_password_in: str = ""
-    """The file or environment variable with the password."""
+    """The name of the file or environment variable that contains the source's password."""
     listen: Address | None = None
     advertise: Address | None = None
     """Where replicas reach the listener; port 0 means the listener's own port."""
@@ -55,7 +59,10 @@ class ChannelSettings:
 
 
 def settings_of(options: Options, name: str) -> ChannelSettings:
-    """The settings of a channel. Those of named ones are under `channels`."""
+    """Return the configured settings of the channel `name`.
+
+    Named channels are configured under the key `channels`.
+    """
     config, credentials = options.config, options.credentials
     if not name:
         source, server = config.source, config.server
@@ -97,9 +104,10 @@ def _place(
 
 
 class SourcePassword:
-    """The source's password in the log, for `given_password`.
+    """The source's password in the log. Implements `given_password.Stored`.
 
-    The file may have changed on any member; the leader logs in with the new password and stores it.
+    The password file may change on any member. The leader then logs in to the source with the new
+    password, and stores the password.
     """
 
     def __init__(
@@ -115,11 +123,11 @@ class SourcePassword:
         self._operations = operations
 
     def password(self) -> Secret | None:
-        """The stored password; None if the log has a source with another user."""
+        """Return the stored password, or None if the log's source has a different user."""
         return self._source.stored.password_of(self._user)
 
     async def matches(self, password: Secret) -> bool:
-        """Whether `password` is the stored password."""
+        """Return whether `password` is the stored password."""
         return self.password() == password
 
     async def replace(self, password: Secret) -> None:
@@ -128,9 +136,9 @@ class SourcePassword:
         await self._operations().forward("PUT", CHANGE_PASSWORD, body)
 
     async def may_retry(self) -> bool:
-        """Whether a refused password may be tried again.
+        """Return whether a password that the source refused may be tried again.
 
-        Not while the receiver runs, because failed logins could lock the user.
+        There are no retries while the receiver runs, because failed logins could lock the user.
         """
         try:
             reply = await self._operations().sources.receiver(self._channel)
@@ -140,7 +148,7 @@ class SourcePassword:
 
 
 class ListenerPassword:
-    """The password of a listener's own user in the log, for `given_password`."""
+    """The password of a listener's own user in the log. Implements `given_password.Stored`."""
 
     def __init__(self, user: str, listener: ListenerControl, runner: Runner) -> None:
         self._user = user
@@ -148,12 +156,12 @@ class ListenerPassword:
         self._runner = runner
 
     def password(self) -> bytes | None:
-        """The password's verifier; None if the log has no such user for this listener."""
+        """Return the password's verifier, or None if the log has no such user for this listener."""
         user = self._listener.own_user(self._user)
         return user.sha2_verifier if user is not None else None
 
     async def matches(self, password: Secret) -> bool:
-        """Whether `password` matches the stored verifier. Takes 50 ms."""
+        """Return whether `password` matches the stored verifier. The check takes about 50 ms."""
         user = self._listener.own_user(self._user)
         if user is None or not await self._runner(has_password, user, password.reveal()):
             return False
@@ -163,16 +171,16 @@ class ListenerPassword:
         return True
 
     async def replace(self, password: Secret) -> None:
-        """Store this password. Attached replicas stay, and use it for their next login."""
+        """Store `password`. Connected replicas stay connected, and need it at their next login."""
         await self._listener.change_password(self._user, password.reveal())
 
     async def may_retry(self) -> bool:
-        """Always true: there is no other server that could lock the user."""
+        """Return True, because no other server is involved that could lock the user."""
         return True
 
 
 class ConfiguredSource:
-    """The source that the configuration names for a channel, if any."""
+    """Stores a channel's configured source in the log, and reports later differences."""
 
     def __init__(
         self,
@@ -183,7 +191,7 @@ class ConfiguredSource:
         source: SourceOperations,
         keys: KeyDistribution,
     ) -> None:
-        """`relay` and `source` are the channel's."""
+        """Keep the channel's settings, its log (`relay`) and its source operations (`source`)."""
         self._settings = settings
         self._node = node
         self._relay = relay
@@ -219,7 +227,7 @@ class ConfiguredSource:
                 _log.warning(difference)
 
     def difference(self) -> str:
-        """A warning if the log has another source; otherwise empty."""
+        """Return a warning if the log has a different source, or else an empty string."""
         configured, stored = self._settings.source, self._relay.state.source_config
         if configured is None or stored is None or self._source.is_stored(configured, None):
             return ""
@@ -230,9 +238,9 @@ class ConfiguredSource:
 
 
 class ConfiguredChannels:
-    """The named channels of the configuration.
+    """Adds the named channels of the configuration file to the log.
 
-    Missing ones are added to the log once; one that was removed stays removed.
+    Each channel is added only once: a channel that an operator has removed stays removed.
     """
 
     def __init__(
@@ -254,10 +262,10 @@ class ConfiguredChannels:
         self._operations = operations
 
     async def store(self) -> None:
-        """Add missing channels, on the leader. Raises KingbusErrors while a member does not support
-        channels.
+        """Add the configured channels that the log lacks, if this node is the leader.
 
-        Every node forgets the passwords of removed channels.
+        Every node also forgets the passwords of removed channels. Raises a KingbusError while any
+        member does not support channels.
         """
         removed = frozenset(self._removed)
         if removed != self._forgotten:
@@ -275,7 +283,7 @@ class ConfiguredChannels:
         return removed.names if removed is not None else ()
 
     def differences(self) -> Iterator[str]:
-        """The configured channels that were removed, one sentence each."""
+        """Yield a warning for each channel that is in the configuration file but was removed."""
         for name in self._names:
             if name in self._removed:
                 yield (
@@ -285,7 +293,7 @@ class ConfiguredChannels:
 
 
 def source_problems(config: Config) -> Iterator[Problem]:
-    """Why the leader would refuse to store a configured source."""
+    """Yield a problem for each configured source that the leader would refuse to store."""
     sections = {f"channels.{at}.source": each.source for at, each in enumerate(config.channels)}
     for key, section in {"source": config.source, **sections}.items():
         source = _source_config(section, config.tls_of(section))
@@ -294,7 +302,7 @@ def source_problems(config: Config) -> Iterator[Problem]:
 
 
 def _source_config(source: SourceSection | None, tls: ConfiguredTls) -> SourceConfig | None:
-    """The source in the form of the log, without its password."""
+    """Convert a configured source to the form that the log stores, without its password."""
     if source is None:
         return None
     configured = SourceConfig(
@@ -317,7 +325,7 @@ def _source_config(source: SourceSection | None, tls: ConfiguredTls) -> SourceCo
 
 
 class ConfiguredListener:
-    """The listener that the configuration names for a channel, if any."""
+    """Opens a channel's configured listener, and reports later differences from the log."""
 
     def __init__(self, settings: ChannelSettings, listener: ListenerControl) -> None:
         self._settings = settings
@@ -343,7 +351,7 @@ class ConfiguredListener:
         self._is_done = True
 
     def difference(self) -> str:
-        """A warning if the log has another address or user; otherwise empty."""
+        """Return a warning if the log has a different address or user, or else an empty string."""
         settings, stored = self._settings, self._listener.stored
         if settings.listen is None or stored is None or not stored.started:
             return ""

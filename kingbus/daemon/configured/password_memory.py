@@ -26,7 +26,10 @@ _COST: Final = {"n": 1 << 14, "r": 8, "p": 1, "dklen": 32}
 
 
 class PasswordMemory:
-    """The digests by name. All methods block, and may be called in any thread."""
+    """Stores a digest of each configured password, by name, to detect when the password changes.
+
+    All methods block, and may be called in any thread.
+    """
 
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory
@@ -34,7 +37,7 @@ class PasswordMemory:
         self._digests = self._read()
 
     def held(self, name: str, password: Secret) -> bool | None:
-        """Whether this was the password of that name; None if none is remembered."""
+        """Return whether `password` is the one remembered for `name`, or None if there is none."""
         known = self._digests.get(name)
         if known is None:
             return None
@@ -42,7 +45,7 @@ class PasswordMemory:
         return hmac.compare_digest(_digest(password, salt), digest)
 
     def keep(self, name: str, password: Secret) -> None:
-        """Remember this password instead of the previous one. Raises StorageError."""
+        """Remember `password` for `name`, replacing the previous password. Raises StorageError."""
         salt = secrets.token_bytes(_SALT_BYTES)
         digest = salt + _digest(password, salt)
         with self._lock:
@@ -50,7 +53,7 @@ class PasswordMemory:
             self._write()
 
     def forget(self, beginnings: Collection[str]) -> None:
-        """Forget all passwords whose name begins with one of these. Raises StorageError."""
+        """Forget all passwords whose name starts with one of `beginnings`. Raises StorageError."""
         with self._lock:
             gone = [name for name in self._digests if name.startswith(tuple(beginnings))]
             for name in gone:
@@ -71,7 +74,7 @@ class PasswordMemory:
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, TypeError, AttributeError) as error:
-            # Then no password is used, and differences are reported.
+            # Without digests no password counts as changed, and differences are only reported.
             _log.warning(
                 "a file cannot be read and will be replaced", file=str(path), reason=str(error)
             )

@@ -1,7 +1,7 @@
 """Repeats the steps that reconcile the configuration with the log.
 
-They run after each applied change, and every second. Each step checks for itself whether there is
-anything to do.
+The steps run after each applied change, and every second. Each step checks for itself whether it
+has anything to do.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -16,7 +16,7 @@ from kingbus.security.secrets import SecretError
 
 _log = log.get_logger("daemon")
 
-INTERVAL_SECONDS = 1.0  # for changes without an event
+INTERVAL_SECONDS = 1.0  # catches the changes that set no event
 
 Step = Callable[[], Awaitable[None]]
 
@@ -24,10 +24,11 @@ Step = Callable[[], Awaitable[None]]
 async def reconcile(
     steps: Mapping[str, Step], changed: Callable[[], trio.Event], tasks: SideTasks
 ) -> None:
-    """Run the steps in order, again and again. Raises SecretErrors; other KingbusErrors are logged
-    with the name of the step. After any other error, only that step backs off.
+    """Run the steps in order, repeatedly, until cancelled.
 
-    `changed` gives an event that is set when configuration is applied or leadership moves.
+    A SecretError is raised to the caller. Any other KingbusError is logged with the name of the
+    step. After an unexpected error, only the failed step backs off. `changed` returns an event that
+    is set when configuration is applied or the leader changes.
     """
     while True:
         next_change = changed()
@@ -38,7 +39,7 @@ async def reconcile(
                 try:
                     await step()
                 except SecretError:
-                    raise  # the wrong key: this node cannot work
+                    raise  # with the wrong cluster key, this node cannot work
                 except KingbusError as error:
                     _log.info("postponed", what=what, reason=error.explain())
         with trio.move_on_at(next_beat(INTERVAL_SECONDS)):

@@ -22,7 +22,10 @@ _log = log.get_logger("daemon")
 
 
 class Reloading:
-    """`take` applies the passwords that were read, and returns why some are not used."""
+    """Reads the password files again while the node runs.
+
+    `take` applies the passwords that were read, and returns a warning for each unused password.
+    """
 
     def __init__(
         self,
@@ -38,7 +41,10 @@ class Reloading:
         """The credentials from the last reload; None before the first."""
 
     async def reload(self) -> Sequence[str]:
-        """Read everything again; returns what is not used. ConfigError has every problem."""
+        """Read and apply all passwords again, and return a warning for each unused password.
+
+        Raises ConfigError, which lists every problem, if a file cannot be used.
+        """
         credentials, problems = await self._runner(read_credentials, self._config, os.environ)
         if problems:
             raise ConfigError(problems)
@@ -50,7 +56,10 @@ class Reloading:
     async def run(
         self, stop: Stop, tasks: SideTasks, *, task_status: trio.TaskStatus[None]
     ) -> None:
-        """Handle SIGHUP until cancelled. It still ends a node that was started in a terminal."""
+        """Reload the passwords on each SIGHUP, until cancelled.
+
+        If the node was started in a terminal, SIGHUP stops the node instead.
+        """
         with trio.open_signal_receiver(signal.SIGHUP) as signals:
             task_status.started()
             async for _ in signals:
@@ -58,7 +67,8 @@ class Reloading:
                     _log.info("stopping", signal="SIGHUP")
                     stop.request()
                     return
-                # Not restarted as a whole: without its handler, SIGHUP would end the process.
+                # Catch failures here instead of restarting the whole task: while no handler is
+                # installed, SIGHUP would end the process.
                 with tasks.attempt("reload"):
                     try:
                         await self.reload()

@@ -16,18 +16,21 @@ READ: Final = "copy-read"
 END: Final = "copy-end"
 
 QUIET, BUSY = b"\0", b"\1"
-"""Whether semi-sync commits are arriving, so that the recipient has to rest between reads."""
+"""The first byte of a READ reply. BUSY means that semi-sync commits are arriving at the donor, so
+the recipient has to pause between reads.
+"""
 
 UNKNOWN_STATUS: Final = 404
 """The status from a member that is too old to know these methods."""
 UNFIT_STATUS: Final = 409
 STALE_STATUS: Final = 410
-"""The offer has ended, but the donor may make another."""
+"""The status that means that the offer has ended, but that the donor may make another."""
 
 CHUNK_BYTES: Final = (1 << 20) - 4096
 """The largest read that a donor answers: as many whole pages as fit into a reply."""
 BUSY_CHUNK_BYTES: Final = 256 << 10
-"""The largest read that a busy donor answers: it holds the event loop for less than a commit takes.
+"""The largest read that a busy donor answers. It blocks the event loop for less than a commit
+takes.
 
 A recipient always asks for this size, so that the reads in flight leave no gaps between them.
 """

@@ -1,23 +1,29 @@
-"""Whether copying costs clearly less than replaying, and which peer should give its files. Pure."""
+"""Decides whether copying a peer's files is clearly cheaper than replaying the log, and from whom.
+
+The functions are pure: they perform no I/O.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
 ENTRIES_MIN: Final = 20_000
-"""The smallest backlog that is worth a copy.
+"""The smallest backlog of log entries that is worth a copy.
 
-Replaying so many takes about 3 s, several times as long as reopening the node.
+Replaying this many entries takes about 3 s, several times as long as reopening the node.
 """
 INDEX_TIMES: Final = 20
-"""Replaying one entry costs at least as much as copying the index rows of this many."""
+"""Replaying one entry costs at least as much as copying the index rows of this many entries."""
 DISTANCE_SECONDS: Final = 0.03
-"""Round trips that differ by less count as equal, since load alone causes such differences."""
+"""Round-trip times within this difference count as equal, since load alone varies them as much."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Standing:
-    """What a peer says about itself. `refusal` is why it gives no files; empty if it does."""
+    """A peer's report of its log range and load, used to choose the donor of a copy.
+
+    `refusal` is the reason why the peer offers no files, and is empty if the peer can be a donor.
+    """
 
     first: int = 0
     applied: int = 0
@@ -27,10 +33,10 @@ class Standing:
 
 
 def pays(peer: Standing, *, applied: int, entries_min: int) -> bool:
-    """Whether a member that has `applied` should copy from this peer.
+    """Return whether copying from `peer` is cheaper than replaying the log after `applied`.
 
-    The whole index is copied, also the rows that the member has. Purged entries cost nothing
-    either way.
+    A copy transfers the whole index, including the rows that the member already has. Purged entries
+    cost nothing either way.
     """
     start = peer.first - 1
     lacking, held = peer.applied - max(applied, start), max(0, applied - start)
@@ -40,9 +46,10 @@ def pays(peer: Standing, *, applied: int, entries_min: int) -> bool:
 def ranked(
     peers: Mapping[int, Standing], round_trips: Mapping[int, float], *, entries_min: int
 ) -> list[int]:
-    """Return the willing peers, the best donor first. `round_trips` are in seconds.
+    """Return the ids of the peers that can be donors, best first. `round_trips` are in seconds.
 
-    The best donor is up to date, then near, then not the leader, then not busy with another copy.
+    Peers are ranked by these criteria, in order: up to date, near, not the leader, and not busy
+    with another copy.
     """
     newest = max((each.applied for each in peers.values()), default=0)
     willing = [member_id for member_id, peer in peers.items() if not peer.refusal]

@@ -1,6 +1,7 @@
-"""Gives this member's files to peers that copy them.
+"""Serves this member's files to peers that copy them (the donor's side of a copy).
 
-Owns how long an offer lasts, and how much of the event loop a read may take.
+This module decides how long an offer of files lasts, and how much time of the event loop a read may
+take.
 """
 
 import json
@@ -51,9 +52,9 @@ class _Gift:
 
 
 class Donating:
-    """Keeps at most one offer for each member.
+    """Answers the calls of peers that copy this member's files, with one offer for each peer.
 
-    `lowest_version` is the log version that all members support.
+    `lowest_version` returns the log version that all members support.
     """
 
     def __init__(
@@ -122,7 +123,7 @@ class Donating:
     def _refusal(self) -> str:
         node = self._node
         if self._lowest_version() < COPY_VERSION:
-            return "a member runs an older version"  # so the recipient may still be downgraded
+            return "a member runs an older version"  # the recipient may still be downgraded
         if self._store.damage or self._database.damage:
             return "its files are damaged"
         if node.gate.is_copying or node.is_behind_members or node.status().is_installing:
@@ -187,7 +188,9 @@ class Donating:
 
 
 def _request(body: bytes, **types: type) -> dict[str, Any]:
-    """Parse a request; refuse it if one of these fields is missing, mistyped or negative."""
+    """Parse a JSON request, and refuse it if a field in `types` is missing, mistyped or
+    negative.
+    """
     try:
         fields = dict(json.loads(body))
     except (ValueError, TypeError, RecursionError):

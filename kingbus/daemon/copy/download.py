@@ -1,4 +1,4 @@
-"""Fetches one offer of one donor into the staging directory, at a pace that spares commits."""
+"""Downloads a donor's files into the staging directory, slowly enough not to delay commits."""
 
 import json
 from contextlib import suppress
@@ -34,7 +34,10 @@ REPORT_SECONDS: Final = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Staged:
-    """What to do once the node is closed: install the offer, or first make room for it."""
+    """The result of a download, which is acted on once the node is closed.
+
+    The offer is then installed or, with `needs_trim`, the log is first trimmed to make space.
+    """
 
     offer: Offer
     donor: str
@@ -70,9 +73,10 @@ class Download:
         self.progress: CopyData | None = None
 
     async def run(self, data_dir: Path, store: LogStore, keys: Keyring | None) -> Staged:
-        """Ask the donor for an offer, and stage its files.
+        """Ask the donor for an offer, and download its files into the staging directory.
 
-        Raises StorageErrors and TransportErrors; what is staged stays for the next attempt.
+        Raises a StorageError or TransportError on failure. Files that were already downloaded are
+        kept for the next attempt.
         """
         offer = Offer.decode(await self._call(calls.OFFER, OFFER_SECONDS_MAX))
         damaged = None

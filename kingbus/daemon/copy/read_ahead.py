@@ -1,7 +1,8 @@
 """Keeps several reads of a copy in flight, and returns their data in the order of the files.
 
 A single read at a time would deliver only one reply in each round trip. Each read is a call on a
-connection of its own, so a donor needs no support for this. Must not know where the data is stored.
+connection of its own, so a donor needs no special support. This module must not depend on where the
+data is stored.
 """
 
 import math
@@ -22,11 +23,11 @@ from kingbus.transport.errors import TransportError
 from kingbus.transport.kept_connections import CONNECTIONS_MAX
 
 READS_MAX: Final = CONNECTIONS_MAX
-"""The most reads in flight."""
+"""The maximum number of reads in flight."""
 HELD_READS_MAX: Final = 2 * READS_MAX
-"""The most reads that are in flight or wait to be stored. Together they hold 8 MiB."""
+"""The maximum number of reads that are in flight or wait to be stored. They total 8 MiB."""
 TAKEN_READS_MAX: Final = 4
-"""The most replies that are stored by one write, which saves a change of thread for each."""
+"""The maximum number of replies that one write stores. Merging replies saves thread switches."""
 FIRST_READS: Final = 4
 """The limit of reads in flight before the first reply shows how fast the link is."""
 QUIET_READS_MIN: Final = 4
@@ -34,9 +35,9 @@ QUIET_READS_MIN: Final = 4
 NEAR_SECONDS: Final = 0.01
 """This much of a measured round trip is ignored, so that a loaded donor does not seem distant."""
 ROUND_TRIP_SECONDS_PER_READ: Final = 0.0025
-"""One read is in flight for each such part of the round trip, which is enough for 100 MB/s.
+"""One read is kept in flight for each such interval in the round-trip time, enough for 100 MB/s.
 
-A distant recipient therefore sends the donor no more reads in a second than a near one does.
+A distant recipient therefore sends the donor no more reads per second than a near recipient.
 """
 SLOW_READ_SECONDS: Final = 2.5
 """A read that takes longer shows that the link is full. It is a quarter of a read's timeout."""
@@ -46,15 +47,15 @@ BUSY_QUEUE_SECONDS: Final = 0.25
 Appends and heartbeats may share the link, and would wait in the same queue.
 """
 REST_TIMES: Final = 2.0
-"""During semi-sync commits, a read is followed by a rest of this many times its duration.
+"""During semi-sync commits, each read is followed by a pause of this many times its duration.
 
-The round trip counts towards the rest, because the donor does no work for the read during it.
+The round-trip time counts towards the pause, because the donor does no work for the read then.
 """
 REST_SECONDS_MAX: Final = 0.05
 
 
 class ReadWindow:
-    """Decides how many reads may be in flight, from the round trip and from the replies. Pure."""
+    """Decides how many reads may be in flight, from the round-trip time and the replies' speed."""
 
     def __init__(self, round_trip_seconds: float) -> None:
         self._for_distance = max(1, math.ceil(round_trip_seconds / ROUND_TRIP_SECONDS_PER_READ))
@@ -139,7 +140,7 @@ class ReadAhead:
         return b"".join(chunks)
 
     def _start_reads(self) -> None:
-        """Fill the window, unless so many replies wait for a slow disk that memory would grow."""
+        """Start reads until the window is full, or until too many replies wait for a slow disk."""
         room = min(self._window.size - self._running, HELD_READS_MAX - len(self._reads))
         for part in islice(self._unasked, max(0, room)):
             self._running += 1

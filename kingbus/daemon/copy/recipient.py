@@ -1,7 +1,7 @@
-"""Notices that this member is far behind, and stages a copy of a peer's files.
+"""Notices that this member is far behind, and downloads a copy of a peer's files.
 
-Owns when Raft is held back for a copy, and when it takes over again. Installing is left to whoever
-can close the node.
+This module decides when Raft replication is paused for a copy, and when it resumes. The caller
+installs the copy, because the node has to be closed for that.
 """
 
 import json
@@ -38,7 +38,7 @@ _log = log.get_logger("copy")
 POLL_SECONDS: Final = 1.0
 ASK_SECONDS_MAX: Final = 2.0
 SURVEY_ROUNDS: Final = 4
-"""Each peer is asked this often, and its quickest answer gives the round trip.
+"""Each peer is asked this many times, and its quickest answer is taken as the round-trip time.
 
 The first call may have to open a connection, and any call may find the peer busy.
 """
@@ -46,15 +46,15 @@ RETRY_SECONDS: Final = 0.25
 PATIENCE_SECONDS: Final = 5.0
 """How long a leader's appends are declined while no donor answers."""
 SETBACKS_MAX: Final = 5
-"""A donor is given up after so many attempts that brought the end no nearer."""
+"""A donor is abandoned after this many failed attempts that made no progress."""
 AGAIN_SECONDS_MIN, AGAIN_SECONDS_MAX = 10.0, 600.0
-"""The pauses after which a member that found no donor, and replays instead, asks again."""
+"""The range of the backoff before a member that found no donor, and replays instead, asks again."""
 
 
 class Recipient:
-    """Decides when to copy, and from which donor.
+    """Decides when this member copies a peer's files, and from which donor.
 
-    With `needs_index`, it copies even if replaying would cost less.
+    With `needs_index`, the member copies even if replaying the log would cost less.
     """
 
     def __init__(
@@ -86,11 +86,15 @@ class Recipient:
         self._may_have_staged = True
 
     def progress(self) -> CopyData | None:
-        """The progress of the running copy, if any."""
+        """Return the progress of the running copy, or None if there is none."""
         return self._download.progress if self._download is not None else None
 
     async def run(self) -> Staged:
-        """Return once the node has to be closed for a copy, which is usually never."""
+        """Watch this member's lag, and download a copy when the member is far behind.
+
+        Returns only when the node has to be closed to install the copy, which usually never
+        happens.
+        """
         again = Backoff(AGAIN_SECONDS_MIN, AGAIN_SECONDS_MAX)
         self._gate.entries_min = self._entries_min
         while True:
@@ -123,7 +127,9 @@ class Recipient:
             await self._runner(discard, self._data_dir)
 
     async def _stage(self) -> Staged | None:
-        """Try the donors in turn; None if Raft has to do it."""
+        """Download a copy, trying one donor after another. Return None to catch up by Raft
+        instead.
+        """
         setbacks = Counter[int]()
         least_left, waits_since = float("inf"), trio.current_time()
         while self._is_far_behind():
@@ -148,7 +154,7 @@ class Recipient:
                 continue
             leader_id = self._node.status().leader_id
             if not leader_id:
-                waits_since = trio.current_time()  # Raft has nothing to offer either
+                waits_since = trio.current_time()  # without a leader, Raft cannot help either
             elif leader_id in peers or trio.current_time() > waits_since + PATIENCE_SECONDS:
                 if refusals := sorted({each.refusal for each in peers.values()} - {""}):
                     _log.info("no peer gives its files", reason="; ".join(refusals))
@@ -157,9 +163,10 @@ class Recipient:
         return None
 
     async def _may_pause(self) -> bool:
-        """Whether this member may pause Raft for a copy.
+        """Return whether this member may pause Raft for a copy.
 
-        A leader tries to hand over first. If it cannot, it copies only if it pulls nothing.
+        A leader first tries to transfer its leadership. If the transfer fails, the leader copies
+        only if it is not ready to propose, and so receives nothing from a source.
         """
         if self._node.role == "leader":
             with trio.move_on_after(PATIENCE_SECONDS), suppress(KingbusError):
@@ -175,9 +182,9 @@ class Recipient:
         ]
 
     async def _survey(self) -> dict[int, Standing]:
-        """Return the peers that answer, and measure the round trip to each of them.
+        """Return the reports of the peers that answer, and measure the round trip to each peer.
 
-        The transport names the peers, because the applied membership may be too old for that.
+        The list of peers comes from the transport, because the applied membership may be too old.
         """
         self._round_trips = {}
         found = await self._ask_peers(self._transport.peer_names())

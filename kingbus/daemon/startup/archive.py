@@ -1,6 +1,6 @@
-"""The archive that a node's configuration names.
+"""Sets up the archive that a node's configuration names.
 
-Owns the choice of the store, and how many threads may wait for it.
+This module chooses the store (a directory or S3), and how many threads may wait for it.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -35,18 +35,21 @@ from kingbus.security.secrets import Secret
 from kingbus.threads import Threads
 
 ENCRYPTION_VERSION = 11
-"""Members of this log version know encrypted archives."""
+"""The first log version whose members support encrypted archives."""
 WRITING_THREADS = 3
-"""One for closed files, one for the open file and one for the catalogue, so that none waits for a
-large part on a slow connection."""
+"""The threads that write to the archive: one each for closed files, the open file and the
+catalogue, so that none has to wait for a large upload on a slow connection.
+"""
 KEEPING_THREADS = 2
-"""One for housekeeping, one for checks."""
+"""The threads that maintain the archive: one for housekeeping, and one for checks."""
 READING_THREADS = 4
-"""Dumps wait for chunks, and decompressing one keeps a processor busy."""
+"""The threads that read the archive for dumps. Decompressing a chunk keeps one processor busy."""
 
 
 def open_store(options: Options) -> EncryptingStore:
-    """Open the store, without a request. Blocks, because the S3 client takes a second to load."""
+    """Open the archive's store, sending no request. Blocks: the S3 client takes a second to
+    load.
+    """
     archive = options.config.archive
     assert archive is not None
     keys, encrypt = options.credentials.archive_keys, archive.encrypt
@@ -89,7 +92,11 @@ class Archiving:
         quiet_at: Callable[[], float | None],
         dumped: Callable[[], Iterable[str]],
     ) -> None:
-        """`quiet_at` is that of the receiver; `dumped` returns the files that dumps here read."""
+        """Build the archiver, and the objects that read, check and clean up the archive.
+
+        `quiet_at` is the receiver's `quiet_at`. `dumped` returns the binlog files that this node's
+        dumps are reading.
+        """
         self._relay = relay
         self._view = view
         noted = NotedStore(store)
@@ -148,7 +155,7 @@ class Archiving:
             self.archiver.also["keys"] = self._keys.step
 
     def problems(self) -> Iterator[Problem]:
-        """What an operator should know, apart from failures of the store."""
+        """Yield the archive's problems, apart from failed requests to the store."""
         if self._keys is not None and (obstacle := self._keys.obstacle()):
             action = "upgrade the older members, and set archive.encrypt.key-file there"
             yield Problem(code="archive-clear", text=obstacle, action=action, advice=action)
@@ -161,13 +168,19 @@ class Archiving:
             yield Problem(code=OTHER, text=UNKNOWN_TEXT, action=action)
 
     def readers(self) -> Iterator[tuple[str, str]]:
-        """On the leader: the oldest file that the archive still has to read, as for a replica."""
+        """Yield, on the leader, the oldest file that the archiver still has to read.
+
+        The archiver is listed like a replica, so that the file is not purged early.
+        """
         files = self._relay.state.files
         if files and self._view.leads():
             yield ARCHIVE, (self.archiver.behind() or files[-1:])[0].served_name
 
     def served(self, dumper: Dumper, properties: ServedProperties) -> Dumper:
-        """A dumper that also serves from the archive, if configured; `properties` include it."""
+        """Wrap `dumper` so that it also serves archived files, if `archive.serve` is set.
+
+        `properties` is updated to include the archived files.
+        """
         if not self._serves:
             return dumper
         longer = ArchiveDumper(

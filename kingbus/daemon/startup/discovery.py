@@ -1,7 +1,7 @@
-"""What a node requests from the members before it runs: the membership, and the cluster key.
+"""Asks the other members for the membership and the cluster key, before a node runs.
 
-It uses TLS if they support it, and connects anonymously. With a directory from before a change of
-keys, its certificate would be refused, and it could not learn what has changed.
+The node uses TLS if the members support it, and connects anonymously. If its directory predates a
+change of keys, its certificate would be refused, and it could not learn what has changed.
 """
 
 import secrets
@@ -38,8 +38,10 @@ _PAUSE_SECONDS = 0.25
 
 
 class PeerQuestions:
-    """The requests. `secret` is the configured cluster key, if there is one. With `is_strict`
-    certificates are required from the first connection on.
+    """Sends the requests that a starting node makes to the other members.
+
+    `secret` is the configured cluster key, if any. With `is_strict`, certificates are required from
+    the first connection on.
     """
 
     def __init__(
@@ -53,9 +55,10 @@ class PeerQuestions:
         announced: ClusterKey | None = None,
         listens: Address | None = None,
     ) -> None:
-        """`announced` is what the log said about the cluster key when this node last ran.
+        """Prepare the requests.
 
-        `listens` is where its peer port will listen.
+        `announced` is the log's record of the cluster key when this node last ran. `listens` is the
+        address at which the node's peer port will listen.
         """
         self._listens = listens
         self._name = name
@@ -71,11 +74,11 @@ class PeerQuestions:
 
     @property
     def seen(self) -> Trust | None:
-        """The certificates that the others use, if the log here does not know them yet."""
+        """The certificate authorities that peers use, if this node's log does not have them yet."""
         return self._security.seen
 
     async def load(self) -> None:
-        """Use the key in the data directory unless one is configured."""
+        """Load the cluster key from the data directory, unless a key is configured."""
         path = self._directory.path / KEY_FILE
         if self._key is None and path.exists():
             try:
@@ -101,7 +104,7 @@ class PeerQuestions:
 
     @asynccontextmanager
     async def telling(self, prepared: Prepared) -> AsyncIterator[None]:
-        """If this node cannot start, tell the other members why, because operators ask them."""
+        """Report an error in the block to the other members, so that their status shows it."""
         try:
             yield
         except KingbusError as error:
@@ -135,7 +138,11 @@ class PeerQuestions:
                 nursery.start_soon(tell, url)
 
     async def _fetch_key_as_successor(self, prepared: Prepared) -> str:
-        """Like `_fetch_key`; if this node replaces a member, it answers the dial back meanwhile."""
+        """Fetch the cluster key like `_fetch_key`, and return the reason for a failure.
+
+        If this node replaces a member, it meanwhile answers the connection by which a peer verifies
+        the node's address (the dial back).
+        """
         cluster = prepared.foreseen
         assert cluster is not None
         own = cluster.require(prepared.identity.member_id)
@@ -157,7 +164,10 @@ class PeerQuestions:
         return problem
 
     async def _fetch_key(self, prepared: Prepared, secret: bytes = b"") -> str:
-        """Fetch the key; returns why that failed, or "". A member may not know this node yet."""
+        """Fetch the cluster key from a member. Return the reason for a failure, or an empty string.
+
+        Several members are tried, because a member may not know this node yet.
+        """
         assert prepared.foreseen is not None
         own, hello = prepared.identity.member_id, _hello(prepared.identity)
         urls = [url for each in prepared.foreseen if each.id != own for url in each.peer_urls]
@@ -183,7 +193,7 @@ class PeerQuestions:
                     except (TransportError, SecretError) as error:
                         problem = str(error)
                 if not prepared.requires_tls:
-                    break  # it can ask again while it runs
+                    break  # the node can start without the key, and ask again later
                 await trio.sleep(_PAUSE_SECONDS)
         return problem
 
@@ -194,7 +204,9 @@ class PeerQuestions:
 
     @property
     def first_key(self) -> ClusterSecret | None:
-        """The key to use before the log announces one, where certificates are required already."""
+        """The cluster key to use until the log announces one, if certificates are already
+        required.
+        """
         is_strict = self._is_strict or (self._directory.path / PEER_TLS_FILE).exists()
         return self._key if is_strict else None
 

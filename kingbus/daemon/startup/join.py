@@ -1,8 +1,8 @@
-"""How `kingbus join` and `leave` talk to a running cluster, over its admin API.
+"""Sends the requests of `kingbus join` and `kingbus leave` to a running cluster's admin API.
 
 A join first checks everything that can be checked locally: the owner of the directory, the
 addresses and the free space. Only then does it send the request, because a member that was added
-and cannot start still counts in majorities. Must not know how a node runs.
+and cannot start still counts in majorities. This module must not depend on how a node runs.
 """
 
 import os
@@ -50,14 +50,14 @@ GREET_SECONDS_MAX = 5.0  # a live member answers in milliseconds
 
 
 class JoinRefusedError(KingbusError):
-    """This node cannot join or leave like this."""
+    """This node cannot join or leave the cluster with the given directory and options."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Joining:
-    """The member to ask, and whether to stay a learner.
+    """The arguments of a join: the admin API of the member to ask, and whether to stay a learner.
 
-    With a `token` the API is asked without credentials, and the node is given the cluster key.
+    With a `token`, the API is asked without credentials, and the node receives the cluster key.
     """
 
     api: AdminClient
@@ -65,7 +65,7 @@ class Joining:
     token: TokenText | None = None
 
     def cluster_id(self) -> int:
-        """The id of the cluster to join. Blocks. Raises AdminApiError."""
+        """Ask the member for the id of the cluster to join. Blocks. Raises AdminApiError."""
         if self.token is None:
             return cluster_of(self.api)
         return Introduction.ask(self.api, self.token).cluster_id
@@ -120,7 +120,7 @@ async def joined(
 
 
 async def _greet(joining: Joining, config: Config, identity: Identity | None) -> None:
-    """Check that the member is in this node's cluster, if it answers."""
+    """Check that the member given to `join` is in this node's cluster, if that member answers."""
     try:
         cluster_id = await _in_thread(joining.cluster_id)
     except AdminApiError as error:
@@ -130,12 +130,12 @@ async def _greet(joining: Joining, config: Config, identity: Identity | None) ->
 
 
 def cluster_of(api: AdminClient) -> int:
-    """The id of the cluster behind this API. Blocks. Raises AdminApiError."""
+    """Ask `api` for the id of its cluster. Blocks. Raises AdminApiError."""
     return int(api.get_status(seconds=GREET_SECONDS_MAX)["cluster_id"], 16)
 
 
 def check_same_cluster(config: Config, identity: Identity | None, cluster_id: int) -> None:
-    """Raise JoinRefusedError if the data directory is of another cluster."""
+    """Raise JoinRefusedError if the data directory belongs to another cluster."""
     if identity is not None and identity.cluster_id != cluster_id:
         raise JoinRefusedError(
             f"data-dir {config.data_dir} belongs to a member of cluster {identity.cluster_id:x},"
@@ -145,9 +145,10 @@ def check_same_cluster(config: Config, identity: Identity | None, cluster_id: in
 
 
 def leaving(config: Config, api: AdminClient) -> RemoveMember:
-    """The request body that removes this node, but no other one that may have its name now. Blocks.
+    """Build the request that removes this node, and no other member of the same name. Blocks.
 
-    Raises JoinRefusedError if the cluster is another one, or if this node's identity is unknown.
+    Raises JoinRefusedError if `api` belongs to another cluster, or if this node's identity is
+    unknown.
     """
     identity = identity_in(config.data_dir)
     check_same_cluster(config, identity, cluster_of(api))
@@ -163,7 +164,7 @@ def leaving(config: Config, api: AdminClient) -> RemoveMember:
 
 
 def _check_place(config: Config, directory: DataDirectory) -> None:
-    """Find the problems that a start would have, before the request is sent. Blocks."""
+    """Check disk space, listener address and key file before asking to join. Blocks."""
     needed = 2 * segment_bytes_within(config.reserve_data_size, config.segment_size)
     free = LocalFileSystem().free_bytes(directory.path)
     if free < needed:
@@ -181,7 +182,7 @@ def _check_place(config: Config, directory: DataDirectory) -> None:
 async def _added(
     joining: Joining, config: Config, directory: DataDirectory, *, listens: Address, key_id: str
 ) -> list[dict[str, Any]]:
-    """Make the cluster add this node; returns the members."""
+    """Ask the cluster to add this node, and return the cluster's members."""
     proof = random.SystemRandom().randbytes(TOKEN_BYTES).hex()
     body: dict[str, object] = {
         "name": config.name,
@@ -222,7 +223,7 @@ async def _admitted(
     body: Mapping[str, object],
     asking: Callable[[], AbstractAsyncContextManager[None]],
 ) -> list[dict[str, Any]]:
-    """Join with a token, and keep the cluster key; returns the members."""
+    """Join with a token, store the received cluster key, and return the cluster's members."""
     introduction = (await _in_thread(Introduction.ask, api, token)).verified(token)
     check_same_cluster(config, directory.identity, introduction.cluster_id)
     try:
@@ -264,18 +265,18 @@ async def _noting_request(directory: DataDirectory) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _answering(name: str, listens: Address, proof: str) -> AsyncIterator[None]:
-    """Answer the leader on the peer port: it dials back before it proposes anything.
+    """Answer on the peer port while the leader connects back to verify this node's address.
 
-    Then the port is closed: a peer that dials before the node runs must be refused instead of
-    waiting. The address stays bound by the socket that will listen later, so no other process can
-    take it.
+    Afterwards the port is closed, so that a peer which connects before the node runs is refused
+    instead of waiting. The address stays bound by the socket that will listen later, so no other
+    process can take it.
     """
     opened = listen(listens, what="peer-url")
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
     try:
         async with trio.open_nursery() as nursery:
-            # With TLS, because the proof must stay secret; without a certificate, because this node
-            # has none yet.
+            # Use TLS because the proof must stay secret, but no certificate because this node has
+            # none yet.
             answer = partial(
                 answer_dial_back,
                 listener,

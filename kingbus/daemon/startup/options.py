@@ -16,18 +16,17 @@ if TYPE_CHECKING:
     from kingbus.daemon.startup.join import Joining
 
 NO_PEER_URL = "http://standalone.invalid:1"
-"""The peer URL of a node without a peer port, until the start generates one."""
+"""A placeholder for the peer URL of a standalone node, until the start generates a URL."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
     """The options of a process.
 
-    A `standalone` node has no peers and takes free ports if the default ones are in use.
-
-    `peer_listen` is where the peer port listens, as peer-url says it; None for no peer port. After
-    a join the configuration has the peer-url that the cluster knows. `joining` is the member that
-    is asked to add this node.
+    A `standalone` node has no peers, and takes free ports if the default ports are in use.
+    `peer_listen` is the address of the peer port as given in peer-url, or None if there is no peer
+    port. After a join, `config` has the peer-url that the cluster knows. `joining` names the member
+    that is asked to add this node.
     """
 
     config: Config
@@ -47,9 +46,9 @@ def options_of(
     standalone: bool = False,
     joining: "Joining | None" = None,
 ) -> Options:
-    """Options with the credentials from files and environment.
+    """Build the options of a process, reading the credentials from files and the environment.
 
-    Raises ConfigError with every problem.
+    Raises ConfigError, which lists every problem.
     """
     credentials, problems = read_credentials(config, os.environ)
     problems += stored_key_problems(config)

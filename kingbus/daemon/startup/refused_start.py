@@ -12,7 +12,10 @@ from kingbus.storage.layout import CREATED_ON_OPEN
 
 
 def cleanup_of(path: Path) -> Callable[[], None]:
-    """Call this before opening a data directory; the result removes what is new since then."""
+    """Return a function that removes the files which opening the data directory creates.
+
+    Call `cleanup_of` before opening the directory, so that existing files are kept.
+    """
     missing = [each for each in (path, *path.parents) if not each.exists()]
     made = [path / name for name in CREATED_ON_OPEN if not (path / name).exists()]
 
@@ -22,7 +25,7 @@ def cleanup_of(path: Path) -> Callable[[], None]:
                 shutil.rmtree(each, ignore_errors=True)
             else:
                 each.unlink(missing_ok=True)
-        with suppress(OSError):  # it contains something else by now
+        with suppress(OSError):  # the directory is not empty, so keep it
             for directory in missing:
                 directory.rmdir()
 

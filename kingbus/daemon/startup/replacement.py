@@ -1,7 +1,7 @@
-"""How a node finds back into its cluster after `kingbus member replace`.
+"""Lets a node with an empty directory rejoin its cluster after `kingbus member replace`.
 
-Its configuration is unchanged, and may name no other member. Its directory was empty, but an
-attempt before the command may have left something there. Must not know how a node runs.
+The node's configuration is unchanged, and may name no other member. An attempt to start before the
+command may have left files in the directory. This module must not depend on how a node runs.
 """
 
 import os
@@ -30,17 +30,20 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 DIALLED_SECONDS: Final = 3.0
-"""How long a node waits to be dialled; enough for members whose last attempt has to time out."""
+"""How long an empty node waits for a member to connect to its peer port. This is enough for members
+whose last attempt has to time out first.
+"""
 LOOPBACK_SECONDS: Final = 1.2 * INTERVAL_SECONDS
-"""The same on one machine, where attempts are refused at once."""
+"""The wait for a member's connection on a loopback address, where attempts are refused at once."""
 INVITED_SECONDS: Final = 5.0
-"""How long it then waits for an invitation."""
+"""How long a node waits for an invitation after a member has connected to it."""
 
 
 async def invited(config: Config, listens: Address) -> Config | None:
-    """The configuration for joining the cluster that has this node as a member, if one says so.
+    """Wait briefly for an invitation from a cluster that lists this node as a member.
 
-    Raises DialledError if there is such a cluster, but it does not say where.
+    Returns the configuration for joining that cluster, or None if there is no such cluster. Raises
+    DialledError if members connect to this node but send no invitation.
     """
     visitors = Visitors(config.name, PeerTls(None))
     with listen(listens, what="peer-url") as opened:
@@ -71,9 +74,9 @@ async def invited(config: Config, listens: Address) -> Config | None:
 
 
 async def is_superseded(config: Config, directory: DataDirectory, runner: Threads) -> bool:
-    """Whether the directory holds only a failed attempt, of a member that was replaced since.
+    """Return whether the directory holds only a failed start of a member that was since replaced.
 
-    A directory with which a member really took part is never that: only an operator deletes it.
+    A directory with which a member really took part never counts: only an operator may delete it.
     """
     identity = directory.identity
     if identity is None or identity.name != config.name:
@@ -98,7 +101,7 @@ async def is_superseded(config: Config, directory: DataDirectory, runner: Thread
 
 
 def discard_attempt(config: Config, directory: DataDirectory) -> None:
-    """Delete what kingbus wrote for the directory's member, and nothing else. Blocks."""
+    """Delete the files that kingbus wrote for the directory's member, and nothing else. Blocks."""
     try:
         for name in OF_A_MEMBER:
             path = directory.path / name
@@ -119,7 +122,7 @@ def _is_same(path: Path, other: Path | None) -> bool:
 
 
 def removed_hint(config: Config) -> str:
-    """How to bring back the node of a member that was removed, or replaced already."""
+    """Return the instructions for bringing back the node of a removed or replaced member."""
     address = config.peer_url.address
     url = "" if address.is_wildcard else str(config.peer_url)
     then = f"empty {config.data_dir} and start it again"

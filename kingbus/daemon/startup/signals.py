@@ -1,6 +1,7 @@
-"""SIGTERM and SIGINT as a request to stop, from before the event loop starts until after it ends.
+"""Turns SIGTERM and SIGINT into a request to stop, even before and after the event loop runs.
 
-Owns the handlers of these signals. Must not know what stops, or in which order.
+This module installs the handlers of these signals. It must not depend on what stops, or in which
+order.
 """
 
 import signal
@@ -17,7 +18,9 @@ _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 class Stop:
-    """A request to stop: cancels `starting` during the start, and sets `requested`."""
+    """The request to stop the node. It sets `requested`, and cancels a start that is in
+    progress.
+    """
 
     def __init__(self) -> None:
         self.requested = trio.Event()
@@ -26,12 +29,14 @@ class Stop:
 
     @contextmanager
     def noting_signals(self) -> Iterator[None]:
-        """Handle signals before and after the loop does: an early one counts, and a second one at
-        the end must not turn a clean stop into a death by signal.
+        """Handle the stop signals while the event loop is not running.
+
+        An early signal is remembered. A second signal at the end must not turn a clean stop into a
+        death by signal.
         """
         for number in _STOP_SIGNALS:
             signal.signal(number, self._note)
-        # The files have just been read; see `reloading`.
+        # Ignore SIGHUP during the start, because the password files have just been read.
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         try:
             yield
@@ -49,7 +54,7 @@ class Stop:
         self._starting.cancel()
 
     def starting(self) -> trio.CancelScope:
-        """The scope for one start of the node."""
+        """Return a new cancel scope for starting the node, which a stop request cancels."""
         self._starting = trio.CancelScope()
         if self.requested.is_set():
             self._starting.cancel()

@@ -1,7 +1,7 @@
-"""The node's addresses, bound before anything is written, so that a port in use changes nothing.
+"""Binds the node's addresses before anything is written, so that a port in use changes nothing.
 
-Must not know what is served there. Listeners for replicas open and close while the node runs; this
-module only checks whether the first one can open.
+This module must not depend on what is served on the sockets. Listeners for replicas open and close
+while the node runs; this module only checks whether the first listener can open.
 """
 
 import socket
@@ -17,7 +17,7 @@ from kingbus.storage.directory import identity_in
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sockets:
-    """Bound addresses; `peer` does not listen yet, and is None for a standalone node."""
+    """The node's bound sockets. `peer` does not listen yet, and is None for a standalone node."""
 
     peer: socket.socket | None
     admin: socket.socket

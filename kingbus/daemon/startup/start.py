@@ -1,8 +1,8 @@
-"""Opens a node's directory: who the node is, its log, its relay state.
+"""Opens a node's data directory, and loads the node's identity, log and relay state.
 
-Owns the order of these steps (see `node_process`) and two files that the start itself keeps in the
-directory: the generated peer URL of a standalone node, and the one that replaces a wildcard. Must
-not know the objects and tasks of a running node.
+This module sets the order of these steps (see `node_process`). It also keeps two files in the
+directory: the generated peer URL of a standalone node, and the peer URL that replaces a wildcard
+address. It must not depend on the objects and tasks of a running node.
 """
 
 import random
@@ -69,27 +69,29 @@ class OpenedNode:
     ballast: Ballast
     store: LogStore
     log_keys: Keyring
-    """All keys for sealed segments, also those that this log does not need."""
+    """All available keys for encrypted segments, including keys that this log does not need."""
     relays: Relays
     archive: "EncryptingStore | None"
     begins_trial: bool
-    """Whether it was restored from another archive than it has now."""
+    """Whether the cluster is a trial: it was restored from an archive other than the configured
+    one.
+    """
     first_key: ClusterSecret | None
-    """The cluster key, if members need certificates before the log says anything."""
+    """The cluster key, if members need certificates before the log has announced the key."""
     seen: Trust | None
-    """The certificates that the others use, if the log here does not know them yet."""
+    """The certificate authorities that peers use, if this node's log does not have them yet."""
     ask: Ask
-    """Asks the member at a URL."""
+    """A function that asks the member at a URL about its cluster."""
     damage: str = ""
-    """What was wrong with the database that this start found."""
+    """The damage that this start found in the database, or an empty string."""
     keeps_damage: bool = False
-    """Whether that database is still in use, because the log cannot rebuild it."""
+    """Whether the damaged database is still in use, because the log cannot rebuild it."""
 
 
 async def open_node(options: Options, runner: Threads, stack: ExitStack) -> OpenedNode:
-    """Open the directory; `stack` closes what was opened. Raises KingbusErrors.
+    """Open the node's data directory, and register the cleanup on `stack`. Raises a KingbusError.
 
-    A damaged database is rebuilt if the log still has everything in it.
+    A damaged database is rebuilt if the log still has all the entries that are needed.
     """
     mark, damage = options.config.data_dir / STATE_DIRECTORY / DAMAGED_NAME, ""
     if mark.exists():
@@ -110,7 +112,10 @@ async def open_node(options: Options, runner: Threads, stack: ExitStack) -> Open
 
 
 def put_database_aside(data_dir: Path, problem: str) -> bool:
-    """Whether the next start can rebuild the database from the log, or needs nothing from it."""
+    """Move a damaged database aside if the next start can do without it, and return whether so.
+
+    That is the case if the log can rebuild the database, or if the directory was never used.
+    """
     with DataDirectory.open_existing(data_dir) as directory:
         is_unused = directory.identity is None and not directory.log_path.exists()
         if not (is_unused or can_rebuild_database(directory)):
@@ -221,7 +226,7 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
 
 
 def _configured_key(options: Options, directory: DataDirectory) -> ClusterSecret | None:
-    """The key in cluster-key-file. A node that joins with a token may not have it yet."""
+    """Load the key from cluster-key-file. A node that joins with a token may have no key yet."""
     file, joining = options.config.cluster_key_file, options.joining
     if file is None:
         return None
@@ -245,7 +250,9 @@ def _open_archive(options: Options) -> "EncryptingStore":
 
 
 async def _joined(options: Options, directory: DataDirectory, key_id: str) -> Options:
-    """Join the cluster if requested; returns the options as the cluster knows them."""
+    """Join the cluster if requested, and return the options with the cluster's view of this
+    node.
+    """
     if options.joining is None:
         return options
     # Imported only by a node that joins, because it loads an HTTP client.
@@ -338,7 +345,7 @@ def _segment_bytes(config: Config) -> int:
 def _with_peer_url(options: Options, directory: DataDirectory, database: StateStore) -> Options:
     """Replace a wildcard in peer-url by the URL that the cluster knows. Blocks.
 
-    After a join the directory keeps it until the membership that names it is applied here.
+    After a join, the URL is kept in a file until this node applies the membership that contains it.
     """
     config, file = options.config, directory.path / PEER_URL_FILE
     if options.peer_listen is None or not options.peer_listen.is_wildcard:
@@ -360,7 +367,7 @@ def _with_peer_url(options: Options, directory: DataDirectory, database: StateSt
 
 
 def _bootstrap_config(options: Options, directory: DataDirectory, key_id: str) -> BootstrapConfig:
-    """The bootstrap configuration.
+    """Build the configuration from which the node decides how to bootstrap.
 
     Blocks, because the directory stores the generated peer URL of a standalone node.
     """
@@ -378,7 +385,7 @@ def _bootstrap_config(options: Options, directory: DataDirectory, key_id: str) -
     name = identity.name if identity is not None else config.name
     file = directory.path / STANDALONE_FILE
     if not file.exists():
-        # Otherwise nodes on hosts with the same name would have the same cluster id.
+        # Use a random URL, or nodes on hosts with the same name would get the same cluster id.
         url = f"http://{random.SystemRandom().randbytes(8).hex()}.standalone.invalid:1"
         directory.write_file(STANDALONE_FILE, (url + "\n").encode())
     url = file.read_text(encoding="ascii").strip()

@@ -1,9 +1,9 @@
-"""Joining with a token: this node asks a member over TLS to add it, and receives the cluster key.
+"""Joins a cluster with a token: a member adds this node over TLS, and sends the cluster key.
 
 The admin API, which may use plain HTTP, only provides the cluster's certificate authority and the
-members' peer URLs. The token's fingerprint proves the authority, the authority's certificate the
-member that is dialled; only then is the token's secret sent. Must not know what a node checks
-before it joins.
+members' peer URLs. The token's fingerprint verifies the authority, and the authority verifies the
+member that is dialled. Only then is the token's secret sent. This module must not depend on what a
+node checks before it joins.
 """
 
 import json
@@ -32,17 +32,19 @@ from kingbus.transport.tls import client_context
 
 _log = log.get_logger("daemon")
 
-ANSWER_SECONDS_MAX: Final = 40.0  # the limit for all changes
+ANSWER_SECONDS_MAX: Final = 40.0  # the time limit of every change to the cluster
 ROUNDS: Final = 3
-"""How often each member is asked until the cluster has answered."""
+"""The maximum number of times that each member is asked to admit this node."""
 PAUSE_SECONDS: Final = 0.1
 OWN_TOKEN_SECONDS: Final = 600
 _NO_TOKENS: Final = frozenset({404, 405, 409, 503})
-"""Status codes of a member without TLS, of an earlier version, or led by an earlier version."""
+"""The HTTP statuses of a member that cannot create a join token: it has no TLS, or it or its leader
+runs an earlier version.
+"""
 
 
 class AdmissionError(KingbusError):
-    """This node was not admitted; `status` is that of the cluster's answer, 0 without one."""
+    """The cluster did not admit this node. `status` is the answer's status, or 0 if none came."""
 
     def __init__(self, message: str, *, status: int = 0, hint: str = "") -> None:
         super().__init__(message, hint=hint)
@@ -51,14 +53,17 @@ class AdmissionError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Introduction:
-    """The admin API's answer to a node with a token; `address` is the node's, as seen there."""
+    """The admin API's answer to a node with a join token.
+
+    `address` is the joining node's address, as the admin API sees it.
+    """
 
     cluster_id: int
     authority: str
     peer_urls: tuple[str, ...]
     address: str | None
     former: tuple[Former, ...] = ()
-    """Proof that the authority is the successor of an earlier one."""
+    """The certificates that prove that `authority` is the successor of earlier authorities."""
 
     @classmethod
     def ask(cls, api: AdminClient, token: TokenText) -> Self:
@@ -93,7 +98,7 @@ class Introduction:
                 hint="check that --via is a member of the cluster that created the token; if it is,"
                 " create another token",
             )
-        # The answer may come from anybody, and include a foreign authority after this one.
+        # The answer is unauthenticated, so drop any further authority that follows the first.
         return replace(self, authority=named.public_bytes(Encoding.PEM).decode())
 
 
@@ -106,9 +111,10 @@ class Admission:
 
 
 def create_own_token(api: AdminClient) -> TokenText | None:
-    """Create a token for this node with the credentials of `api`. Blocks. Raises AdminApiError.
+    """Create a join token for this node, with the credentials of `api`. Blocks.
 
-    None if the cluster accepts none: an earlier version runs there, or its members use no TLS.
+    Returns None if the cluster accepts no tokens, because it runs an earlier version or its members
+    use no TLS. Raises AdminApiError.
     """
     secret = new_secret()
     request: CreateToken = {"ttl": OWN_TOKEN_SECONDS, "secret_hash": hash_of(secret)}
@@ -166,7 +172,7 @@ async def ask_for_admission(
 
 
 def _dial_of(introduction: Introduction) -> Dial:
-    """Connects to members of this cluster only, and always over TLS."""
+    """Return a dial function that connects only to members of this cluster, and always over TLS."""
     context = client_context(introduction.authority)
 
     async def dial_member(

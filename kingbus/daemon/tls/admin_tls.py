@@ -1,10 +1,12 @@
-"""The certificate of the admin API and the metrics: the configured files, or the cluster's own.
+"""Provides the TLS certificate of the admin API and the metrics, from files or from the cluster.
 
-The cluster's authority issues one to each node, for the host of its admin-url. A node without the
-cluster key uses one that nobody can verify, so that probes are still answered.
+The cluster's certificate authority issues a certificate to each node, for the host of its
+admin-url. A node without the cluster key uses a certificate that nobody can verify, so that probes
+are still answered.
 
-Clients are asked for a certificate if `tls.admin.client-ca` is configured, or if the cluster has
-issued one that is of use here. Otherwise browsers would ask people to choose one for nothing.
+Clients are asked for a certificate only if `tls.admin.client-ca` is configured, or if the cluster
+has issued a client certificate that is valid for a login. Otherwise browsers would needlessly ask
+people to choose a certificate.
 """
 
 import ipaddress
@@ -30,7 +32,7 @@ LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
 class AdminTls:
-    """The certificate in use. New connections get the present `context`."""
+    """The TLS configuration of the admin API. New connections use the current `context`."""
 
     def __init__(
         self,
@@ -42,7 +44,7 @@ class AdminTls:
         issuer: Issuer,
         runner: Threads,
     ) -> None:
-        """`hosts` are the names and addresses by which clients reach this node."""
+        """Issue a first certificate. `hosts` are the names and addresses that clients use."""
         self._of_clients: Lineage | None = None
         self._pair = credentials.admin_pair
         self._clients = credentials.admin_clients
@@ -71,7 +73,7 @@ class AdminTls:
             self._use()
 
     def revoked(self) -> Revocations:
-        """The client certificates that are revoked."""
+        """Return the revoked client certificates."""
         lists = self._clients.value.lists if self._clients is not None else ()
         return self._issuer.revoked().with_lists(lists)
 
@@ -79,7 +81,9 @@ class AdminTls:
         return lineage != self._issued_by or self._issued.is_due(datetime.now(UTC))
 
     def _sources(self) -> tuple[object, ...]:
-        """The objects from which the context is built."""
+        """Return the objects from which the TLS context is built, so that changes can be
+        detected.
+        """
         return (
             self._issued,
             self._pair.value if self._pair is not None else None,
@@ -112,7 +116,7 @@ class AdminTls:
         return context
 
     def states(self) -> Iterable[CertificateState]:
-        """The certificate in use, and problems with the clients' authorities."""
+        """Yield the state of the server certificate, and any problem with the client CA file."""
         if self._pair is not None:
             pair = self._pair.value
             yield CertificateState(
@@ -136,7 +140,7 @@ class AdminTls:
 
 
 def general_name(host: str) -> x509.GeneralName:
-    """A host name or an address, in the form used in certificates."""
+    """Convert a host name or IP address to a certificate's subject alternative name."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:

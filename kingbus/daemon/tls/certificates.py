@@ -18,36 +18,40 @@ from kingbus.servers.wire.tls import SourceContexts
 from kingbus.threads import Threads
 
 WARNED_BEFORE = timedelta(days=14)
-"""Files are replaced by operators or their programs; the cluster renews its own certificates."""
+"""How long before its expiry a certificate file causes a warning. Operators must replace files,
+whereas the cluster renews its own certificates.
+"""
 
 
 class Issuer(Protocol):
     """The cluster's own certificate authority."""
 
     def lineage(self) -> Lineage | None:
-        """The authority and its predecessors, once this node has the key."""
+        """Return the certificate authority and its predecessors, or None without the cluster
+        key.
+        """
 
     def revoked(self) -> Revocations:
-        """The client certificates that it has revoked."""
+        """Return the client certificates that the authority has revoked."""
 
     def accepts_logins(self) -> bool:
-        """Whether anybody can log in to the admin API with a certificate that it has issued."""
+        """Return whether any certificate from this authority is valid for an admin API login."""
 
 
 class CertificateUse(Protocol):
-    """The certificates for one purpose."""
+    """The certificates for one purpose, such as the admin API or the peer port."""
 
     async def refresh(self) -> None:
-        """Load changed files, and renew what is due."""
+        """Load changed certificate files, and renew certificates that expire soon."""
 
     def states(self) -> Iterable[CertificateState]:
-        """The certificates in use."""
+        """Return the state of each certificate in use."""
 
 
 class Certificates:
-    """All certificates of the node.
+    """Refreshes all certificates of the node, and reports on them.
 
-    `replicas` returns expiry and host of the certificate of each replica.
+    `replicas` returns the certificate's expiry time and the host of each replica.
     """
 
     def __init__(
@@ -60,7 +64,9 @@ class Certificates:
         self._replicas = replicas
 
     async def refresh(self) -> None:
-        """Load and renew what is due everywhere. Raises CertificateError; repeating is safe."""
+        """Reload or renew all certificates that need it. Raises CertificateError; a retry is
+        safe.
+        """
         for use in self._uses:
             try:
                 await use.refresh()
@@ -68,11 +74,11 @@ class Certificates:
                 raise CertificateError("", f"certificates: {error.strerror or error}") from error
 
     def states(self) -> list[CertificateState]:
-        """All certificates in use."""
+        """Return the state of every certificate in use."""
         return [state for use in self._uses for state in use.states()]
 
     def problems(self) -> Iterator[Problem]:
-        """Warnings that require an operator's action."""
+        """Yield a problem for each certificate that has expired, expires soon or is unusable."""
         now = datetime.now(UTC)
         soon = now + WARNED_BEFORE
         for state in self.states():
@@ -101,7 +107,7 @@ class Certificates:
             yield Problem(code="certificate-expires", text=text, action=action)
 
     def show(self) -> None:
-        """Set the metrics."""
+        """Export the expiry times and problems of the certificates as metrics."""
         metrics.CERTIFICATE_EXPIRY.clear()
         metrics.CERTIFICATE_PROBLEM.clear()
         for state in self.states():
@@ -112,7 +118,10 @@ class Certificates:
 
 
 class AuthorityNote:
-    """Keeps the `authority_note` of a data directory current, from the first change on."""
+    """Records the cluster's current certificate authority in the data directory.
+
+    The file (see `authority_note`) is written only once the authority has changed.
+    """
 
     def __init__(self, path: Path, issuer: Issuer, runner: Threads) -> None:
         self._path = path
@@ -121,20 +130,23 @@ class AuthorityNote:
         self._noted: Lineage | None = None
 
     async def refresh(self) -> None:
-        """Note a change."""
+        """Write the note if the certificate authority has changed."""
         lineage = self._issuer.lineage()
         if lineage is not None and lineage.former and lineage != self._noted:
-            with suppress(OSError):  # a node starts with a full disk; the next refresh tries again
+            with suppress(OSError):  # a full disk must not stop the node; the next refresh retries
                 await self._runner(note_trust, self._path, lineage.trust)
                 self._noted = lineage
 
     def states(self) -> Iterable[CertificateState]:
-        """None: the note is not a certificate."""
+        """Return no states, because the note is not a certificate."""
         return ()
 
 
 class SourceCertificates:
-    """The certificates for sources; `options` returns those of every channel's source."""
+    """The TLS certificates for connections to sources.
+
+    `options` returns the TLS options of every channel's source.
+    """
 
     def __init__(self, options: Callable[[], Iterable[TlsOptions]], runner: Threads) -> None:
         self.contexts = SourceContexts()
@@ -142,11 +154,11 @@ class SourceCertificates:
         self._runner = runner
 
     async def refresh(self) -> None:
-        """Load changed files."""
+        """Reload the certificate files that have changed."""
         with_files = [tls for tls in self._options() if tls.ca or tls.cert]
         if with_files or self.contexts.states():
             await self._runner(self.contexts.refresh, with_files)
 
     def states(self) -> Iterable[CertificateState]:
-        """The client certificates, and all files with problems."""
+        """Return the state of each client certificate, and of each file that has a problem."""
         return self.contexts.states()

@@ -10,7 +10,7 @@ from kingbus.security.revocations import Revocations
 
 
 class ClusterAuthority:
-    """Implements `certificates.Issuer`."""
+    """Gives the TLS ports access to the cluster's authority. Implements `certificates.Issuer`."""
 
     def __init__(
         self, keys: KeyDistribution, relays: Relays, operations: Callable[[], Operations]
@@ -20,15 +20,19 @@ class ClusterAuthority:
         self._operations = operations
 
     def lineage(self) -> Lineage | None:
-        """The authority and its predecessors, once this node has the key."""
+        """Return the certificate authority and its predecessors, or None without the cluster
+        key.
+        """
         return self._keys.lineage
 
     def revoked(self) -> Revocations:
-        """The client certificates that the cluster has revoked."""
+        """Return the client certificates that the cluster has revoked."""
         return Revocations.of(self._relays.state.cluster_key)
 
     def accepts_logins(self) -> bool:
-        """Whether a certificate that the cluster has issued can replace an account's password."""
+        """Return whether a certificate that the cluster issued can replace an account's
+        password.
+        """
         announced = self._relays.state.cluster_key
         names = [each.name for each in announced.issued] if announced is not None else []
         return self._operations().logins.accept_certificates(names)

@@ -45,9 +45,11 @@ class ListenerTls:
         self._listeners = listeners
         self._used = shown, clients = self._sources()
         self.context, self.asking_context = self._contexts(shown, clients)
-        """The second one requests a certificate from clients."""
+        """The listeners' TLS contexts. `asking_context` also requests a certificate from the
+        client.
+        """
         self.fingerprint = shown.fingerprint if shown is not None else b""
-        """SHA-256 of the certificate."""
+        """The SHA-256 digest of the listeners' certificate."""
 
     @property
     def is_required(self) -> bool:
@@ -69,7 +71,8 @@ class ListenerTls:
     async def refresh(self) -> None:
         """Load changed certificate files and revocations.
 
-        Open connections survive new certificates, but end if their own is revoked.
+        Open connections survive a new server certificate, but are closed if their client
+        certificate is revoked.
         """
         for kept in (self._configured, self._configured_clients):
             if kept is not None:
@@ -79,7 +82,9 @@ class ListenerTls:
         await self._renew()
 
     def _sources(self) -> tuple[Shown, Clients]:
-        """The objects from which the contexts are built."""
+        """Return the server certificate and the client authorities that make up the TLS
+        contexts.
+        """
         if not self._settings.is_offered:
             return None, None
         shown = self._configured.value if self._configured is not None else self._made
@@ -101,7 +106,7 @@ class ListenerTls:
     def _contexts(
         self, shown: Shown, clients: Clients
     ) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
-        """One context without, and one with a request for the client's certificate."""
+        """Build two TLS contexts: the default, and one that requests the client's certificate."""
         if shown is None:
             return None, None
         make = (
@@ -116,7 +121,7 @@ class ListenerTls:
         return asking if isinstance(clients, Authorities) else make(), asking
 
     def states(self) -> Iterable[CertificateState]:
-        """The certificate in use, and problems with the clients' authorities."""
+        """Yield the state of the server certificate, and any problem with the client CA file."""
         if not self._settings.is_offered:
             return
         if self._configured is not None:

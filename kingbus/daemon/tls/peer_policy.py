@@ -1,4 +1,7 @@
-"""What `PeerTls` needs from the log, which it has to protect before any of that exists."""
+"""Gives `PeerTls` late access to the keys and rules in the log.
+
+`PeerTls` has to exist before the objects that follow the log, because it protects the transport.
+"""
 
 from collections.abc import Callable, Collection
 from typing import Protocol
@@ -10,36 +13,39 @@ from kingbus.security.secrets import ClusterSecret
 
 
 class PeerSecrets(Protocol):
-    """The objects that follow the log."""
+    """The objects that track the cluster key and the rules for peer TLS in the log."""
 
     @property
     def keys(self) -> KeyDistribution:
-        """The cluster key."""
+        """The object that holds and distributes the cluster key."""
 
     @property
     def peer_trust(self) -> PeerTrust:
-        """Whether members must have certificates."""
+        """The object that decides whether members must have certificates."""
 
 
 class PeerPolicy:
-    """`first_key` is used until the log has announced the cluster key."""
+    """Answers the questions of `PeerTls` about keys and required certificates.
+
+    `first_key` is used until the log has announced the cluster key.
+    """
 
     def __init__(self, secrets: Callable[[], PeerSecrets], first_key: ClusterSecret | None) -> None:
         self._secrets = secrets
         self._first_key = first_key
 
     def secret(self) -> ClusterSecret | None:
-        """The cluster key, once this node has it."""
+        """Return the cluster key, or None if this node does not have it yet."""
         return self._secrets().keys.secret or self._first_key
 
     def trust(self) -> Trust | None:
-        """The trusted authorities, once the log has them."""
+        """Return the trusted certificate authorities, or None if the log does not have them yet."""
         return self._secrets().keys.trust
 
     def is_required(self) -> bool:
-        """Whether a member without a certificate is refused."""
+        """Return whether a member without a certificate is refused."""
         return self._secrets().peer_trust.is_required
 
     def newcomers(self) -> Collection[int]:
-        """The members that have never taken part."""
+        """Return the ids of the members that have never taken part in the cluster."""
         return self._secrets().peer_trust.newcomers()

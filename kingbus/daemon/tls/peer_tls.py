@@ -37,7 +37,7 @@ _NO_MEMBER = Identity(cluster_id=0, member_id=0, role="none")
 
 
 def identity_of(stored: StoredIdentity) -> Identity:
-    """The identity in the certificate of a directory's member."""
+    """Return the identity that the certificate of a data directory's member must contain."""
     return Identity(cluster_id=stored.cluster_id, member_id=stored.member_id, role=MEMBER)
 
 
@@ -69,7 +69,9 @@ class PeerTls:
         self._files = files
         self._trust = trust
         self.seen = seen
-        """The authorities that others already use, until the log here has them."""
+        """Newer certificate authorities that peers already use, kept until this node's log has
+        them.
+        """
         self._made: _Contexts | None = None
 
     async def dial(
@@ -123,7 +125,9 @@ class PeerTls:
     def judge(
         self, hello: peer_pb2.Hello, verdict: Verdict, connection: Connection, cluster: Cluster
     ) -> Verdict:
-        """The verdict on a hello, whose sender must match its certificate; see `Security`."""
+        """Decide whether to accept a hello, whose sender must match its certificate; see
+        `Security`.
+        """
         if connection.certificate:
             return judge_identity(hello, verdict, Identity.of(connection.certificate), cluster)
         if not self._is_required():
@@ -133,7 +137,11 @@ class PeerTls:
         )
 
     def prove(self, connection: Connection) -> peer_pb2.MemberProof | None:
-        """Only for members, because with it the files' key would be enough to pose as this one."""
+        """Return a signed proof that this member owns the operator's certificate that it shows.
+
+        Only members receive the proof: with it, the key of the certificate files would be enough to
+        pose as this member.
+        """
         trust, identity = self._present_trust(), self._identity
         if self._files is None or trust is None or identity is None or not connection.certificate:
             return None
@@ -154,7 +162,7 @@ class PeerTls:
             self._contexts()
 
     def states(self) -> Iterator[CertificateState]:
-        """The certificates used for other members."""
+        """Yield the state of the certificates that are used for connections between members."""
         made = self._made
         if made is not None and made.trust is not None:
             yield CertificateState(use="peer", expires=made.expires)
@@ -170,7 +178,10 @@ class PeerTls:
         return trust
 
     async def _learn_from(self, url: str, timeout_seconds: float) -> bool:
-        """Whether the certificates have changed more often than a member is prepared for."""
+        """Fetch a peer's certificate without verifying it, and return whether it shows a newer CA.
+
+        This is needed if the authority has changed more often than this member is prepared for.
+        """
         with suppress(PeerUnreachableError):
             client = self._contexts().client
             connection = await dial(url, timeout_seconds=timeout_seconds, ssl_context=client)
@@ -179,9 +190,10 @@ class PeerTls:
         return False
 
     def _learn(self, certificate: bytes) -> bool:
-        """Follow a cluster whose certificates changed while this member was away.
+        """Trust the newer authority of a peer's certificate, if it changed while this node was
+        away.
 
-        Returns whether there was anything new.
+        Returns whether the trusted authorities have changed.
         """
         trust = self._present_trust()
         if trust is None or not certificate:
@@ -215,9 +227,9 @@ class PeerFiles:
         return await self.runner(self._refresh)
 
     def _refresh(self) -> bool:
-        """Files that fit each other are replaced only by files that fit each other.
+        """Reload the certificate and CA files, unless the new files would no longer fit together.
 
-        Open connections would hide the mistake until members dial again, perhaps months later.
+        Open connections would hide such a mistake until members dial again, perhaps months later.
         """
         pair, authorities = self.pair, self.authorities
 
@@ -231,14 +243,14 @@ class PeerFiles:
 
         has_changed = refresh_pair()
         if authorities.refresh(lambda new: objection(new, pair.newest, pair.value)):
-            refresh_pair()  # it may have waited for these
+            refresh_pair()  # a new certificate may have waited for these authorities
             has_changed = True
         if has_changed or self._refusal != "":
             self._refusal = authorities.value.refusal(pair.value)
         return has_changed
 
     def states(self) -> Iterator[CertificateState]:
-        """The certificate in use, and problems with the authorities."""
+        """Yield the state of the operator's certificate, and any problem with the CA file."""
         pair, problem = self.pair.value, self.pair.problem or self._refusal or ""
         yield CertificateState(
             use="peer", file=str(pair.cert), expires=pair.expires, problem=problem
@@ -254,7 +266,7 @@ class PeerFiles:
 
 
 def peer_files(credentials: Credentials, runner: Threads) -> PeerFiles | None:
-    """The configured files, if any."""
+    """Return the configured certificate files for the peer port, or None if there are none."""
     pair, authorities = credentials.peer_pair, credentials.peer_authorities
     if pair is None or authorities is None:
         return None
@@ -263,7 +275,7 @@ def peer_files(credentials: Credentials, runner: Threads) -> PeerFiles | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Contexts:
-    """The contexts for one certificate; without `trust` it proves nothing."""
+    """The TLS contexts for one member certificate. Without `trust`, no peer can verify it."""
 
     trust: Trust | None
     is_due: Callable[[datetime], bool]
@@ -300,10 +312,10 @@ class _Contexts:
     def doubt(
         self, certificate: bytes, url: str, hello: peer_pb2.Hello, reply: peer_pb2.HelloReply
     ) -> str:
-        """Why the member that was dialled is not the hello's receiver; empty if it is.
+        """Return why the dialled server is not the member that the hello addresses, or else "".
 
-        The cluster's own certificate names a member. An operator's names only a host, so the reply
-        has to prove which member it is.
+        The cluster's own certificates name a member. An operator's certificate names only a host,
+        so the reply has to prove which member is answering.
         """
         if self.trust is None or self.trust.has_issued(certificate):
             return doubt_receiver(hello, Identity.of(certificate))

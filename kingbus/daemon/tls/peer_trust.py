@@ -1,7 +1,7 @@
-"""Whether members must have certificates: decided once, in the log.
+"""Decides, once and in the log, that members must present certificates to each other.
 
 Members announce that they use certificates. Once all of them do, the leader records in the log that
-certificates are required. Must not know sockets.
+certificates are required. This module must not depend on sockets.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator
@@ -19,10 +19,11 @@ VERSION_NEEDED = version_needed(Command(member_attributes=MemberAttributes(peer_
 
 
 class PeerTrust:
-    """The decision. `assumed` applies until the log has one.
+    """Tracks whether members must have certificates, and makes that a rule once all have them.
 
-    `require` proposes it, `renew` reopens the connections that have no certificates, and `remember`
-    makes the next start assume it. A standalone node has no peers, and never proposes it.
+    `assumed` applies until the log has the rule. `require` proposes the rule, `renew` reopens the
+    connections that have no certificates, and `remember` makes the next start assume the rule. A
+    standalone node has no peers, and never proposes the rule.
     """
 
     def __init__(
@@ -46,8 +47,9 @@ class PeerTrust:
 
     @property
     def is_required(self) -> bool:
-        """Whether a member without a certificate is refused. This never becomes false again,
-        although a snapshot takes the state back to the start of the log.
+        """Whether a member without a certificate is refused.
+
+        Once true, this stays true, even if a snapshot takes the state back to the start of the log.
         """
         stored = self._view.state().peer_tls
         if stored is not None and stored.required:
@@ -55,10 +57,13 @@ class PeerTrust:
         return self._assumed
 
     def newcomers(self) -> Collection[int]:
-        """Members that have never taken part and may lack the key, which they get with a token."""
+        """Return the ids of members that have never taken part, and may lack the cluster key.
+
+        Members that joined with a token are left out, because they received the key then.
+        """
         known, cluster = self._view.state(), self._view.cluster()
         if self._view.applied() < cluster.index:
-            return ()  # a snapshot has the present members, but little about them yet
+            return ()  # after a snapshot, the state lags behind the membership
         has_key = {token.used_by for token in known.join_tokens.values()}
         return {
             each.id
@@ -69,7 +74,10 @@ class PeerTrust:
         }
 
     def announces(self, member_id: int) -> bool:
-        """Whether a member that has the key announces it: only once all others understand it."""
+        """Return whether this member should announce in the log that it uses a certificate.
+
+        A member does so only once all other members understand the announcement.
+        """
         own, ids = (
             self._view.state().members.get(member_id),
             [each.id for each in self._view.cluster()],
@@ -82,11 +90,11 @@ class PeerTrust:
         )
 
     def lacking(self) -> list[str]:
-        """The names of the members without a certificate."""
+        """Return the names of the members that have no certificate."""
         return without_certificates(self._view.cluster(), self._view.state())
 
     def problems(self) -> Iterator[Problem]:
-        """The members that cannot encrypt, in one sentence."""
+        """Yield a problem if any members run a version that cannot encrypt peer traffic."""
         known = self._view.state().members
         old = [
             each.name
@@ -98,7 +106,9 @@ class PeerTrust:
             yield Problem(code="not-encrypted", text=text)
 
     async def step(self) -> None:
-        """Require certificates if all members have them. Returns soon."""
+        """Propose the rule once all members have certificates, and enforce it once it is
+        applied.
+        """
         metrics.PEER_TLS_REQUIRED.set(self.is_required)
         if self.is_required:
             if not self._is_used:

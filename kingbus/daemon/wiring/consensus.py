@@ -23,7 +23,7 @@ from kingbus.transport.transport import Transport
 
 
 class Consensus:
-    """This node as a member of its cluster."""
+    """The objects that make this node a cluster member: transport, Raft driver and file copying."""
 
     def __init__(
         self, opened: OpenedNode, runner: Threads, policy: PeerPolicy, reopening: Reopening

@@ -1,4 +1,4 @@
-"""Builds the operations of the admin API, and what guards, serves and records them."""
+"""Builds the operations of the admin API, their authentication, HTTP servers and event journal."""
 
 from functools import partial
 
@@ -43,7 +43,7 @@ from kingbus.transport.transport import Transport
 
 
 class ControlPlane:
-    """Everything that operators talk to."""
+    """The objects that operators use: the admin API, the metrics, the journal and the webhook."""
 
     def __init__(
         self,
@@ -185,6 +185,6 @@ def _webhook(opened: OpenedNode, consensus: Consensus) -> Webhook | None:
 async def _use_credentials(
     keys: KeyDistribution, channels: ChannelView, credentials: Credentials
 ) -> list[str]:
-    """Use keys and passwords that were read again; returns warnings about unused passwords."""
+    """Apply reloaded keys and passwords, and return a warning for each unused password."""
     await keys.read_again()
     return await channels.use_passwords(credentials)

@@ -1,4 +1,4 @@
-"""Builds what all channels share to keep their files: archive, purger and disk accounting."""
+"""Builds the objects that manage the files of all channels: archive, purger and disk accounting."""
 
 from typing import TYPE_CHECKING
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class DataPath:
-    """Decides what is kept, and knows who still reads it."""
+    """The objects that archive, purge, pack and repair the log, and that track its readers."""
 
     def __init__(
         self, opened: OpenedNode, runner: Threads, consensus: Consensus, channels: ChannelView

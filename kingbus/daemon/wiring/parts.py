@@ -156,7 +156,9 @@ class Parts:
         )
 
     def reconcile_steps(self) -> dict[str, Step]:
-        """Everything that follows from the applied configuration, or has to get into it."""
+        """Return, by name, the steps that keep this node and the replicated configuration in
+        sync.
+        """
         return {
             "cluster key": self._reconcile_key,
             "certificate": self.security.listener_certificate.step,
@@ -169,7 +171,10 @@ class Parts:
         }
 
     async def _reconcile_key(self) -> None:
-        """The key makes the identity final, so that is drawn first."""
+        """Draw the cluster's random identity, then distribute the cluster key.
+
+        The identity comes first, because it cannot be changed once the key is announced.
+        """
         if await self._identity.step(needs_key=self.security.keys.is_needed):
             await self.security.keys.step()
 

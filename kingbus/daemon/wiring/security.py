@@ -1,4 +1,4 @@
-"""Builds what holds the cluster key, and everything that has a certificate."""
+"""Builds the objects that hold the cluster key and the TLS certificates."""
 
 from collections.abc import Callable
 from functools import partial
@@ -32,7 +32,7 @@ from kingbus.threads import Threads
 
 
 class Security:
-    """The key and the certificates. Nothing is loaded yet."""
+    """The objects that hold the cluster key and the certificates. They are built unloaded."""
 
     def __init__(
         self,
