@@ -1,12 +1,12 @@
-"""The append task: everything that the node writes to its log, in the core's order.
+"""The append task, which performs all writes to the node's log, in the Raft core's order.
 
-Waiting messages are combined into one write, and their responses are delivered once it is durable.
-The same task cuts the log and installs snapshots (`compaction`), so that neither happens during a
-write. On a full disk it waits for space and delivers nothing. Must not know the core, or who gets
-the responses.
+Waiting messages are combined into one write, and their responses are delivered once the write is
+durable. The same task truncates the log and installs snapshots (`compaction`), so that neither
+happens during a write. On a full disk the task waits for space and delivers nothing. This module
+must not depend on the core, or on who gets the responses.
 
-While the task has nothing to do, `write_steady` writes one entry without it. The task takes over if
-that write fails, or if it gets other work before a late one has ended
+While the task is idle, `write_steady` writes single entries without it. The task takes over if such
+a write fails, or if other work arrives before a slow write has ended
 (decisions/0044-the-steady-path.md).
 """
 
@@ -36,7 +36,9 @@ IDLE_SECONDS = 1.0
 _T = TypeVar("_T")
 
 Install = Callable[[Snapshot, Callable[[], Awaitable[None]]], Awaitable[None]]
-"""Replaces log, state and membership by a snapshot's; the second argument replaces the log."""
+"""A function that installs a snapshot: it replaces log, state and membership. It must call its
+second argument to replace the log.
+"""
 
 
 @dataclass(slots=True)
@@ -51,7 +53,11 @@ class _LateWrite:
 
 
 class AppendTask:
-    """`recorded` is the log's hard state; `deliver` takes responses whose writes are durable."""
+    """Writes the entries and hard state from the Raft core to the log, in batches.
+
+    `recorded` is the hard state that the log already has. `deliver` receives the responses whose
+    writes are durable.
+    """
 
     def __init__(
         self,
@@ -66,7 +72,7 @@ class AppendTask:
         writer: Writer | None = None,
     ) -> None:
         self.is_idle = False
-        """Whether the task waits, and nothing is left for it to do."""
+        """Whether the task is waiting and has nothing left to do."""
         self._writer = writer
         self._log = log
         self._compaction = compaction
@@ -80,12 +86,12 @@ class AppendTask:
         self._queue: deque[Message] = deque()
         self._work = trio.Event()
         self._late: _LateWrite | None = None
-        self._is_waiting = False  # for work; a late write may be running
-        self._failure: Exception | None = None  # of what followed a late write
+        self._is_waiting = False  # the task waits for work; a late write may be running
+        self._failure: Exception | None = None  # raised by the callbacks after a late write
         self._idle_at = math.inf
-        self._steady_seconds: list[float] = []  # of the steady path's writes since the last tick
+        self._steady_seconds: list[float] = []  # steady write durations since the last tick
         self._writing_since: float | None = None  # set by the thread that writes
-        self._write_began: float | None = None  # unlike that, by the event loop's clock
+        self._write_began: float | None = None  # the write's start by the event loop's clock
         self._write_seconds = 0.0
 
     @property
@@ -96,7 +102,9 @@ class AppendTask:
 
     @property
     def write_seconds(self) -> float:
-        """How long the latest write has taken, so far; without the event loop's own wait for it."""
+        """The duration so far of the latest write, or 0 if the event loop waited for it in
+        place.
+        """
         began = self._write_began
         return self._write_seconds if began is None else trio.current_time() - began
 
@@ -108,7 +116,8 @@ class AppendTask:
         if self._is_waiting and not self._work.is_set() and self._adds_nothing(message):
             hard_state = HardState(message.term, message.vote, message.commit)
             if (hard_state.term, hard_state.vote) == (self._saved.term, self._saved.vote):
-                # Only a commit index, as at most ticks of the steady path: the next write has it.
+                # Only the commit index changed, as at most ticks of the steady path. The next write
+                # will store it.
                 self._latest = hard_state
                 if hard_state == self._saved or self._idle_at != math.inf:
                     return
@@ -116,7 +125,10 @@ class AppendTask:
         self._wake()
 
     def _adds_nothing(self, message: Message) -> bool:
-        """Apart from a hard state. During a late write, the core repeats that write's response."""
+        """Return whether `message` has nothing to write or deliver apart from a hard state.
+
+        During a late write the core repeats that write's response, which does not count as new.
+        """
         promised = () if self._late is None else self._late.responses
         return not (message.entries or message.snapshot) and all(
             response in promised for response in message.responses
@@ -133,10 +145,10 @@ class AppendTask:
         responses: Callable[[], Sequence[Message]],
         resume: Callable[[], bool],
     ) -> bool:
-        """Write one entry while the task `is_idle`; returns whether it is durable.
+        """Write one entry directly while the task `is_idle`, and return whether it is durable.
 
-        If not, the `responses` are delivered once it is, unless `resume` then returns True: the
-        steady path has gone on by itself.
+        If the write is still running, `resume` is called when it ends. The `responses` are then
+        delivered, unless `resume` returns True because the steady path has continued by itself.
         """
         writer = self._writer
         assert self.is_idle and writer is not None
@@ -153,7 +165,10 @@ class AppendTask:
         return True
 
     def _end_late(self, late: _LateWrite) -> None:
-        """Go on as after a write that was in time, unless the task has to. Runs in no task."""
+        """Complete a late write as if it had been in time, unless the task has to take over.
+
+        This is a callback of the event loop, and runs in no task.
+        """
         if late is not self._late or not self._is_waiting or self._work.is_set():
             return
         assert self._writer is not None
@@ -177,14 +192,14 @@ class AppendTask:
         self._steady_seconds.append(self._writer.seconds)
 
     def tick(self) -> None:
-        """Account for the writes of the steady path."""
+        """Export the durations of the steady path's writes, and restart the idle timer."""
         if not self._steady_seconds:
             return
         for seconds in self._steady_seconds:
             metrics.STORAGE_FSYNC_SECONDS.observe(seconds)
         self._steady_seconds.clear()
         if self._idle_at == math.inf:
-            self._wake()  # the task waits without a deadline
+            self._wake()  # make the task wait again, this time with a deadline
         self._idle_at = trio.current_time() + IDLE_SECONDS
 
     def recheck_room(self) -> None:
@@ -197,7 +212,7 @@ class AppendTask:
         self._wake()
 
     async def run(self) -> None:
-        """Run until cancelled. Raises the errors of the log and the machine."""
+        """Perform queued writes until cancelled. Raises errors of the log and the state machine."""
         try:
             while True:
                 await self._wait_for_work()
@@ -211,7 +226,7 @@ class AppendTask:
                     await self._append()
                 if self._compaction.is_to_be_cut:
                     await self._when_room(self._compaction.cut)
-                if self._rechecks_room:  # a follower of a busy source is never idle
+                if self._rechecks_room:  # checked here because a busy follower is never idle
                     self._rechecks_room = False
                     await self._write_idle()
         finally:

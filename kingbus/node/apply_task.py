@@ -1,7 +1,8 @@
-"""The apply task: hands committed entries to the state machine, in order and in short turns.
+"""The apply task, which hands committed entries to the state machine, in order and in small groups.
 
-Nothing is applied while the disk is full or a snapshot is installed (`compaction`), and entries
-that the snapshot covers are never applied. Must not know the core, or what an entry changes.
+Nothing is applied while the disk is full or a snapshot is being installed (`compaction`), and
+entries that the snapshot covers are never applied. This module must not depend on the Raft core, or
+on what an entry changes.
 """
 
 from collections import deque
@@ -15,13 +16,16 @@ from kingbus.node.machine import Room, StateMachine
 from kingbus.raft.types import Entry, Message
 
 APPLY_ENTRIES, APPLY_BYTES = 128, 4 << 20
-"""Applied in one turn of the event loop: about 0.1 ms per entry and a few ms per megabyte."""
+"""The most entries and bytes that are applied in one iteration of the event loop. Applying takes
+about 0.1 ms per entry and a few ms per megabyte.
+"""
 
 
 class ApplyTask:
-    """`apply` applies entries, and `deliver` takes the responses that follow from it.
+    """Applies committed entries in groups that are small enough not to block the event loop.
 
-    `weigh` gives the size that an entry counts as.
+    `apply` applies entries, and `deliver` receives the responses that report them as applied.
+    `weigh` returns the size that an entry counts as.
     """
 
     def __init__(
@@ -56,7 +60,7 @@ class ApplyTask:
         self._work.set()
 
     async def run(self) -> None:
-        """Run until cancelled. Raises the errors of the machine."""
+        """Apply queued entries until cancelled. Raises the errors of the state machine."""
         while True:
             await self._work.wait()
             await self._do_postponed()
@@ -69,15 +73,15 @@ class ApplyTask:
                     await self._wait_writable()
                     if entries[-1].index > self._applied():
                         self._apply(entries)
-                    # Otherwise a snapshot has covered them. Reported in the same turn, so that the
-                    # core knows everything that others see as applied.
+                    # Entries that a snapshot has covered are skipped. Report to the core without
+                    # yielding, so that it knows everything that other tasks see as applied.
                 self._deliver(message.responses)
                 await trio.lowlevel.checkpoint()
                 await self._do_postponed()
             self._work, self.is_idle = trio.Event(), True
 
     async def _wait_writable(self) -> None:
-        """Wait until the state machine may write: there is space, and nothing replaces it."""
+        """Wait until the disk has space, and no copy or snapshot is replacing the state."""
         if self._gate is not None:
             await self._gate.wait_to_apply()
         if self._room is not None:
@@ -92,7 +96,7 @@ class ApplyTask:
 
 
 def _in_turns(entries: Sequence[Entry], weigh: Callable[[Entry], int]) -> Iterator[Sequence[Entry]]:
-    """Split the entries into what is applied in one turn of the event loop."""
+    """Split the entries into groups, each small enough for one iteration of the event loop."""
     first = size = 0
     for at, entry in enumerate(entries):
         if at - first >= APPLY_ENTRIES or size >= APPLY_BYTES:

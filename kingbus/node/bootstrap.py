@@ -44,16 +44,17 @@ change that added it."""
 _JOIN_PAUSE_SECONDS = 0.25
 
 Ask = Callable[[str], Awaitable[ClusterAnswer]]
-"""What the member at a URL knows of the cluster. Raises TransportErrors."""
+"""A function that asks the member at a URL about its cluster. It raises a TransportError."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BootstrapConfig:
-    """What is configured; `initial_cluster` holds names and peer URLs.
+    """The configuration from which a member decides how to start.
 
-    With `lists_all` an operator has listed all members, so a difference from the cluster is a
-    mistake. Otherwise the list has just come from the cluster, and may have changed since. `key_id`
-    identifies the configured cluster key (empty: none).
+    `initial_cluster` holds names and peer URLs. With `lists_all`, an operator has listed all
+    members, so a difference from the cluster is a mistake. Otherwise the list has just come from
+    the cluster, and may have changed since. `key_id` identifies the configured cluster key, and is
+    empty if there is none.
     """
 
     name: str
@@ -71,7 +72,7 @@ class BootstrapConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Start:
-    """Start a new cluster; every initial member does so by itself."""
+    """The decision to start a new cluster. Every initial member makes it independently."""
 
     cluster: Cluster
     member: Member
@@ -79,24 +80,25 @@ class Start:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Join:
-    """Become a member that was added to the cluster; `via` are the URLs to ask."""
+    """The decision to join a cluster that has added this member. `via` are the URLs to ask."""
 
     via: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restart:
-    """Continue as the member that the directory belongs to."""
+    """The decision to continue as the member that the data directory belongs to."""
 
     identity: Identity
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Prepared:
-    """The arguments of `RaftDriver`. `path` is start, join or restart; `notes` are to be logged.
+    """The result of bootstrapping, from which the `RaftDriver` is built.
 
-    When joining a cluster, `key_id` identifies its key (empty: it has none yet), and `requires_tls`
-    is that of `ClusterAnswer`.
+    `path` is "start", "join" or "restart", and `notes` are messages to log. After a join, `key_id`
+    identifies the cluster's key (empty if it has none yet), and `requires_tls` says whether its
+    members refuse peers without a certificate.
     """
 
     path: str
@@ -122,12 +124,12 @@ def decide(
     joined: Cluster | None = None,
     asked_to_join: bool = False,
 ) -> Start | Join | Restart:
-    """Choose one of the three.
+    """Decide whether the member starts a new cluster, joins a cluster, or restarts.
 
-    `identity` and `has_log` describe the directory, `is_removed` says that its member was removed,
-    and `joined` is the cluster that it joined: a member that stopped before it received anything
-    joins again. One that `asked_to_join` never starts a new cluster. Raises RestartError,
-    BootstrapError, MemberRemovedError and MembershipError.
+    `identity` and `has_log` describe the directory, and `is_removed` says that its member was
+    removed. `joined` is the cluster that the member has joined: a member that stopped before it
+    received any entry joins again. A member that `asked_to_join` never starts a new cluster. Raises
+    RestartError, BootstrapError, MemberRemovedError and MembershipError.
     """
     check_owner(config.name, identity, is_removed=is_removed)
     if has_log:
@@ -202,10 +204,11 @@ async def prepare(
     ask: Ask = ask_cluster,
     admit: Callable[[Prepared], Awaitable[None]] = _nothing_to_do,
 ) -> Prepared:
-    """Decide how to start, and carry it out before the log is opened.
+    """Decide how to start, check that with the peers, and write the member's identity.
 
-    `members` is the database's membership. `admit` receives what a joining node needs before the
-    other members accept it. The identity is written only after all checks. Raises as `decide`.
+    Call this before the log is opened. `members` is the membership in the database. `admit` fetches
+    the cluster key that a joining node needs before the other members accept it. The identity is
+    written only after all checks. Raises the same errors as `decide`.
     """
     if (directory.path / FORGOT_FILE).exists():
         raise forgotten(config.name, "the log", took_part_again=True)
@@ -256,7 +259,7 @@ def _identity(name: str, member: Member, cluster: Cluster, *, origin_id: int = 0
 
 
 def _has_successor(member: Member, answers: Mapping[str, ClusterAnswer]) -> bool:
-    """Whether a running cluster has added a member of this name and URL, under another id."""
+    """Return whether a running cluster has a member of this name and URL under another id."""
     for answer in answers.values():
         known = answer.cluster.named(member.name)
         if known is None or known.id == member.id or known.peer_urls[0] not in member.peer_urls:
@@ -274,9 +277,10 @@ async def _start(
     *,
     torn: bool,
 ) -> Prepared:
-    """`answers` are those of the other initial members.
+    """Check that this member may start a new cluster, and return how it starts.
 
-    `torn`: the first log write was incomplete, so this member has promised its peers nothing.
+    `answers` are the replies of the other initial members. `torn` means that the first log write
+    was incomplete, so this member has promised its peers nothing.
     """
     cluster, member = decision.cluster, decision.member
     own = normalize_urls([config.peer_url])[0]
@@ -311,7 +315,10 @@ async def _start(
 async def _join(
     config: BootstrapConfig, decision: Join, ask: Ask, identity: Identity | None
 ) -> Prepared:
-    """`identity` is that of an earlier start which wrote no log."""
+    """Ask the members until one lists this node, and return how the node joins.
+
+    `identity` was written by an earlier start that wrote no log, if any.
+    """
     problem = "no member of initial-cluster answers"
     with trio.move_on_after(JOIN_SECONDS_MAX):
         while True:
@@ -373,7 +380,7 @@ def _check_not_removed(name: str, member_id: int, url: str, answer: ClusterAnswe
 
 
 def _check_memory(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
-    """Raise BootstrapError if the member took part before.
+    """Raise BootstrapError if a peer says that this member, whose log is empty, took part before.
 
     Without its log, a voter does not know its votes, and no member knows what it acknowledged.
     """
@@ -383,7 +390,7 @@ def _check_memory(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
 
 
 def join_problem(config: BootstrapConfig, cluster: Cluster) -> str:
-    """How the configuration differs from the cluster to join; empty if it does not."""
+    """Describe how the configuration differs from the cluster to join, or return "" if it fits."""
     own = normalize_urls([config.peer_url])[0]
     member = cluster.named(config.name)
     if member is None:
@@ -396,14 +403,14 @@ def join_problem(config: BootstrapConfig, cluster: Cluster) -> str:
         problems.append(
             f"peer-url is {own}, the cluster has {config.name} at {', '.join(member.peer_urls)}"
         )
-    # The list of a node that replaces another one is as old as that one.
+    # A node that replaces a member reuses that member's initial-cluster, which may be outdated.
     if config.lists_all and config.name not in cluster.removed_names:
         problems += _differences(config, cluster)
     return "; ".join(problems)
 
 
 def _differences(config: BootstrapConfig, cluster: Cluster) -> list[str]:
-    """How initial-cluster differs from the cluster."""
+    """Return one message for each difference between initial-cluster and the real membership."""
     problems = []
     named = {name: normalize_urls(urls) for name, urls in config.initial_cluster}
     for name, urls in named.items():
@@ -468,10 +475,11 @@ def _write_joined(directory: DataDirectory, cluster: Cluster) -> None:
 
 
 def joined_cluster(directory: DataDirectory) -> Cluster | None:
-    """The stored membership; None if there is none, or the directory's member is not in it.
+    """Read the membership that was stored when this node joined.
 
-    It is not essential, because the leader contacts its members. But no member contacts a removed
-    one, which must ask by itself.
+    Returns None if there is none, or if the directory's member is not in it. The file is not
+    essential, because the leader contacts its members. But nobody contacts a removed member, which
+    needs the addresses to find out about its removal.
     """
     identity = directory.identity
     if identity is None:
@@ -502,7 +510,7 @@ async def _check_moved(
 
 
 async def ask_all(urls: Sequence[str], ask: Ask) -> dict[str, ClusterAnswer]:
-    """The answers by URL, from the members that answer."""
+    """Ask the members at `urls` concurrently, and return the answers that arrive, by URL."""
     answers: dict[str, ClusterAnswer] = {}
 
     async def one(url: str) -> None:
@@ -544,15 +552,15 @@ def _list(cluster: Cluster) -> str:
 
 
 def is_marked_removed(directory: DataDirectory) -> bool:
-    """Whether the directory is marked as that of a removed member."""
+    """Return whether the directory is marked as belonging to a removed member."""
     return (directory.path / REMOVED_FILE).exists()
 
 
 def forgotten(name: str, teller: str, *, took_part_again: bool = False) -> BootstrapError:
-    """The error for a member that took part before and whose directory was emptied.
+    """Build the error for a member that took part before and whose directory was emptied.
 
-    If it `took_part_again`, it must not use an older log either, because it has acknowledged more
-    since.
+    If the member `took_part_again`, it must not use an older log either, because it has
+    acknowledged more entries since.
     """
     condition = "Run" if took_part_again else "If data-dir is right and its content is lost, run"
     return BootstrapError(
@@ -568,7 +576,7 @@ def _replace_command(name: str) -> str:
 
 
 def mark_forgotten(directory: DataDirectory) -> None:
-    """Mark the directory: its member had a log and started an empty one. Blocks."""
+    """Mark the directory as that of a member which lost its log and began an empty one. Blocks."""
     note = {"found": datetime.now(tz=UTC).isoformat(timespec="seconds")}
     directory.write_file(FORGOT_FILE, (json.dumps(note) + "\n").encode())
 

@@ -24,8 +24,9 @@ from kingbus.raft.types import (
 )
 
 NOTHING = ConfChangeV2(changes=(ConfChangeSingle(ConfChangeType.ADD_NODE, 0),))
-"""A change without effect: an operation on member 0. A change without operations would leave a
-joint configuration."""
+"""A configuration change without effect, written as an operation on member 0. A change with no
+operations would not do, because that means "leave the joint configuration".
+"""
 
 _TYPES = {
     ChangeKind.PROMOTE: ConfChangeType.ADD_NODE,
@@ -35,7 +36,7 @@ _TYPES = {
 
 
 def to_conf_change(change: MemberChange) -> ConfChangeV2:
-    """The change in Raft's form."""
+    """Convert a membership change to a Raft configuration change."""
     member = change.member
     context = member.to_context().SerializeToString()
     if change.kind is ChangeKind.REPLACE:
@@ -55,9 +56,9 @@ def to_conf_change(change: MemberChange) -> ConfChangeV2:
 
 
 def to_member_change(change: ConfChange | ConfChangeV2, cluster: Cluster) -> MemberChange | None:
-    """The membership change in Raft's form; None if it concerns no member.
+    """Convert a Raft configuration change to a membership change, or None if it names no member.
 
-    Raises MembershipError when `to_conf_change` cannot have made it.
+    Raises MembershipError if `to_conf_change` cannot have produced the change.
     """
     operations = change.as_v2().changes
     if not operations or operations == NOTHING.changes:
@@ -94,10 +95,10 @@ def _replacement(operations: Sequence[ConfChangeSingle], context: bytes) -> Memb
 def taken(
     entry: Entry, cluster: Cluster
 ) -> tuple[ConfChange | ConfChangeV2, Cluster, MembershipError | None]:
-    """The effect of a change entry on Raft's configuration and on the membership.
+    """Apply a configuration entry, and return the Raft change, the new membership and any error.
 
-    A change that the membership refuses has no effect on either, on every node; the error says why.
-    A change at or before the membership's index is already part of it.
+    A change that the membership refuses has no effect, on every node, and the error says why. A
+    change at or before the membership's index is already part of the membership.
     """
     change = decode_conf_change(entry)
     if entry.index <= cluster.index:

@@ -30,10 +30,10 @@ intervals does."""
 
 
 class LogCompaction:
-    """The node's loop calls `make`, `can_install` and `note_purge`.
+    """Truncates the start of the log, and makes and installs snapshots.
 
-    Only the append task calls `cut` and `install`, so that the log is never cut or replaced during
-    a write.
+    The node's loop calls `make`, `can_install` and `note_purge`. Only the append task calls `cut`
+    and `install`, so that the log is never cut or replaced during a write.
     """
 
     def __init__(self, *, log: Log, snapshots: Snapshots | None, runner: Runner) -> None:
@@ -46,12 +46,12 @@ class LogCompaction:
         self._began_at = 0  # the index of the installed snapshot, until caught up
         self._heard_commit = 0
 
-    # Making
+    # --- making snapshots ---
 
     def make(self, cluster: Cluster) -> Snapshot:
-        """The state at the log's start, with the present membership and its index.
+        """Make a snapshot of the state at the log's start, with the current membership.
 
-        Raises SnapshotTemporarilyUnavailableError while there is none.
+        Raises SnapshotTemporarilyUnavailableError while that state is not available.
         """
         assert self._snapshots is not None
         index, state = self._snapshots.make()
@@ -67,12 +67,12 @@ class LogCompaction:
             conf_index=cluster.index,
         )
 
-    # Cutting
+    # --- cutting the start of the log ---
 
     def note_purge(self, applied: int) -> bool:
-        """Whether the log can be cut, because the state machine no longer needs its start.
+        """Schedule a cut if the state machine no longer needs the log's start; return whether so.
 
-        It is cut at most up to `applied`, the index that the core knows to be applied.
+        The log is cut at most up to `applied`, the index that the core knows to be applied.
         """
         if self._snapshots is None or self._installing or self._cut_to:
             return False
@@ -88,7 +88,9 @@ class LogCompaction:
 
     @property
     def is_to_be_cut(self) -> bool:
-        """True from `note_purge` to `cut`, unless a snapshot replaces the log in between."""
+        """Whether a cut is pending: from `note_purge` until `cut`, or until a snapshot is
+        installed.
+        """
         return self._cut_to != 0
 
     @property
@@ -102,16 +104,16 @@ class LogCompaction:
         """Remove the entries that are no longer needed."""
         assert self._snapshots is not None
         first = self._cut_to
-        # First make the state durable that replaces these entries.
+        # First make the applied state durable, because these entries can no longer be replayed.
         await self._snapshots.sync()
         await self._runner(self._log.truncate_before, first)
         self._cut_to = 0
         _log.info("the log was cut", first_index=first)
 
-    # Installing
+    # --- installing snapshots ---
 
     def can_install(self, message: Message) -> bool:
-        """Whether to pass a peer's snapshot to the core; if not, the reason is logged."""
+        """Return whether a peer's snapshot may be passed to the core, and log the reason if not."""
         reason = "this node's log is never cut"
         if self._snapshots is not None:
             if message.snapshot is None:
@@ -127,7 +129,7 @@ class LogCompaction:
     async def install(
         self, snapshot: Snapshot, write: Callable[[], Awaitable[None]], *, applied: int
     ) -> Cluster:
-        """Replace log and state by the snapshot's; returns its membership.
+        """Replace the log and the state by a snapshot, and return the snapshot's membership.
 
         `write` replaces the log. Each step is durable before the next (storage/snapshot_files.py).
         """
@@ -162,21 +164,21 @@ class LogCompaction:
         while self._installing:
             await self._installed.wait()
 
-    # Catching up
+    # --- catching up after a snapshot ---
 
     def heard_commit(self, index: int) -> None:
-        """A leader has committed everything up to this index."""
+        """Record that a leader has committed everything up to `index`."""
         if index > self._heard_commit:  # noqa: PLR1730  # `max` is a call, for every entry
             self._heard_commit = index
 
     def note_applied(self, index: int) -> None:
-        """This index was applied here; a node that started from a snapshot may have caught up."""
+        """Record that `index` was applied, which may complete the catch-up after a snapshot."""
         if self._began_at and index >= self._heard_commit > self._began_at:
             _log.info("caught up from a snapshot", index=self._began_at, applied=index)
             self._began_at = 0
 
     def catch_up(self, applied: int) -> CatchUpProgress | None:
-        """Progress since the last snapshot; None once caught up, or if there was none."""
+        """Return the progress since the last snapshot, or None if no such catch-up is running."""
         if not self._began_at:
             return None
         return CatchUpProgress(

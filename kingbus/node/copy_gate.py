@@ -1,7 +1,7 @@
-"""Keeps Raft from doing entry by entry what a copy of a peer's files will do in bulk.
+"""Pauses Raft replication to a member that will copy a peer's files in bulk instead.
 
-It only drops messages and delays applying, as a network and a slow machine may, so Raft's safety
-does not depend on it. Must not know how files are copied.
+The gate only drops messages and delays applying, as a network and a slow machine may, so Raft's
+safety does not depend on it. This module must not depend on how files are copied.
 """
 
 from collections.abc import Callable, Iterator
@@ -12,14 +12,19 @@ from kingbus.raft.types import Message, MessageType
 
 
 class CopyGate:
-    """Filters Raft messages once `entries_min` is set. `last_index` is that of the log here."""
+    """Filters Raft messages while this member is far behind, once `entries_min` is set.
+
+    `last_index` returns the last index of this member's log.
+    """
 
     def __init__(self, last_index: Callable[[], int]) -> None:
         self._last_index = last_index
         self.entries_min = 0
-        """Appends are declined while the log lacks so many committed entries; 0: never."""
+        """Appends are declined while the log lacks this many committed entries. 0 turns that
+        off.
+        """
         self.committed = 0
-        """The highest index that others have called committed."""
+        """The highest commit index that a leader has reported."""
         self.declined = Broadcast()
         self.is_copying = False
         self.is_engaged = False
@@ -31,7 +36,7 @@ class CopyGate:
         return 0 < self.entries_min <= self.committed - self._last_index()
 
     def admits(self, message: Message) -> bool:
-        """Whether the core gets a peer's message."""
+        """Return whether a peer's message may be passed to the Raft core."""
         is_append = message.type is MessageType.APP
         if is_append:
             self.committed = max(self.committed, message.commit)
@@ -42,7 +47,7 @@ class CopyGate:
         return not (self.is_copying and message.type is MessageType.TIMEOUT_NOW)
 
     def outgoing(self, messages: list[Message]) -> list[Message]:
-        """What is sent of the core's messages. A member that copies votes, but seeks no votes."""
+        """Filter the core's outgoing messages. A copying member votes, but seeks no votes."""
         for message in messages:
             if message.type is MessageType.HEARTBEAT_RESP:
                 # Otherwise the leader would read and send the same entries after each heartbeat.

@@ -25,7 +25,7 @@ class CoreLogger:
         self._logger = logging.getLogger("kingbus.raft")
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Details of every message: not logged."""
+        """Drop the line, because the core logs details of every message at this level."""
 
     def info(self, msg: str, /, *args: object) -> None:
         self._logger.debug(msg, *args)
@@ -64,7 +64,7 @@ class CoreStorage:
 
 
 def conf_state_of(cluster: Cluster) -> ConfState:
-    """The Raft configuration of a membership; the leader leaves a joint one by itself."""
+    """Convert a membership to a Raft configuration. The leader leaves a joint one by itself."""
     return ConfState(
         voters=cluster.voters,
         learners=cluster.learners,
@@ -74,9 +74,9 @@ def conf_state_of(cluster: Cluster) -> ConfState:
 
 
 def initial_hard_state(recorded: HardState, *, applied: int, log: Log) -> HardState:
-    """The hard state to start from; applied entries count as committed.
+    """Return the hard state to start from, in which all applied entries count as committed.
 
-    Raises RestartError when the log does not reach that far.
+    Raises RestartError if the log lacks committed or unapplied entries.
     """
     commit = max(recorded.commit, applied)
     first, last = log.first_index(), log.last_index()
@@ -104,7 +104,7 @@ def core_config(
     random: random_module.Random,
     settings: NodeSettings,
 ) -> RaftConfig:
-    """The core's parameters.
+    """Build the configuration of the Raft core.
 
     Pre-vote and check-quorum are on, proposals are never forwarded (only the leader knows what to
     propose), and a removed leader steps down as soon as it applies its removal.

@@ -84,12 +84,15 @@ async def dial_back(
 
 
 def is_successor(member: Member, cluster: Cluster) -> bool:
-    """Whether `member replace NAME` may have added it."""
+    """Return whether `member` looks like a learner that `member replace NAME` has added."""
     return member.learner and member.name in cluster.removed_names
 
 
 def token_of(secret: bytes) -> str:
-    """The token for a request that contains `secret`. Anybody can ask the peer port for it."""
+    """Return the dial-back token for a request that contains `secret`.
+
+    The token is a hash, because anybody can ask the peer port for it.
+    """
     return sha256(secret).hexdigest()
 
 

@@ -28,12 +28,12 @@ ASK_SECONDS_MAX = 3.0  # a live member answers in milliseconds
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterAnswer:
-    """What a member knows: the membership, the leader, and which members have ever taken part.
+    """A member's reply to the `cluster` call: the membership, the leader, and who has taken part.
 
-    `key_id` identifies the announced cluster key without revealing it (empty: unknown). `origin_id`
-    is the cluster id that replicas and the source know, if it is another one. `acknowledged` maps
-    members to the newest term and index that they acknowledged to this member while it led.
-    `requires_tls`: members refuse peers without a certificate.
+    `key_id` identifies the announced cluster key without revealing it (empty if unknown).
+    `origin_id` is the cluster id that replicas and the source know, if it differs from the current
+    id. `acknowledged` maps members to the newest term and index that they acknowledged to this
+    member while it led. `requires_tls` is true if members refuse peers without a certificate.
     """
 
     cluster: Cluster
@@ -46,7 +46,7 @@ class ClusterAnswer:
     requires_tls: bool = False
 
     def encode(self) -> bytes:
-        """JSON."""
+        """Encode the answer as JSON."""
         cluster = self.cluster
         return json.dumps(
             {
@@ -124,10 +124,10 @@ def register_calls(
     origin_id: int = 0,
     requires_tls: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Answer both calls from this node.
+    """Register this node's handlers for the peer calls `cluster` and `health`.
 
-    `took_part` returns whether a member has ever announced itself in the applied log, `key_id` the
-    cluster key announced there. For `origin_id` see `ClusterAnswer`.
+    `took_part` returns whether a member has ever announced itself in the applied log, and `key_id`
+    returns the id of the cluster key announced there. For `origin_id`, see `ClusterAnswer`.
     """
 
     async def cluster(caller: int, body: bytes) -> bytes:
@@ -177,9 +177,10 @@ def register_calls(
 
 
 def _shown_to(name: str, cluster: Cluster, seen: Collection[int]) -> Cluster:
-    """What a node sees that is not a member but claims this name.
+    """Return the part of the membership that an unauthenticated node called `name` may see.
 
-    All members if that member has never taken part, only itself if it has, otherwise nothing.
+    If the member of that name has never taken part, the node sees all members. If the member has
+    taken part, the node sees only that member. For an unknown name it sees no members.
     """
     member = cluster.named(name)
     if member is not None and member.id not in seen:
@@ -196,10 +197,9 @@ async def ask_cluster(
     ssl_context: ssl.SSLContext | None = None,
     dial: Dial = dial,
 ) -> ClusterAnswer:
-    """Ask the member at a peer URL about the cluster. Raises PeerUnreachableError and
-    TransportErrors.
+    """Ask the member at a peer URL about the cluster. Raises a TransportError on failure.
 
-    `name` is that of the node that asks; one that is a member already has a `hello`.
+    `name` is the name of the asking node. A node that is already a member also passes a `hello`.
     """
     reply = await call_url(
         url,

@@ -1,4 +1,4 @@
-"""The errors of the node, such as another leader or an unknown outcome."""
+"""The errors of the Raft node, such as "not the leader" or a proposal with an unknown outcome."""
 
 from kingbus.errors import REPLACE_MEMBER, KingbusError
 
@@ -8,7 +8,7 @@ class NodeError(KingbusError):
 
 
 class NotLeaderError(NodeError):
-    """Only the leader can do this; `leader_id` is the leader, 0 if unknown.
+    """The request needs the leader, and this node is not. `leader_id` is 0 if no leader is known.
 
     Nothing was done here, so the request may be forwarded to the leader.
     """

@@ -1,7 +1,8 @@
-"""The rule for "this leader cannot do the job, and that voter can". Pure.
+"""Decides whether another voter is fitter to lead than the current leader. Performs no I/O.
 
-All voters are ranked on one scale, and a leader hands over only to one that is strictly better. So
-leadership stays where it is if all are equally bad, or if each lacks another source.
+All voters are ranked on one scale, and a leader hands over only to a voter that is strictly better.
+So leadership stays where it is if all voters are equally bad, or if each cannot reach a different
+source.
 """
 
 from collections.abc import Mapping
@@ -10,46 +11,48 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 SLOW: Final = 0.1
-"""A disk whose writes take less is never slow. All delays are in seconds."""
+"""A disk whose writes take less than this never counts as slow. All delays are in seconds."""
 SLOWER_TIMES: Final = 3
 HANGING: Final = 1.5
 LATE: Final = 0.5
-"""A voter that takes so long may not store its vote before the election is over."""
+"""A voter whose writes take this long may not store its vote before the election is over."""
 HOPELESS: Final = 10.0
-"""After a write has hung for so long, even such a voter is worth a try."""
+"""Once a write of the leader has hung this long, even a voter with a LATE disk is worth a try."""
 
 
 class Access(IntEnum):
-    """How far a member gets at a source."""
+    """How far a member gets when it connects to a source. A higher value is better."""
 
     NONE = 0
     GREETING = 1
-    """The source answers, but has not let it in."""
+    """The source sends its greeting, but the member could not log in."""
     LOGIN = 2
     SESSION = 3
-    """It is logged in already."""
+    """The member already has an open session on the source."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fitness:
-    """What is known of one voter."""
+    """The observed state of one voter, from which its fitness to lead is judged."""
 
     is_full: bool | None = None
-    """Whether its disk is full; None if it has not said."""
+    """Whether the voter's disk is full, or None if the voter has not reported that."""
     is_damaged: bool = False
-    """Whether its log has damage that it could not repair."""
+    """Whether the voter's log has damage that the voter could not repair."""
     access: Mapping[str, Access] = field(default_factory=dict)
-    """How far it gets at the source of each channel that pulls."""
+    """The voter's access to the source of each channel whose receiver is started."""
     semi_sync: frozenset[str] = frozenset()
-    """The channels whose commits wait for the relay."""
+    """The names of the channels whose source waits for the relay's semi-sync acknowledgements."""
     delay: float = 0.0
-    """How long it takes to store an entry."""
+    """How many seconds the voter takes to store an entry."""
     waiting: float = 0.0
-    """For how long it has lacked an entry."""
+    """For how many seconds the voter has lacked an entry that the leader has appended."""
 
 
 class Faults(NamedTuple):
-    """What keeps a voter from doing the job, the gravest first. Less is better."""
+    """The faults that keep a voter from leading well, the gravest first. A lower tuple is
+    better.
+    """
 
     stores_nothing: bool
     lacks_semi_sync_sources: int
@@ -59,7 +62,7 @@ class Faults(NamedTuple):
 
 
 def successors(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]:
-    """The voters that should lead instead, each with what is wrong with the leader."""
+    """Return the voters that should take over, each mapped to the leader's fault as the reason."""
     found = {}
     for member_id, other in others.items():
         if other.is_full or other.waiting >= LATE:
@@ -70,7 +73,8 @@ def successors(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]
             bool(leader.is_full) or hangs, *_lacks(leader, leader), leader.is_damaged, is_slow
         )
         theirs = Faults(False, *_lacks(other, leader), other.is_damaged, False)
-        # A disk that stalls now and then still lets commits through, and that voter would not.
+        # A leader whose disk stalls now and then still lets commits through. A voter that cannot
+        # reach a semi-sync source would not.
         is_cut_off = theirs.lacks_semi_sync_sources > own.lacks_semi_sync_sources
         still_writes = not leader.is_full and leader.delay < HOPELESS
         if theirs >= own or (is_cut_off and still_writes):
@@ -87,8 +91,8 @@ def successors(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]
 
 
 def rank(voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]) -> tuple[int, ...]:
-    """The order in which the `others` are chosen to take over, the lowest first."""
-    # Any entry may be under way at a tick, which is a delay of SLOW.
+    """Return the sort key by which a successor is chosen among `others`. The lowest key wins."""
+    # At any tick an entry may be in flight, which is measured as a delay of SLOW.
     is_slow = voter.delay > SLOW and any(_is_slower(voter, each) for each in others.values())
     faults = Faults(
         bool(voter.is_full) or voter.waiting >= LATE,
@@ -105,7 +109,7 @@ def _is_slower(voter: Fitness, other: Fitness) -> bool:
 
 
 def _lacks(voter: Fitness, leader: Fitness) -> tuple[int, int]:
-    """How far the voter is from pulling: in the channels with semi-sync, and in all."""
+    """Count the voter's missing steps towards a login: at semi-sync sources, and at all sources."""
     steps = {}
     for name, own in leader.access.items():
         access = voter.access.get(name, Access.NONE)

@@ -34,9 +34,10 @@ READ_BYTES = 4 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survivor:
-    """The data of a stopped member. `cluster` is the membership at the end of its log.
+    """The stored state of the stopped member that becomes the new cluster.
 
-    `unfinished`: an earlier attempt was interrupted.
+    `cluster` is the membership at the end of its log. `unfinished` is true if an earlier attempt to
+    force a new cluster was interrupted.
     """
 
     identity: Identity
@@ -104,9 +105,9 @@ def _entries(log: LogStore, begin: int) -> Iterator[Entry]:
 
 
 def plan(survivor: Survivor) -> list[Entry]:
-    """The changes that make this member the only voter; none if it already is.
+    """Return the log entries that make this member the only voter, or none if it already is.
 
-    Raises RestartError if it is no longer a member.
+    Raises RestartError if the survivor is no longer a member.
     """
     cluster, index = survivor.cluster, survivor.last_index
     term = max(survivor.hard_state.term, survivor.last_term) + 1
@@ -146,10 +147,10 @@ def perform(
     *,
     cluster_id: int,
 ) -> None:
-    """Take the steps listed above. Blocks.
+    """Turn the survivor into a new cluster by updating its identity, log and database. Blocks.
 
-    `cluster_id` is the new cluster's, unless an interrupted attempt has already chosen one. Raises
-    as `plan`, and the errors of storage; it may be repeated after any of them.
+    `cluster_id` is the new cluster's id, unless an interrupted attempt has already chosen one.
+    Raises the errors of `plan` and of storage, and may be repeated after any of them.
     """
     changes = plan(survivor)
     identity = survivor.identity

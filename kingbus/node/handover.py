@@ -1,7 +1,7 @@
-"""Transfer of leadership: when to hand over unasked, to whom, and waiting until that member leads.
+"""Transfers leadership, on request or when another voter is fitter to lead.
 
-`fitness` decides. The other voters are asked only while the leader has trouble, and before a
-transfer that names nobody.
+The module `fitness` decides who is fitter. The other voters are surveyed only while the leader has
+a problem, and before a transfer that names no target.
 """
 
 from collections import defaultdict
@@ -25,30 +25,32 @@ from kingbus.transport.peer import PeerFacts
 _log = log.get_logger("node")
 
 SURVEY_SECONDS: Final = 0.1, 1.0
-"""The first and the longest pause between surveys while the same trouble lasts."""
+"""The first and the longest pause between surveys of the voters while the same problem lasts."""
 RETRY_SECONDS: Final = 1.0, 60.0
-"""The first and the longest pause before another transfer.
+"""The first and the longest pause before leadership is transferred again.
 
-They apply after one that failed, or went to a member that did not say whether it has space.
+The pause follows a transfer that failed, or whose target did not report whether it has disk space.
 """
 
 
 class Duties(Protocol):
-    """What a leader needs besides its log."""
+    """Reports on everything that a leader needs besides its log, such as disk space and sources."""
 
     def troubles(self) -> set[str]:
-        """A name for each thing that may be wrong with this leader. Called at every tick."""
+        """Return a name for each suspected problem of this leader. Called at every tick."""
         ...
 
     async def survey(self, voters: Collection[int]) -> tuple[Fitness, dict[int, Fitness]]:
-        """The fitness of this member, and of those voters that answer within about a second."""
+        """Return the fitness of this member, and of the voters that answer within about a
+        second.
+        """
         ...
 
 
 class Handover:
-    """Transfers leadership. It only reads from the core.
+    """Transfers leadership to another voter. This class only reads from the Raft core.
 
-    `connection_to` describes the connection to a member.
+    `connection_to` returns the state of the connection to a member.
     """
 
     def __init__(
@@ -74,12 +76,17 @@ class Handover:
         self._tried: set[int] = set()
 
     def begin_leading(self) -> None:
-        """This node has become the leader: what it timed in an earlier term does not count."""
+        """Forget the write delays of earlier terms, because this node has just become the
+        leader.
+        """
         self._delays.clear()
         self._survey_at = 0.0
 
     def tick(self, *, written: int) -> None:
-        """A tick of the leader, whose own disk has the log up to `written`."""
+        """Time the voters' writes, and request a survey if this leader has a problem.
+
+        `written` is the last index on the leader's own disk.
+        """
         driver, raw = self._driver, self._raw
         if len(driver.cluster.voters) < 2:
             return
@@ -130,11 +137,11 @@ class Handover:
         self._retry_at = trio.current_time() + self._retries.next()
 
     async def transfer(self, member_id: int | None = None) -> int:
-        """Transfer leadership to a voter, by default the fittest one; the new leader's id.
+        """Transfer leadership to a voter, by default the fittest, and return the new leader's id.
 
-        Raises TransferError when no voter can take over, or none did within two election timeouts.
-        A voter that is down is not tried, because nothing can be proposed during a transfer. For
-        the same reason a named one that lags is refused, with LaggingVoterError.
+        Raises TransferError if no voter can take over, or none did within two election timeouts. A
+        voter that is down is not tried, because nothing can be proposed during a transfer. For the
+        same reason a named voter that lags is refused, with LaggingVoterError.
         """
         driver = self._driver
         driver.check_leader()
@@ -167,7 +174,7 @@ class Handover:
         return member_id
 
     def _followers(self) -> list[int]:
-        """The other voters that are up."""
+        """Return the ids of the other voters that are up."""
         up = self._peers.active() - {self._driver.member_id}
         return [each for each in self._driver.cluster.voters if each in up]
 
@@ -177,10 +184,10 @@ class Handover:
         return self._with_delays(*await self.duties.survey(self._followers()))
 
     def _own_delay(self) -> float:
-        """The usual write delay of this leader's disk, in seconds.
+        """Return the usual write delay of this leader's disk, in seconds.
 
-        The wait of a single write counts instead if it hangs, and a majority has committed without
-        it.
+        If a single write hangs and a majority has committed without it, that write's wait is
+        returned instead.
         """
         delay, tick = self._delays[self._driver.member_id], self._driver.settings.heartbeat_seconds
         hangs = delay.waiting * tick >= HANGING and self._raw.committed >= delay.index
@@ -189,7 +196,7 @@ class Handover:
     def _with_delays(
         self, own: Fitness, said: Mapping[int, Fitness]
     ) -> tuple[Fitness, dict[int, Fitness]]:
-        """The fitness of this leader and of the voters that are up, with what it has timed."""
+        """Add the measured write delays to the fitness of this leader and of the running voters."""
         tick = self._driver.settings.heartbeat_seconds
         return replace(own, delay=self._own_delay()), {
             each: replace(

@@ -1,7 +1,7 @@
-"""Messages from peers that wait for the node's loop, within limits.
+"""A bounded queue of the Raft messages from peers that wait for the node's loop.
 
 Messages beyond the maximum number are dropped, as on a network. At the maximum of bytes the
-transport stops reading. Must not know what the messages say.
+transport stops reading. This module must not depend on what the messages mean.
 """
 
 from collections import deque
@@ -10,13 +10,15 @@ from kingbus.broadcast import Broadcast
 from kingbus.raft.types import Message
 
 INBOX_MESSAGES_MAX = 4096
-"""As in etcd. When a busy loop gets to older messages, most of them are outdated."""
+"""The most messages that may wait, as in etcd. A longer queue would mostly hold outdated ones."""
 INBOX_BYTES_MAX = 32 << 20
-"""Twice what one leader keeps in flight. Above this, nothing is read from the append lanes."""
+"""Above this many waiting bytes, no more appends are read from peers. The limit is twice what one
+leader keeps in flight.
+"""
 
 
 class Inbox:
-    """A queue of messages, and the wait for room in it."""
+    """A bounded queue of Raft messages, with a way to wait for free space."""
 
     def __init__(self) -> None:
         self._messages: deque[Message] = deque()
@@ -27,7 +29,7 @@ class Inbox:
         return len(self._messages)
 
     def put(self, message: Message) -> bool:
-        """False if there are too many and the message was dropped."""
+        """Queue a message. Return False if the queue is full and the message was dropped."""
         if len(self._messages) >= INBOX_MESSAGES_MAX:
             return False
         self._messages.append(message)
@@ -38,7 +40,7 @@ class Inbox:
         return True
 
     def take(self) -> deque[Message]:
-        """All waiting messages, oldest first."""
+        """Remove and return all waiting messages, oldest first."""
         messages, self._messages = self._messages, deque()
         self._bytes = 0
         if messages:
@@ -46,6 +48,6 @@ class Inbox:
         return messages
 
     async def wait_room(self) -> None:
-        """Wait while it holds too many bytes."""
+        """Wait until the queue holds at most INBOX_BYTES_MAX bytes."""
         while self._bytes > INBOX_BYTES_MAX:
             await self._room.wait()

@@ -17,14 +17,14 @@ from kingbus.raft.types import Message
 SLICE_ENTRIES: Final = 512
 """A longer append is taken in parts, because it could fill several small segments."""
 RECORD_BYTES: Final = 128
-"""At most what the log adds to an entry."""
+"""An upper bound on the bytes that the log's record format adds to each entry."""
 
 
 class Intake:
-    """The appends that wait, all of one leader and without a gap.
+    """A queue of delayed appends, all from one leader and without a gap.
 
-    `backlog` returns how many committed entries are not applied yet, `written` the last index on
-    the disk.
+    `backlog` returns how many committed entries are not applied yet. `written` returns the last
+    index on the disk.
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class Intake:
     ) -> None:
         self.waiting: deque[Message] = deque()
         self.must_wait: Callable[[int], bool] = lambda _size: False
-        """Whether so many more bytes have to wait for space that this member is about to free."""
+        """Returns whether an append of that size must wait for space that is about to be freed."""
         self._backlog = backlog
         self._written = written
         self._is_learner = is_learner
@@ -44,7 +44,7 @@ class Intake:
         self._unwritten_bytes = 0
 
     def put(self, message: Message) -> bool:
-        """Take an append of the present leader; False if the core should get it at once."""
+        """Queue an append of the current leader. Return False if the core should get it at once."""
         waiting, entries = self.waiting, message.entries
         if waiting and message.index != waiting[-1].entries[-1].index:
             self.clear()  # the leader has begun anew, or something was lost
@@ -61,14 +61,15 @@ class Intake:
         return True
 
     def take(self, last_index: Callable[[], int]) -> Iterator[Message]:
-        """Yield the appends that may be stored now.
+        """Yield the delayed appends that may be stored now.
 
-        `last_index` is that of the core, which gets each in turn.
+        The caller passes each append to the Raft core, whose last index `last_index` returns.
         """
         unwritten, written = self._unwritten, self._written()
         while unwritten and min(unwritten[0][0], last_index()) <= written:
             self._unwritten_bytes -= unwritten.popleft()[1]
-        # Leaders of earlier versions promote a learner by what it has stored.
+        # Keep a learner from storing far more than it has applied, because leaders of earlier
+        # versions promote a learner by what it has stored.
         while self.waiting and not (self._backlog() > 2 * SLICE_ENTRIES and self._is_learner()):
             entries = self.waiting[0].entries
             size = sum(len(entry.data) for entry in entries) + RECORD_BYTES * len(entries)
@@ -79,5 +80,5 @@ class Intake:
             yield self.waiting.popleft()
 
     def clear(self) -> None:
-        """Drop what waits, as a network might."""
+        """Drop all delayed appends. That is safe, because a network might lose them too."""
         self.waiting.clear()

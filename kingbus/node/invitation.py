@@ -38,7 +38,10 @@ _PEEK_BYTES: Final = 4096  # more than the first message of TLS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Invitation:
-    """The cluster has `name` at `peer_url`; the member `sender` answers at `sender_url`."""
+    """A message that tells an empty node that a cluster has a member `name` at `peer_url`.
+
+    The member `sender`, which sent the message, answers at `sender_url`.
+    """
 
     name: str
     peer_url: str
@@ -61,7 +64,7 @@ class Invitation:
 
     @property
     def members(self) -> tuple[tuple[str, tuple[str, ...]], ...]:
-        """Both members, in the form of initial-cluster."""
+        """The invited member and the sender, in the form of initial-cluster."""
         return (self.name, (self.peer_url,)), (self.sender, (self.sender_url,))
 
 
@@ -71,10 +74,10 @@ async def invite_absent(
     connected: Callable[[], Collection[int]],
     dial: Dial,
 ) -> None:
-    """Invite the members that are not connected, until cancelled.
+    """Send invitations to the members that are not connected, until cancelled.
 
-    Every member does, because a cluster without a leader must not get a second one beside it
-    either.
+    Every member sends them, not only the leader: even while a cluster has no leader, an empty node
+    must not start a second cluster.
     """
     calling: set[int] = set()
 
@@ -102,7 +105,7 @@ async def invite_absent(
 
 
 class Visitors:
-    """Who dials the peer port of a node that is not a member yet; `name` is the node's."""
+    """Observes who connects to the peer port of the node `name`, which is not a member yet."""
 
     def __init__(self, name: str, security: Security) -> None:
         self._name = name
@@ -114,10 +117,11 @@ class Visitors:
 
     @property
     def include_a_member(self) -> bool:
-        """Whether a member of a cluster looks for this node. Those of 0.2.0 do not invite.
+        """Whether a cluster member has tried to reach this node. Members of 0.2.0 do not invite.
 
-        One that requires certificates sends no hello either, but asks for the cluster's certificate
-        again and again. A single such connection may be that of a stranger who is slow.
+        A member that requires certificates sends no hello either, but asks for the cluster's
+        certificate repeatedly. A single such connection does not count, because it may come from a
+        slow stranger.
         """
         has_dialled = self._has_members_hello or len(self._without_hello) > 1
         return has_dialled and not self._is_for_another

@@ -17,32 +17,36 @@ from kingbus.node.errors import NodeError
 CAUGHT_UP_SECONDS: Final = 1.0
 """A voter has caught up once it gets everything committed within this time."""
 BEHIND_SECONDS: Final = 5.0
-"""It has fallen behind once that takes longer than this. The margin keeps it from flapping under
-load. It is the only limit for a learner, for which no commit waits."""
+"""A member counts as behind once applying a commit takes longer than this. The margin over
+CAUGHT_UP_SECONDS prevents flapping under load. For a learner, which no commit waits for, this is
+the only limit.
+"""
 EVIDENCE_SECONDS: Final = 10.0
-"""After so long without an answer from a leader, anything may have been committed."""
+"""After this long without an answer from a leader, a member no longer counts as caught up."""
 FAR_ENTRIES: Final = 2048
 """A member with more entries to apply is catching up. This many take a third of a second."""
 ASK_SECONDS: Final = 2.0
 ASK_AGAIN_SECONDS: Final = 0.1
-"""The pause between questions to the leader while this member has not caught up."""
+"""The pause between requests for the leader's commit index while this member is behind."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lag:
-    """This member has lacked something committed for at least `seconds`."""
+    """How far this member is behind. It has lacked a committed entry for at least `seconds`."""
 
     has_caught_up: bool = True
     seconds: float = 0.0
 
     @property
     def is_long(self) -> bool:
-        """Whether it is known to be behind, and does not just lack evidence."""
+        """Whether the member is known to be behind, as opposed to merely having no news of a
+        leader.
+        """
         return self.seconds > BEHIND_SECONDS
 
 
 class Evidence:
-    """What the leader's answers show. Pure."""
+    """Computes the lag from when the leader reported a commit index and when it was applied."""
 
     def __init__(self) -> None:
         self._had_caught_up = False
@@ -50,19 +54,19 @@ class Evidence:
         self._since = 0.0
 
     def told(self, now: float) -> None:
-        """The leader has told its commit index."""
+        """Record that the leader has reported its commit index."""
         self._had_caught_up = self.lag(now).has_caught_up
         self._is_waiting, self._since = True, now
 
     def reached(self, now: float, *, is_learner: bool = False) -> None:
-        """That index is applied here."""
+        """Record that this member has applied the commit index that the leader last reported."""
         lag = self.lag(now)
         limit = BEHIND_SECONDS if lag.has_caught_up or is_learner else CAUGHT_UP_SECONDS
         self._had_caught_up = lag.seconds <= limit
         self._is_waiting, self._since = False, now
 
     def lag(self, now: float) -> Lag:
-        """The verdict at this time."""
+        """Return the member's lag at the time `now`."""
         passed = now - self._since
         limit = BEHIND_SECONDS if self._is_waiting else EVIDENCE_SECONDS
         return Lag(
@@ -72,7 +76,10 @@ class Evidence:
 
 
 class LagWatch:
-    """Collects the evidence; `run` it beside the node, whose methods it is given."""
+    """Measures this member's lag by asking the leader for its commit index.
+
+    Start `run` beside the Raft driver, whose methods are passed to the constructor.
+    """
 
     def __init__(
         self,
@@ -88,21 +95,23 @@ class LagWatch:
         self._is_learner = is_learner
         self._evidence = Evidence()
         self.was_answered = False
-        """Whether a leader has told its commit index since the start."""
+        """Whether a leader has reported its commit index since this node started."""
         self.told = 0
-        """The last such index."""
+        """The last commit index that a leader reported."""
         self.missed = 0
-        """The last one that was told while this member had not caught up."""
+        """The last commit index that a leader reported while this member had not caught up."""
 
     def now(self) -> Lag:
-        """The present lag. A leader has everything that is committed."""
+        """Return the current lag. A leader never lags, because it has every committed entry."""
         return Lag() if self._leads() else self._evidence.lag(trio.current_time())
 
     async def run(self) -> None:
-        """Ask again and again, until cancelled."""
+        """Ask for the leader's commit index and time how long applying it takes, until
+        cancelled.
+        """
         while True:
             try:
-                # A leader keeps its evidence fresh too, to stay ready when it hands over.
+                # A leader updates its measurement too, so that it is still ready after a handover.
                 index = 0 if self._leads() else await self._read_index()
             except NodeError:
                 await trio.sleep(ASK_AGAIN_SECONDS)

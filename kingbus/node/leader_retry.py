@@ -1,4 +1,4 @@
-"""What `membership` and `handover` need from the node, and how they retry."""
+"""Retries operations of the leader, and declares what `membership` and `handover` need of it."""
 
 from collections.abc import Callable
 from typing import Protocol, TypeVar
@@ -65,11 +65,11 @@ class LeaderRetry:
         self._peers = peers
 
     async def until_possible(self, attempt: Callable[[], _T]) -> _T:
-        """The result of `attempt`, which is retried while it fails for a temporary reason.
+        """Call `attempt` and return its result, retrying while it fails for a temporary reason.
 
         Such reasons are another change or transfer in progress, a voter that is catching up, and a
         new leader that has not listened long enough to know who is up. Gives up after two election
-        timeouts, as requests do that wait for a leader.
+        timeouts, like requests that wait for a leader.
         """
         driver = self._driver
         with trio.move_on_after(2 * driver.settings.election_seconds):
@@ -80,7 +80,7 @@ class LeaderRetry:
                 except (MembershipBusyError, JointConfigurationError):
                     pass
                 except LaggingVoterError:
-                    pass  # it may need only a moment
+                    pass  # the voter may catch up in a moment
                 except (UnhealthyClusterError, NotCaughtUpError, TransferError):
                     if self._peers.can_judge:
                         raise

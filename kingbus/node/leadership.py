@@ -26,7 +26,7 @@ class Leadership:
         return self._term
 
     def set(self, term: int) -> None:
-        """Set by the node: the term that it leads in, or 0."""
+        """Record the term in which this node leads, or 0 if it does not. Called by the driver."""
         if term != self._term:
             self._term = term
             self._changed.notify()

@@ -33,7 +33,7 @@ class AppliedBatch:
 
 
 class StateMachine(Protocol):
-    """What committed entries act on."""
+    """The state machine to which committed entries are applied."""
 
     @property
     def applied_index(self) -> int:
@@ -49,7 +49,7 @@ class StateMachine(Protocol):
 
     @property
     def has_postponed(self) -> bool:
-        """Whether `apply` left work for later turns, to keep the event loop responsive."""
+        """Whether `apply` has postponed work, to keep the event loop responsive."""
         ...
 
     def do_postponed(self) -> None:
@@ -61,24 +61,24 @@ class SteadyMachine(Protocol):
     """The state machine's part of the steady path."""
 
     def apply_steady(self, entry: Entry) -> bool:
-        """Apply the next entry in memory; False, and nothing has changed, if it is unusual."""
+        """Apply the next entry in memory. Return False, with nothing changed, if it is unusual."""
         ...
 
     def serve_steady(self) -> None:
-        """Give the readers what `apply_steady` has applied."""
+        """Send the entries that `apply_steady` has applied to the waiting readers."""
         ...
 
     def flush(self) -> None:
-        """Write what `apply_steady` has deferred; called once a tick."""
+        """Write the changes that `apply_steady` has deferred. Called once per tick."""
         ...
 
     def has_readers(self) -> bool:
-        """Whether anybody waits for entries to be applied here."""
+        """Return whether any reader is waiting for entries to be applied on this node."""
         ...
 
 
 class NodeTransport(Protocol):
-    """What the node asks of the transport."""
+    """The methods of the transport that the Raft driver uses."""
 
     def send(self, messages: Sequence[Message]) -> None: ...
     def send_one(self, message: Message) -> None: ...
@@ -90,16 +90,18 @@ class Room(Protocol):
     """Waits for free disk space. Without this object a full disk ends the node."""
 
     async def for_log(self, error: NoRoomError) -> None:
-        """A write of the log found no space and changed nothing; return when to retry it."""
+        """Wait until a log write that failed for lack of space, changing nothing, may be
+        retried.
+        """
         ...
 
     @property
     def takes_state(self) -> bool:
-        """Whether `for_state` would return at once."""
+        """Whether the applied state can be written now, so that `for_state` would not wait."""
         ...
 
     async def for_state(self) -> None:
-        """Return when what was applied can be written."""
+        """Wait until the disk has space to write the applied state."""
         ...
 
 
@@ -118,23 +120,23 @@ class Log(Storage, Protocol):
         ...
 
     def write_steady(self, entry: Entry, hard_state: HardState) -> None:
-        """Like `write`, for one entry at the end of the log."""
+        """Make one entry at the end of the log durable, like `write`."""
         ...
 
     def publish_steady(self, entry: Entry, hard_state: HardState) -> None:
-        """Like `publish`, after `write_steady`."""
+        """Make the entry of `write_steady` visible to readers, like `publish`."""
         ...
 
     def note_idle(self) -> bool:
-        """Nothing was written for a second. Blocks; never called during a `write`."""
+        """Mark the log's end after a second without writes. Blocks; never called during `write`."""
         ...
 
     def note_applied(self, index: int) -> None:
-        """Entries up to this one are applied, so fewer of them need to stay in memory."""
+        """Record that entries up to `index` are applied, so that fewer need to stay in memory."""
         ...
 
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
-        """The membership as applied, and the index of the change that made it."""
+        """Record the applied membership, and the index of the change that produced it."""
         ...
 
     def set_snapshot_source(self, source: Callable[[], Snapshot]) -> None:
@@ -160,9 +162,9 @@ class Snapshots(Protocol):
         ...
 
     def make(self) -> tuple[int, bytes]:
-        """The index before the first entry needed, and the machine's state at that index.
+        """Return the index before the first entry that is needed, and the state at that index.
 
-        Raises SnapshotTemporarilyUnavailableError while it is not known.
+        Raises SnapshotTemporarilyUnavailableError while that state is not known.
         """
         ...
 
@@ -184,7 +186,7 @@ class Snapshots(Protocol):
 
 
 class Writer(Protocol):
-    """Runs one write at a time, for which the event loop waits, but only for a moment."""
+    """Runs one log write at a time in a thread, while the event loop waits briefly for it."""
 
     seconds: float
     """How long the last write took."""
@@ -192,11 +194,11 @@ class Writer(Protocol):
     def run(
         self, write: Callable[[Entry, HardState], None], entry: Entry, hard_state: HardState
     ) -> bool:
-        """Whether the write has succeeded by now. If not, `finish` has to follow."""
+        """Start the write, and return whether it succeeded in time. If not, call `finish` later."""
         ...
 
     def when_ended(self, callback: Callable[[], None]) -> None:
-        """After a `run` without success: call this from the event loop once the write has ended."""
+        """Call `callback` on the event loop when the write of an unsuccessful `run` has ended."""
         ...
 
     def finish(self) -> Exception | None:
@@ -206,7 +208,7 @@ class Writer(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Steady:
-    """What the steady path needs besides the general one."""
+    """The objects that only the steady path needs, the fast path for single small entries."""
 
     machine: SteadyMachine
     writer: Writer

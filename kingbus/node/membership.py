@@ -37,7 +37,7 @@ _log = get_logger("node")
 
 
 class Membership:
-    """Makes one change at a time. Only reads from the core."""
+    """Makes one membership change at a time. This class only reads from the Raft core."""
 
     def __init__(
         self, *, driver: Driver, raw: RawNode, peers: Peers, retry: LeaderRetry, handover: Handover
@@ -123,7 +123,7 @@ class Membership:
         await self._change(change)
 
     async def check_removal(self, member_id: int) -> None:
-        """Raise as `add` if this member may not be removed now."""
+        """Raise the same errors as `add` if this member may not be removed now."""
         await self._retry.until_possible(lambda: self._check(self._removal(member_id)))
 
     def _removal(self, member_id: int) -> MemberChange:

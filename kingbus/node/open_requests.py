@@ -1,8 +1,9 @@
-"""The requests that the core sends only once: for a vote, and to take over leadership.
+"""Repeats the requests that the Raft core sends only once: for a vote, and to take over leadership.
 
-A connection that is reopened loses what is in flight. If such a request or its answer were lost,
-the cluster would be without a leader, or without writes, for an election timeout. Repeating is
-safe, because Raft tolerates duplicated messages.
+A connection that is reopened loses the messages in flight. If such a request or its answer were
+lost, the cluster would be without a leader, or without writes, for an election timeout. Repeating
+is safe, because Raft tolerates duplicated messages.
+
 Pre-votes are not repeated: members whose leases end together would then split the vote.
 """
 
@@ -14,18 +15,21 @@ REPEATED = frozenset((MessageType.VOTE, MessageType.TIMEOUT_NOW))
 
 
 class OpenRequests:
-    """The last such request to each member, while it matters. Only reads from the core."""
+    """Remembers the last vote or transfer request to each member, so that it can be repeated.
+
+    This class only reads from the Raft core.
+    """
 
     def __init__(self, raw: RawNode) -> None:
         self._raw = raw
         self._sent: dict[int, Message] = {}
 
     def sent(self, request: Message) -> None:
-        """The core has sent a message of a type in REPEATED."""
+        """Remember a message that the core has sent, whose type is in REPEATED."""
         self._sent[request.to] = request
 
     def answered(self, response: Message) -> None:
-        """A member has granted or refused its vote."""
+        """Forget the vote request to a member that has granted or refused its vote."""
         request = self._sent.get(response.from_)
         if request is None or request.type is not MessageType.VOTE:
             return
@@ -33,7 +37,7 @@ class OpenRequests:
             del self._sent[response.from_]
 
     def to_repeat(self) -> list[Message]:
-        """The requests whose election or transfer is still in progress."""
+        """Return the requests whose election or transfer is still in progress."""
         self._sent = {to: each for to, each in self._sent.items() if self._is_open(each)}
         return list(self._sent.values())
 

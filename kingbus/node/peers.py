@@ -1,7 +1,7 @@
-"""What this node knows of its peers: who is up, and who has caught up.
+"""Tracks which peers are up, and which have caught up.
 
-A new leader must listen for an election timeout before it knows. Must not know what is decided with
-this.
+A new leader must listen for an election timeout before it can tell. This module must not depend on
+the decisions that are made from this information.
 """
 
 from collections import deque
@@ -23,11 +23,12 @@ _SENT_WITHOUT_A_LOG = frozenset(
         MessageType.TRANSFER_LEADER,
     )
 )
-"""These promise nothing, so a new member may send them before its first write is durable."""
+"""The message types that promise nothing, so a new member may send them before it has a log."""
 
 LACKING_BYTES_MAX = 32 << 20
-"""A peer that lacks more has not caught up, however recently it was written. This is twice what is
-in flight to a healthy one at full load."""
+"""A peer that lacks more bytes than this has not caught up, however recent they are. The limit is
+twice what is in flight to a healthy peer at full load.
+"""
 BACKLOG_ENTRIES_MAX = 128
 """A follower with more entries than this to apply says so when it answers a heartbeat.
 
@@ -58,35 +59,38 @@ class Peers:
         self._next_to_apply: dict[int, int] = {}
         self._commits: deque[int] = deque(maxlen=settings.election_ticks + 1)
         self._marks: deque[int] = deque(maxlen=LACKING_BYTES_MAX // _MARK_BYTES + 1)
-        """The applied index after each megabyte."""
+        """The applied index after each of the most recent megabytes of entries."""
         self._unmarked_bytes = 0
         self._last_answer = (0, 0, 0)  # term, index, and the commit index at that time
 
     # Called by the node
 
     def arrived(self, message: Message) -> None:
-        """A message was queued for the loop."""
+        """Record that a peer's message was queued for the driver's loop."""
         self._ever_heard.add(message.from_)
         if message.type not in _SENT_WITHOUT_A_LOG:
             self._took_part.add(message.from_)
 
     def heard(self, member_id: int, now: float) -> None:
-        """The node processes a message from this member."""
+        """Record the time at which the driver processes a message from this member."""
         self._heard[member_id] = now
 
     def acknowledged(self, member_id: int, term: int, index: int) -> None:
-        """The member acknowledged its log up to `index` while this node led in `term`."""
+        """Record that the member acknowledged its log up to `index` while this node led in
+        `term`.
+        """
         if member_id not in self._acknowledged or self._acknowledged[member_id] < (term, index):
             self._acknowledged[member_id] = term, index
 
     def answered_heartbeat(self, answer: Message) -> None:
-        """Note the sender's backlog, or that it has none."""
+        """Record the backlog of unapplied entries that a heartbeat's answer reports, if any."""
         self._next_to_apply[answer.from_] = answer.index
 
     def is_news(self, acknowledgement: Message, committed: int) -> bool:
-        """Note an acknowledgement of this node; False if it only answers a new commit index.
+        """Record an acknowledgement by this node, and return whether it needs to be sent.
 
-        A leader that has lost the first one asks again after its next heartbeat, and is answered.
+        A repeated acknowledgement that only answers a new commit index is not needed. A leader that
+        has lost the original asks again after its next heartbeat, and is answered.
         """
         term, index, committed_then = self._last_answer
         self._last_answer = acknowledgement.term, acknowledgement.index, committed
@@ -94,46 +98,48 @@ class Peers:
         return not is_repeated or committed_then == committed
 
     def tick(self) -> None:
-        """The core has made a tick."""
+        """Record the commit index at this tick, against which the peers' lag is judged."""
         self._commits.append(self._raw.committed)
 
     def applied(self, index: int, size: int) -> None:
-        """Entries of `size` bytes in all were applied, up to `index`."""
+        """Record that entries of `size` bytes in total were applied, up to `index`."""
         self._unmarked_bytes += size
         if self._unmarked_bytes >= _MARK_BYTES:
             marks, self._unmarked_bytes = divmod(self._unmarked_bytes, _MARK_BYTES)
             self._marks.extend([index] * marks)
 
     def begin_leading(self) -> None:
-        """This node has become the leader: commit indexes noted as a follower do not count."""
+        """Forget the commit indexes recorded as a follower, because this node now leads."""
         self._commits.clear()
 
     # Queries
 
     def was_heard(self, member_id: int) -> bool:
-        """Whether this member has sent Raft messages since this node started."""
+        """Return whether the member has sent any Raft message since this node started."""
         return member_id in self._ever_heard
 
     def took_part(self, member_id: int) -> bool:
-        """Whether one of these messages shows that the member has a log on its disk."""
+        """Return whether the member has sent a message that shows that it has a log on its disk."""
         return member_id in self._took_part
 
     def acknowledgement(self, member_id: int) -> tuple[int, int]:
-        """The newest term and index that it acknowledged to this node as leader."""
+        """Return the newest term and index that the member acknowledged to this node as leader."""
         return self._acknowledged.get(member_id, (0, 0))
 
     def silent_seconds(self, member_id: int) -> float | None:
-        """The time since this member was last heard from; None if never since this node started."""
+        """Return the seconds since the member's last message, or None if it has sent none yet."""
         heard = self._heard.get(member_id)
         return None if heard is None else trio.current_time() - heard
 
     def has_ended(self, member_id: int) -> bool:
-        """Whether the member's process is known to have ended."""
+        """Return whether the member's process is known to have ended."""
         connection = self._connection_to(member_id)
         return connection is not None and connection.is_down
 
     def active(self) -> set[int]:
-        """This member, and those heard from within an election timeout that have not ended."""
+        """Return this member's id, and those of live peers heard from within an election
+        timeout.
+        """
         since = trio.current_time() - self._settings.election_seconds
         heard = (who for who, when in self._heard.items() if when >= since)
         return {self._member_id, *(who for who in heard if not self.has_ended(who))}
@@ -144,15 +150,17 @@ class Peers:
         return len(self._commits) == self._commits.maxlen
 
     def has_caught_up(self, member_id: int) -> bool:
-        """Whether a peer is up, and known not to lag."""
+        """Return whether a peer is up, and is known not to lag."""
         progress = self._raw.progress(member_id)
         if progress is None or member_id not in self.active():
             return False
         return self.can_judge and not self.lags(member_id)
 
     def lags(self, member_id: int) -> bool:
-        """Whether a peer has yet to store or apply what was committed an election timeout ago
-        (thesis, 4.2.1), or more than LACKING_BYTES_MAX. Only the leader knows.
+        """Return whether a peer is behind in storing or applying entries. Only the leader knows.
+
+        A peer lags if it lacks entries that were committed an election timeout ago (Raft thesis,
+        4.2.1), or more than LACKING_BYTES_MAX.
         """
         progress = self._raw.progress(member_id)
         if progress is None or member_id == self._member_id:
@@ -160,7 +168,9 @@ class Peers:
         return self._is_old(progress.match) or self.applies_late(member_id)
 
     def applies_late(self, member_id: int) -> bool:
-        """Whether it lags in applying, so that it could not take over at once."""
+        """Return whether a peer lags in applying entries, so that it could not take over at
+        once.
+        """
         index = self._next_to_apply.get(member_id, 0)
         return index > 0 and self._is_old(index - 1)
 

@@ -103,19 +103,20 @@ _HEARTBEAT_RESP = MessageType.HEARTBEAT_RESP
 LATE_SECONDS = 10.0
 """Late heartbeats are logged at most this often."""
 CATCH_UP_TICKS_PART = 2
-"""After a stall, at most this fraction of the election ticks is made up for at once."""
+"""After a stall, at most the election ticks divided by this number are made up for at once."""
 
 
 class RaftDriver:
-    """One member of the cluster.
+    """Drives the Raft core of one cluster member: ticks, messages, log writes and applying.
 
-    `cluster` is the membership as applied by the state machine. `bootstrap` are the initial members
-    of a new cluster, given only with an empty log. `foreseen` is the membership that a joining node
-    received; it is used until the log has caught up with it. `runner` runs a blocking call in a
-    thread. Without `snapshots` the log is never cut, and no snapshot is sent or accepted.
-    Without `room` a full disk ends the node. Without `steady` there is only the general path.
-    `weigh` gives the size that an entry counts as when it is applied. Raises RestartError when the
-    log and the state machine do not match.
+    `cluster` is the membership as applied by the state machine. `bootstrap` lists the initial
+    members of a new cluster, and is given only with an empty log. `foreseen` is the membership that
+    a joining node received, and is used until the log has caught up with it. `runner` runs a
+    blocking call in a thread. `weigh` returns the size that an entry counts as when it is applied.
+
+    Without `snapshots` the log is never cut, and no snapshot is sent or accepted. Without `room` a
+    full disk ends the node. Without `steady` every entry takes the general path. Raises
+    RestartError if the log and the state machine do not match.
     """
 
     def __init__(
@@ -207,7 +208,7 @@ class RaftDriver:
         self._seen: tuple[Role, int, int] = (Role.FOLLOWER, 0, 0)
         self._succession = Succession(member_id)
         self._open_requests = OpenRequests(self._raw)
-        self._change_index = 0  # of the last membership change proposed here
+        self._change_index = 0  # the index of the last membership change proposed here
         self._next_tick = 0.0
         self._ticks = 0
         self._late_logged = float("-inf")
@@ -258,7 +259,7 @@ class RaftDriver:
             )
         self._go_by_cluster()
 
-    # Running
+    # --- running ---
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -281,7 +282,9 @@ class RaftDriver:
         return self._removed
 
     async def _guard(self, task: Callable[[], Awaitable[None]]) -> None:
-        """Keep the first error, so that `run` raises it instead of an exception group."""
+        """Run `task` and record its error, so that `run` raises that instead of an exception
+        group.
+        """
         try:
             await task()
         except Exception as error:  # noqa: BLE001  # whatever it is, it ends the node
@@ -344,11 +347,14 @@ class RaftDriver:
                 steady.release()
 
     def _reopen(self) -> bool:
-        """Do the turn of a loop that was woken and has not run yet; whether that was all."""
+        """Run the loop's pending iteration right now, and return whether the steady path is open.
+
+        This applies if the loop was woken and has not run yet.
+        """
         assert self._steady is not None
         if not self._is_resting or self._failure is not None or self._removed is not None:
             return False
-        self._is_resting = False  # until the loop has had its own turn
+        self._is_resting = False  # until the loop's own task has run
         try:
             self._turn()
             self._open()
@@ -357,7 +363,7 @@ class RaftDriver:
         return self._steady.is_open
 
     def _round(self) -> None:
-        """Do what the core asks for."""
+        """Process all output of the Raft core: messages, log writes and committed entries."""
         while self._raw.has_ready():
             self._observe()  # leader tasks stop before a message to a new leader is sent
             self._handle(self._raw.ready())
@@ -414,12 +420,13 @@ class RaftDriver:
     def _take_waiting(self) -> None:
         first = self.intake.waiting[0]
         if not self._is_leaders_append(first) or first.from_ not in self.peers.active():
-            self.intake.clear()  # they would pass for signs of life, and delay the election
+            # stale appends would look like a live leader and delay the election
+            self.intake.clear()
         for message in self.intake.take(lambda: self._raw.last_index):
             self._step(message)
 
     def _take_messages(self) -> deque[Message]:
-        """The inbox, after the held appends of the steady path unless it can still take them."""
+        """Take the messages from the inbox, preceded by appends that the steady path gives up."""
         messages, steady = self._inbox.take(), self._steady
         if steady is not None and steady.held and (messages or steady.is_refused):
             messages.extendleft(reversed(steady.held))
@@ -479,9 +486,10 @@ class RaftDriver:
             self.membership.promote_who_caught_up()
 
     def _note_reconnections(self) -> None:
-        """Note which receivers of a snapshot have reconnected.
+        """Detect receivers of a snapshot that have reconnected, so that the snapshot is sent again.
 
-        The acknowledgement of a snapshot is sent once, and may have ended with a connection.
+        A snapshot is acknowledged only once, and that message may have been lost with the
+        connection.
         """
         for member_id in self._sent_snapshots.receivers:
             connection = self._transport.facts(member_id)
@@ -541,11 +549,12 @@ class RaftDriver:
         self._progressed.notify()
 
     def _withdraw(self, error: ProposalLostError) -> None:
-        # The flag first: a task woken by its lost proposal must not see this node as the leader.
+        # Clear the leadership first: a task woken by its lost proposal must not see this node as
+        # the leader.
         self.leadership.set(0)
         self._proposals.fail_all(error)
 
-    # Called by the append task
+    # --- called by the append task ---
 
     async def _install(self, snapshot: Snapshot, write: Callable[[], Awaitable[None]]) -> None:
         cluster = await self._compaction.install(snapshot, write, applied=self._applied)
@@ -571,7 +580,7 @@ class RaftDriver:
             return True
         return self.peers.is_news(response, self._raw.committed)
 
-    # Called by the apply task
+    # --- called by the apply task ---
 
     def _apply(self, entries: Sequence[Entry]) -> None:
         assert entries[0].index == self._applied + 1, (entries[0].index, self._applied)
@@ -595,7 +604,8 @@ class RaftDriver:
                 errors[entry.index] = refusal
             changes.append((entry.index, change))
             members[entry.index] = cluster.to_record()
-        # The machine first, because a change takes effect only once the database has it.
+        # Apply to the state machine first, because a membership change takes effect only once the
+        # database has it.
         self._machine.apply(AppliedBatch(entries=entries, members=members))
         self._applied = entries[-1].index
         for index, change in changes:
@@ -632,7 +642,7 @@ class RaftDriver:
     # Called by the transport (transport.TransportEvents)
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Take messages from a peer; those beyond the limit are dropped, as on a network."""
+        """Receive messages from a peer. Messages beyond the inbox's limit are dropped."""
         steady = None if self.gate.is_engaged else self._steady
         if messages[1:] and sum(1 for message in messages if message.entries) > 1:
             steady = None  # a follower that is behind catches up with one sync, not one for each
@@ -658,24 +668,28 @@ class RaftDriver:
         await self._inbox.wait_room()
 
     def report_unreachable(self, member_id: int) -> None:
-        """An append to this member was lost."""
+        """Record that an append to this member was lost, so that the core probes the member
+        again.
+        """
         self._unreachable.add(member_id)
         self._wake()
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """Whether a snapshot was sent. Only the receiver's answer shows that it arrived."""
+        """Record a snapshot that was not sent. Success is ignored: only an answer proves
+        arrival.
+        """
         if not ok:
             self._sent_snapshots.lost(member_id)
             self._wake()
 
     def removed_by_peer(self, member_id: int) -> None:
-        """A member of this cluster says that this one was removed."""
+        """Stop this node, because the peer `member_id` reports that it was removed."""
         self._end_removed(member_id)
 
     # Proposing
 
     def propose_steady(self, data: bytes, settled: Settled) -> Proposal | None:
-        """Append an entry as leader; None, and nothing has changed, if anything is unusual."""
+        """Append an entry by the steady path. Return None, with nothing changed, if it cannot."""
         return None if self._steady is None else self._steady.propose(data, settled)
 
     def propose_now(
@@ -707,7 +721,7 @@ class RaftDriver:
     async def propose(
         self, data: bytes, *, checksum: int | None = None, settled: Settled | None = None
     ) -> Proposal:
-        """Like `propose_now`, but waits while that raises ProposalDroppedError."""
+        """Append an entry like `propose_now`, but wait instead of raising ProposalDroppedError."""
         if self._proposals:
             await trio.lowlevel.checkpoint()
         else:
@@ -722,7 +736,7 @@ class RaftDriver:
         held = self._raw.uncommitted_size
         return not held or not size or held + size <= self.settings.uncommitted_bytes_max
 
-    # For membership changes and handovers (driver.Driver)
+    # --- for membership changes and handovers (leader_retry.Driver) ---
 
     def check_leader(self) -> None:
         """Raise NotLeaderError unless this node leads."""
@@ -774,7 +788,7 @@ class RaftDriver:
 
     @property
     def known_commit(self) -> int:
-        """The highest index that is known to be committed; the log here may end before it."""
+        """The highest index that is known to be committed. This node's log may end before it."""
         return max(self._raw.committed, self.gate.committed, self.lag.told)
 
     @property
@@ -789,12 +803,14 @@ class RaftDriver:
 
     @property
     def writing_seconds(self) -> float:
-        """For how long the log has been waiting for the disk; 0 if it is not."""
+        """For how many seconds the current log write has been running; 0 if there is none."""
         return self._append.writing_seconds
 
     @property
     def write_seconds(self) -> float:
-        """How long the latest write has taken, so far; without the event loop's own wait for it."""
+        """The duration so far of the latest write, or 0 if the event loop waited for it in
+        place.
+        """
         return self._append.write_seconds
 
     async def wait_applied(self, index: int) -> None:
@@ -803,15 +819,16 @@ class RaftDriver:
             await self._progressed.wait()
 
     async def read_index(self) -> int:
-        """An index for linearizable reads: a node that has applied it sees all earlier commits.
+        """Return an index for linearizable reads: a node that has applied it sees all earlier
+        commits.
 
-        A majority confirms it. Raises NoLeaderError when no leader answers within two election
+        A majority confirms the index. Raises NoLeaderError if no leader answers within two election
         timeouts.
         """
         return await self._reads.index()
 
     def status(self) -> NodeStatus:
-        """What this node knows now."""
+        """Return this node's current Raft status, including its view of the peers."""
         raw = self._raw
         leads = raw.role is Role.LEADER
         peers = {}
@@ -841,14 +858,15 @@ class RaftDriver:
     def is_behind_members(self) -> bool:
         """Whether the log is behind the membership that this node received when it joined.
 
-        If so, what the log says may be long outdated.
+        If so, the applied state may be long outdated.
         """
         return self._foreseen is not None or self._applied < self._cluster.index
 
     @property
     def role(self) -> str:
-        """leader, follower, candidate or learner."""
-        # A node that joined gets its configuration from the first entries, but received it earlier.
+        """This member's role: "leader", "follower", "candidate" or "learner"."""
+        # A node that joined learns its Raft configuration only from the log, so use the membership
+        # that it received at the join until then.
         own = self._foreseen.get(self.member_id) if self._foreseen is not None else None
         if self._raw.is_learner or (own is not None and own.learner):
             return "learner"

@@ -27,9 +27,10 @@ class _Read:
 
 
 class Reads:
-    """Read index requests. `progressed` signals a new leader.
+    """Tracks the read index requests in progress.
 
-    `wake` makes the node process the core's output.
+    `progressed` signals that there may be a new leader. `wake` makes the driver process the core's
+    output.
     """
 
     def __init__(
@@ -51,14 +52,14 @@ class Reads:
         self._number = random.getrandbits(63)  # so that no answer from before a restart matches
 
     def answered(self, state: ReadState) -> None:
-        """The core has an answer, for which the caller may no longer wait."""
+        """Pass the core's answer to the request that waits for it, if that request still waits."""
         read = self._waiting.pop(state.context, None)
         if read is not None:
             read.index = state.index
             read.answered.set()
 
     async def index(self) -> int:
-        """An index for linearizable reads; see `RaftDriver.read_index`."""
+        """Return an index for linearizable reads; see `RaftDriver.read_index`."""
         retry = self._settings.election_seconds / 2
         with trio.move_on_after(2 * self._settings.election_seconds):
             while True:

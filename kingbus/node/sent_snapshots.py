@@ -1,8 +1,9 @@
-"""Whether the snapshots that a leader sent have arrived. Pure: times are arguments.
+"""Tracks whether the snapshots that a leader sent have arrived. Times are passed as arguments.
 
 The core sends a peer nothing more until the outcome of its snapshot is reported. A snapshot has
-arrived when the peer acknowledges its index, which it does once it is durable there. It is lost
-when the connection in either direction is lost, or after a long time without an answer.
+arrived when the peer acknowledges its index, which the peer does once the snapshot is durable. A
+snapshot counts as lost when the connection in either direction is lost, or after a long time
+without an answer.
 """
 
 from dataclasses import dataclass
@@ -26,38 +27,40 @@ class SentSnapshots:
         self._known: list[tuple[int, bool]] = []
 
     def add(self, peer: int, index: int, now: float) -> None:
-        """A snapshot at `index` was handed to the transport."""
+        """Record that a snapshot at `index` was handed to the transport."""
         self._sent[peer] = _Sent(index, now)
 
     def acknowledged(self, peer: int, index: int) -> None:
-        """The peer acknowledged everything up to `index`."""
+        """Record that the peer acknowledged `index`, which may show that its snapshot arrived."""
         sent = self._sent.get(peer)
         if sent is not None and index >= sent.index:
             self._settle(peer, ok=True)
 
     def lost(self, peer: int) -> None:
-        """The connection to the peer was lost, or the snapshot was never sent."""
+        """Count the peer's snapshot as lost, because the connection broke or it was never sent."""
         if peer in self._sent:
             self._settle(peer, ok=False)
 
     def reconnected(self, peer: int, at: float) -> None:
-        """The peer opened the connection for its answers at this time."""
+        """Count the peer's snapshot as lost if the peer reconnected after it was sent."""
         sent = self._sent.get(peer)
         if sent is not None and at > sent.at:
             self._settle(peer, ok=False)
 
     @property
     def receivers(self) -> list[int]:
-        """The peers that have not answered yet."""
+        """The peers that have not acknowledged their snapshot yet."""
         return list(self._sent)
 
     def forget(self) -> None:
-        """This node no longer leads."""
+        """Forget all snapshots, because this node no longer leads."""
         self._sent.clear()
         self._known.clear()
 
     def take(self, now: float) -> list[tuple[int, bool]]:
-        """The outcomes to report to the core: the peer, and whether its snapshot arrived."""
+        """Remove and return the outcomes for the core: each peer, and whether its snapshot
+        arrived.
+        """
         for peer, sent in list(self._sent.items()):
             if now >= sent.at + SNAPSHOT_SECONDS_MAX:
                 self._settle(peer, ok=False)

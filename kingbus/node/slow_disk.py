@@ -1,8 +1,9 @@
-"""How long each voter takes to store the leader's entries, the leader included. Pure.
+"""Measures how long each voter, including the leader, takes to store the leader's entries.
 
-The others commit without the leader's copy, but it applies only what it has written. So its disk
-delays the receiver, and with it every replica and every semi-sync commit. The leader times one
-entry at a time for each voter, in ticks, so writes and messages cost nothing more.
+The followers can commit without the leader's copy, but the leader applies only entries that it has
+written. So its disk delays the receiver, and with it every replica and every semi-sync commit. The
+leader times one entry at a time for each voter, in ticks, so the measurement needs no extra writes
+or messages.
 """
 
 from collections import deque
@@ -10,7 +11,7 @@ from typing import Final
 
 SAMPLES: Final = 10
 OUTLIERS: Final = 2
-"""So many late writes among the samples do not make a disk slow."""
+"""This many of the slowest writes among the samples are ignored when the mean is computed."""
 
 
 class WriteDelay:
@@ -18,15 +19,19 @@ class WriteDelay:
 
     def __init__(self) -> None:
         self.index = 0
-        """The entry that is being timed."""
+        """The index of the entry that is being timed."""
         self.waiting = 0
-        """For how long the voter has lacked that entry; 0 once it has it."""
+        """For how many ticks the voter has lacked the timed entry; 0 once it has stored the
+        entry.
+        """
         self.usual = 0.0
-        """The mean of the recent entries."""
+        """The mean write delay of the recent entries, in ticks and without outliers."""
         self._samples = deque([0] * SAMPLES, maxlen=SAMPLES)
 
     def tick(self, *, appended: int, written: int) -> None:
-        """Note the last index of the leader, and the last one on the voter's disk."""
+        """Advance the measurement, given the leader's last index and the voter's last written
+        index.
+        """
         if not self.waiting:
             if appended == self.index:
                 return
@@ -40,8 +45,8 @@ class WriteDelay:
 
     @property
     def at_worst(self) -> float:
-        """The usual delay, or that of the latest write if it is longer.
+        """The usual delay, or the delay of the latest write if that is longer.
 
-        Also counts a single late write, since a shared disk makes all voters late at once.
+        A single late write counts here, because a shared disk makes all voters late at once.
         """
         return max(self.usual, self._samples[-1], self.waiting)

@@ -8,15 +8,16 @@ from kingbus.transport.peer import PeerFacts
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSettings:
-    """Times in seconds, sizes in bytes."""
+    """The timing and size limits of the Raft node. Times are in seconds, and sizes in bytes."""
 
     heartbeat_seconds: float = 0.1
     election_seconds: float = 1.0
     message_bytes_max: int = 1 << 20
     message_entries_max: int = 128
-    """The most entries in one append message.
+    """The maximum number of entries in one append message.
 
-    It is small because they are read on the event loop, for a probe after every heartbeat.
+    The limit is small because entries are read on the event loop, and a probing leader reads them
+    after every heartbeat.
     """
     inflight_messages_max: int = 512
     inflight_bytes_max: int = 16 << 20
@@ -31,7 +32,9 @@ class NodeSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerStatus:
-    """Another member: its progress, known on the leader only, and the connection to it."""
+    """A peer's replication progress, which only the leader knows, and the connection to the
+    peer.
+    """
 
     progress: ProgressStatus | None
     facts: PeerFacts | None
@@ -64,7 +67,7 @@ class NodeStatus:
 
     member_id: int
     role: str
-    """leader, follower, candidate or learner."""
+    """The member's role: "leader", "follower", "candidate" or "learner"."""
     term: int
     leader_id: int
     committed: int
@@ -77,12 +80,12 @@ class NodeStatus:
 
     @property
     def is_installing(self) -> bool:
-        """Whether it is installing a snapshot."""
+        """Whether the node is installing a snapshot."""
         return self.catch_up is not None and self.catch_up.installing
 
     @property
     def up(self) -> set[int]:
-        """This member, and those that it is connected to, or was until a moment ago."""
+        """The ids of this member and of the peers that are connected or are just reconnecting."""
         return {self.member_id} | {
             member_id
             for member_id, peer in self.peers.items()
@@ -92,6 +95,9 @@ class NodeStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Removed:
-    """The result of `run` for a removed member; `told_by` is 0 if it applied the change itself."""
+    """The result of `RaftDriver.run` for a member that was removed.
+
+    `told_by` is the peer that reported the removal, or 0 if the member applied the change itself.
+    """
 
     told_by: int = 0

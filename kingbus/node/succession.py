@@ -9,15 +9,19 @@ has ended.
 from collections.abc import Collection
 
 NOTICE_SECONDS = 0.015
-"""Before the first turn: until the other members have noticed, too."""
+"""The delay before the first voter stands, so that the other members can notice the failure too."""
 TURN_SECONDS = 0.05
-"""Longer than an election takes."""
+"""The interval between one voter's candidacy and the next voter's. It is longer than an
+election.
+"""
 ROUNDS = 3
-"""After these, only the election timeout applies, because a majority may be missing."""
+"""How often each voter stands. After that the election timeout applies: a majority may be
+missing.
+"""
 
 
 class Succession:
-    """The turns of one member."""
+    """Schedules when this member stands for election after the leader's process has ended."""
 
     def __init__(self, member_id: int) -> None:
         self._member_id = member_id
@@ -26,11 +30,13 @@ class Succession:
 
     @property
     def next_turn(self) -> float:
-        """When to call `is_due` next."""
+        """The time at which this member stands next, or infinity if nothing is scheduled."""
         return self._turns[0] if self._turns else float("inf")
 
     def begin(self, *, voters: Collection[int], leader_id: int, term: int, now: float) -> None:
-        """The leader of this term has ended; `voters` may include it."""
+        """Schedule this member's candidacies after the leader has ended. `voters` may include
+        it.
+        """
         heirs = sorted(set(voters) - {leader_id})
         if self._member_id not in heirs:
             return
@@ -39,7 +45,7 @@ class Succession:
         self._turns = [first + n * len(heirs) * TURN_SECONDS for n in range(ROUNDS)]
 
     def is_due(self, *, leader_id: int, term: int, now: float) -> bool:
-        """Whether to stand now; False for good once there is a leader or another term."""
+        """Return whether to stand for election now. A new leader or term cancels the schedule."""
         if leader_id or term != self._term:
             self._turns.clear()
         if now < self.next_turn:

@@ -26,7 +26,7 @@ class Gathered:
 
     @property
     def needs_write(self) -> bool:
-        """False if there is at most a new commit index."""
+        """Whether anything must be written. A new commit index alone needs no write."""
         return self.must_sync
 
 
@@ -64,7 +64,7 @@ def gather(queue: deque[Message], saved: HardState) -> Gathered:
 
 
 def _append(held: list[Entry], added: list[Entry]) -> None:
-    """Append, after removing the entries that are replaced."""
+    """Append `added` to `held`, first removing the entries that `added` replaces."""
     if held and added[0].index <= held[-1].index:
         del held[max(0, added[0].index - held[0].index) :]
     assert not held or added[0].index == held[-1].index + 1, (held[-1].index, added[0].index)
