@@ -46,7 +46,7 @@ class CallReply:
 
 
 def stranger_hello() -> peer_pb2.Hello:
-    """The hello of a node that belongs to no cluster yet."""
+    """Build the hello of a node that belongs to no cluster yet."""
     return peer_pb2.Hello(protocol=PROTOCOL, lane=Lane.CALL.value, version=__version__)
 
 
@@ -114,7 +114,8 @@ async def greet(
     reply = parse_body(peer_pb2.HelloReply(), frame.body)
     if frame.type is not FrameType.HELLO_REPLY:
         raise FrameError(f"{frame.type.name} was received instead of a reply to the hello")
-    # Checked only now, so that the other side can log who connected to it by mistake.
+    # Check the certificate only after the hello, so that the other side can log who connected to it
+    # by mistake.
     problem = connection.doubt(hello, reply) if connection.doubt is not None else ""
     # A node that is told that it was removed stops for good, so only a member's word counts.
     if not reply.accepted and not (problem and reply.code == Refusal.REMOVED):
@@ -140,7 +141,7 @@ async def ask(
 
 
 async def receive_one(connection: Connection, buffer: FrameBuffer) -> Frame:
-    """The next frame. Raises ConnectionEndedError, and FrameError if more than one came."""
+    """Receive the next frame. Raises ConnectionEndedError, or FrameError if several arrive."""
     while True:
         count = await connection.receive_into(buffer.space())
         if count == 0 and buffer.pending_bytes:

@@ -30,18 +30,22 @@ PROTOCOL = 1
 _FRAME = struct.Struct("<IBI")
 _CHECKED_PART = struct.Struct("<IB")
 _LENGTH = struct.Struct("<I")
-_MESSAGE_HEAD = struct.Struct("<IBII")  # of a frame, and the length of its message's header
+_MESSAGE_HEAD = struct.Struct("<IBII")  # a frame's header, then its message header's length
 _CHECKED_HEAD = struct.Struct("<IBI")
 FRAME_HEADER_BYTES = _FRAME.size
 
 ENTRY_BYTES_MAX = (16 << 20) + (2 << 20)
-"""A packet of MySQL's maximum size and the description of its batch."""
+"""The largest entry: a packet of MySQL's maximum size, plus the description of its batch."""
 APPEND_BYTES_MAX = ENTRY_BYTES_MAX + (1 << 20)
-"""One entry of maximum size with its header, or many that make about 1 MiB."""
+"""The largest append frame: one entry of maximum size with its header, or about 1 MiB of
+entries.
+"""
 URGENT_BYTES_MAX = 1 << 20
-"""Votes, heartbeats and responses are far below a kilobyte; this only limits a faulty peer."""
+"""The largest frame on the urgent lane. Votes, heartbeats and responses are far below a kilobyte,
+so this only limits a faulty peer.
+"""
 CALL_BYTES_MAX = (1 << 20) + 4096
-"""A body of 1 MiB, as the admin API allows, with its envelope."""
+"""The largest call frame: a body of 1 MiB, as the admin API allows, with its envelope."""
 HELLO_BYTES_MAX = 16 << 10
 PROBE_BYTES_MAX = 256
 
@@ -82,7 +86,7 @@ _STEADY_TYPES = {
 _ENTRY_TYPES = {kind.value: kind for kind in EntryType}
 
 HELLO_LIMITS = {FrameType.HELLO: HELLO_BYTES_MAX, FrameType.HELLO_REPLY: HELLO_BYTES_MAX}
-"""What may be sent before both sides know each other."""
+"""The frame types, with their largest sizes, that are allowed before the hello is accepted."""
 URGENT_LIMITS = {
     FrameType.MESSAGE: URGENT_BYTES_MAX,
     FrameType.PROBE: PROBE_BYTES_MAX,
@@ -117,11 +121,13 @@ class FrameBuffer:
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of an incomplete frame."""
+        """The number of received bytes that belong to an incomplete frame."""
         return self._end - self._start
 
     def space(self) -> memoryview:
-        """Where to receive next; never empty. Bodies returned before are invalid from now on."""
+        """Return the non-empty space to receive into next. Earlier frames' bodies become
+        invalid.
+        """
         pending = self._end - self._start
         if not pending and not self._is_huge:
             self._start = self._end = 0
@@ -138,7 +144,9 @@ class FrameBuffer:
         return memoryview(self._data)[self._end :]
 
     def received(self, count: int) -> list[Frame]:
-        """The frames that `count` more bytes complete. Raises FrameError."""
+        """Account for `count` received bytes, and return the frames they complete. Raises
+        FrameError.
+        """
         assert 0 < count <= len(self._data) - self._end, (count, self._end, len(self._data))
         self._end += count
         frames: list[Frame] = []
@@ -188,7 +196,7 @@ class FrameBuffer:
 
 
 def frame_checksum(kind: FrameType, body: Buffer) -> int:
-    """The CRC32 of a frame. Raises FrameError for a message that is shorter than its header."""
+    """Compute a frame's CRC32. Raises FrameError for a message that is shorter than its header."""
     length = len(body)
     checksum = crc32(_CHECKED_PART.pack(length, kind))
     if kind is not FrameType.MESSAGE:
@@ -200,14 +208,14 @@ def frame_checksum(kind: FrameType, body: Buffer) -> int:
 
 
 def encode_frame(kind: FrameType, message: ProtobufMessage) -> bytes:
-    """A frame with a protobuf message."""
+    """Encode a protobuf message as a frame."""
     assert kind is not FrameType.MESSAGE
     body = message.SerializeToString()
     return _FRAME.pack(len(body), kind, frame_checksum(kind, body)) + body
 
 
 def parse_body(into: P, body: Buffer) -> P:
-    """`into`, filled from a frame's body. Raises FrameError."""
+    """Parse a frame's body into the protobuf message `into`, and return it. Raises FrameError."""
     try:
         into.ParseFromString(bytes(body))
     except ProtobufDecodeError:
@@ -216,7 +224,7 @@ def parse_body(into: P, body: Buffer) -> P:
 
 
 def encode_message(message: Message) -> list[Buffer]:
-    """The frame of a Raft message as a list of buffers; entry data is not copied."""
+    """Encode a Raft message as a frame, in a list of buffers, without copying entry data."""
     header = raft_pb2.Message()
     header.type, header.to, header.sender = message.type, message.to, message.from_
     header.term, header.index = message.term, message.index
@@ -252,7 +260,7 @@ def encode_message(message: Message) -> list[Buffer]:
 
 
 def decode_message(body: memoryview) -> Message:
-    """The Raft message in a frame's body; its entries are copied and keep their checksums.
+    """Decode the Raft message in a frame's body. Its entries are copied and keep their checksums.
 
     Raises FrameError for an unknown or local message type, inconsistent lengths, entries out of
     order, and an entry whose data does not match its checksum.
@@ -288,10 +296,11 @@ def decode_message(body: memoryview) -> Message:
 
 
 def decode_steady(frame: bytes) -> Message | None:
-    """The message in exactly one frame, if it is of the steady path: an append of at most one
-    ordinary entry, a heartbeat, or the answer to either.
+    """Decode exactly one frame quickly, if it holds a message of the steady path.
 
-    None for everything else, also for what `FrameBuffer` and `decode_message` would refuse.
+    Such messages are an append of at most one ordinary entry, a heartbeat, and the answer to
+    either. Returns None for everything else, including frames that `FrameBuffer` and
+    `decode_message` would refuse.
     """
     try:
         length, number, checksum, head_bytes = _MESSAGE_HEAD.unpack_from(frame)
@@ -310,7 +319,7 @@ def decode_steady(frame: bytes) -> Message | None:
         return None
     kind, index, data = _STEADY_TYPES[header.type], header.index, frame[head_end:]
     entries: list[Entry] = []
-    for described in header.entries[:]:  # iterating over the field itself ends in an exception
+    for described in header.entries[:]:  # a slice avoids the exception that ends an iteration
         if (
             entries
             or kind is not MessageType.APP
@@ -363,7 +372,7 @@ def _decode_entries(header: raft_pb2.Message, payload: memoryview) -> list[Entry
 
 
 def gather(buffers: Iterable[Buffer]) -> list[Buffer]:
-    """The same bytes in fewer buffers: small neighbours are joined, large ones stay."""
+    """Join small neighbouring buffers, leaving large buffers uncopied, to send fewer buffers."""
     gathered: list[Buffer] = []
     small: bytearray | None = None
     for buffer in buffers:
@@ -379,7 +388,7 @@ def gather(buffers: Iterable[Buffer]) -> list[Buffer]:
 
 
 def drop_sent(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
-    """What remains of the buffers after the first `count` bytes."""
+    """Return what remains of the buffers after their first `count` bytes."""
     for number, buffer in enumerate(buffers):
         if count < len(buffer):
             return [memoryview(buffer)[count:], *buffers[number + 1 :]]

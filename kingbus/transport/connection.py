@@ -51,7 +51,11 @@ class Connection:
         *,
         doubt: Callable[[peer_pb2.Hello, peer_pb2.HelloReply], str] | None = None,
     ) -> None:
-        """`doubt` returns why the other side is not the receiver named in a hello, or ""."""
+        """Wrap a connected stream.
+
+        `doubt` checks the other side's identity. It returns why the other side is not the receiver
+        named in a hello, or "" if it is.
+        """
         self._stream = stream
         self.tls = stream if isinstance(stream, TlsStream) else None
         self.doubt = doubt
@@ -100,9 +104,10 @@ class Connection:
             rest = drop_sent(rest, sent)
 
     def send_now(self, data: bytes) -> int:
-        """Send what the socket takes without waiting; returns the number of bytes.
+        """Send as much as the socket accepts without waiting, and return the number of bytes sent.
 
-        Pass the rest to `send` before anything else. That also raises a broken connection's error.
+        Pass the remaining bytes to `send` before anything else. If the connection is broken, `send`
+        then raises the error.
         """
         try:
             if self.tls is not None:
@@ -127,7 +132,7 @@ class Connection:
 
 
 def name_of(stream: trio.abc.Stream) -> str:
-    """The other side of a connection, for logs."""
+    """Return the remote address of a connection, for log messages."""
     if not isinstance(stream, (trio.SocketStream, TlsStream)):
         return "a peer"
     try:
@@ -205,7 +210,7 @@ def _reason(error: BaseException) -> str:
 
 
 async def accept_tls(stream: trio.SocketStream, ssl_context: ssl.SSLContext) -> Connection:
-    """The server's side of a TLS handshake. Raises TlsError and OSError."""
+    """Perform the server's side of a TLS handshake. Raises TlsError and OSError."""
     return Connection(await TlsStream.handshake(stream, ssl_context))
 
 

@@ -24,7 +24,7 @@ class HelloRefusedError(TransportError):
 
 
 class PeerUnreachableError(TransportError):
-    """No connection, or one that broke or timed out.
+    """There is no connection to a peer, or the connection broke or timed out.
 
     If the call `was_sent`, it is unknown whether it arrived; otherwise it did not. With `is_down`
     the peer's host refused the connection, so the process is not running.

@@ -22,11 +22,11 @@ class Lane(Enum):
     """What a connection is for."""
 
     URGENT = "urgent"
-    """Votes, heartbeats and responses: nothing that takes long to send."""
+    """The lane for votes, heartbeats and responses, none of which takes long to send."""
     APPEND = "append"
-    """Entries and snapshots, in order."""
+    """The lane for entries and snapshots, which must arrive in order."""
     CALL = "call"
-    """Requests, each with its reply; only members send more than one."""
+    """The lane for requests with a reply. Only members may send several on one connection."""
 
 
 class Refusal:
@@ -45,11 +45,12 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """The answer: accepted, or refused with a code and a reason.
+    """The decision on a hello: accepted, or refused with a code and a reason.
 
-    `is_member`: the sender is a member, as far as is known here. `is_remote`: it is a member that
-    is not known here yet, and can be dialled at `peer_urls`. `is_newcomer`: it was added but has
-    never taken part, and may only request what it needs to start.
+    `is_member` is true if the sender is a member, as far as this node knows. `is_remote` marks a
+    member that is not in this node's membership yet, and can be dialled at `peer_urls`.
+    `is_newcomer` marks a member that was added but has never taken part, and may only request what
+    it needs to start.
     """
 
     lane: Lane | None = None
@@ -71,7 +72,7 @@ class Verdict:
         return self.lane is Lane.CALL and self.is_member
 
     def reply(self) -> peer_pb2.HelloReply:
-        """The reply to the sender."""
+        """Build the reply that tells the hello's sender this decision."""
         return peer_pb2.HelloReply(
             accepted=self.accepted,
             code=self.code,
@@ -81,10 +82,10 @@ class Verdict:
 
 
 def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster) -> Verdict:
-    """Whether this member accepts the sender of the hello; `cluster` is its membership.
+    """Decide whether this member accepts the sender of a hello, given its membership `cluster`.
 
-    A call may come from a node that does not know the cluster yet, and says 0 for what it does not
-    know. Which methods it may call is checked elsewhere.
+    A call may come from a node that does not know the cluster yet, and sends 0 for the ids that it
+    does not know. Which methods such a node may call is checked elsewhere.
     """
     if hello.protocol != PROTOCOL:
         return Verdict(

@@ -18,9 +18,11 @@ from kingbus.transport.connection import LINK_ERRORS, Connection
 from kingbus.transport.errors import PeerUnreachableError
 
 IDLE_SECONDS_MAX: Final = 15.0
-"""Idle members call each other every few seconds."""
+"""An unused connection is closed after this time. Even idle members call every few seconds."""
 ANSWERING_SECONDS_MAX: Final = 60.0
-"""The other side waits longer for the next call, so it rarely closes while one is sent."""
+"""How long the answering side waits for the next call. This exceeds IDLE_SECONDS_MAX, so that it
+rarely closes a connection while a call is being sent.
+"""
 CONNECTIONS_MAX: Final = 16
 """The most connections that are kept to one member: one for each read that a copy has in flight."""
 
@@ -48,7 +50,10 @@ class KeptConnections:
         return sum(map(len, self._kept.values()))
 
     def keep_for(self, member_id: int) -> Callable[[Connection], bool]:
-        """Accepts a connection that is opened from now on; returns False if it is not needed."""
+        """Return a function that keeps a newly opened connection to a member for later calls.
+
+        That function returns False if the connection is not kept, and the caller then closes it.
+        """
         return partial(self._keep, member_id, self._renewals)
 
     def _keep(self, member_id: int, renewals: int, connection: Connection) -> bool:
@@ -64,7 +69,7 @@ class KeptConnections:
     async def call(
         self, member_id: int, method: str, body: bytes, timeout_seconds: float
     ) -> CallReply | None:
-        """Call a member; None if no connection to it is left.
+        """Call a member over a kept connection. Return None if there is none that still works.
 
         Raises PeerUnreachableError if no answer comes in time.
         """

@@ -23,7 +23,7 @@ from kingbus.transport.errors import FrameError
 from kingbus.transport.hello import Lane
 from kingbus.transport.peer import Link, Peer
 
-_SLACK = 1.02  # a connection may be silent a little longer, so that not every message costs a timer
+_SLACK = 1.02  # lengthens the read timeout a little, so that not every message resets a timer
 _FORWARDED = frozenset({MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
 """The message types that a former leader may forward with another member's id as the sender.
 
@@ -100,7 +100,9 @@ class LaneReceiver:
         return tls.is_empty
 
     async def _take_frames(self, count: int) -> bool:
-        """Handle the frames that `count` new bytes complete; True if a message was delivered."""
+        """Handle the frames that `count` new bytes complete, and return whether any was a
+        message.
+        """
         messages: list[Message] = []
         probes: list[Frame] = []
         for frame in self._buffer.received(count):

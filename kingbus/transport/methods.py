@@ -19,18 +19,22 @@ CALL_SECONDS_MAX = 60.0  # a little more than the longest wait of an admin reque
 _log = get_logger("transport")
 
 CallHandler = Callable[[int, bytes], Awaitable[bytes]]
-"""Takes the caller's member id (0: not a member) and the body; returns the reply's body."""
+"""A call's handler. It takes the caller's member id (0 for a non-member) and the request's body,
+and returns the reply's body.
+"""
 NewcomerCheck = Callable[[int, bytes], Awaitable[None]]
-"""Takes the same, and raises CallRefusedError."""
+"""A check that takes a caller's id and the request's body, and raises CallRefusedError to
+refuse.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Method:
-    """How a call is answered.
+    """The handler and the access rules of one peer method.
 
-    Members may call it, with `newcomers` also those that have never taken part, and with
-    `strangers` anybody. If the reply `is_secret`, each call is logged, as a warning if it came
-    without TLS. With `only_encrypted` it needs TLS.
+    Members may always call the method. With `newcomers`, so may members that have never taken part,
+    and with `strangers` anybody may. If the reply `is_secret`, each call is logged, as a warning if
+    it came without TLS. With `only_encrypted`, a call without TLS is refused.
     """
 
     handler: CallHandler
@@ -41,7 +45,10 @@ class Method:
 
 
 class Methods:
-    """Methods by name. `check_newcomer` may refuse each call that only `newcomers` allows."""
+    """The registry of peer methods, which answers calls by the method's name.
+
+    `check_newcomer` may refuse each call that is allowed only because of `Method.newcomers`.
+    """
 
     def __init__(self) -> None:
         self._methods: dict[str, Method] = {}
@@ -54,7 +61,9 @@ class Methods:
     async def answer(
         self, call: peer_pb2.Call, sender: int, verdict: Verdict, connection: Connection
     ) -> peer_pb2.CallReply:
-        """The reply to a call, whatever its handler does. Raises nothing."""
+        """Check the caller's access, run the handler and return the reply. Errors become
+        statuses.
+        """
         method = self._methods.get(call.method)
         if method is None:
             return peer_pb2.CallReply(status=404, message=f"method {call.method!r} is unknown")

@@ -42,14 +42,17 @@ from kingbus.transport.queues import (
 )
 
 SEND_BYTES = 4 << 20
-"""How much is encoded and passed to the kernel at once."""
+"""The most bytes of messages that are encoded and passed to the kernel at once."""
 SEND_NOW_BYTES = 68 << 10
 """Up to this size, a message for an idle lane is sent by the task that made it."""
 REDIAL_SECONDS = 0.01
-"""The longest pause after a lasting connection has ended. If the peer's process has ended, the next
-attempt shows it; the kernel needs a moment to close all of its sockets."""
+"""The longest pause before redialling when a long-lived connection has ended. If the peer's process
+has ended, the next attempt shows that; the kernel needs a moment to close all of its sockets.
+"""
 RECONNECT_SECONDS = 0.5
-"""Enough to open a connection again, with TLS, across a continent."""
+"""How long a disconnected peer counts as reconnecting. This is enough to open a connection with TLS
+across a continent.
+"""
 CLOCK_DIFFERENCE_WARNED_SECONDS = 1.0
 COMPLAINTS_REMEMBERED_MAX = 64
 _REPLY_LIMITS = {FrameType.PROBE_REPLY: 256}
@@ -57,7 +60,10 @@ _REPLY_LIMITS = {FrameType.PROBE_REPLY: 256}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timings:
-    """Seconds. A silent connection is closed after `read`; probes keep it from being silent."""
+    """The timeouts of peer connections, in seconds.
+
+    A silent connection is closed after `read`. Probes keep a healthy connection from being silent.
+    """
 
     dial: float = 2.0
     hello: float = 5.0
@@ -69,10 +75,10 @@ class Timings:
 
 
 class TransportEvents(Protocol):
-    """What the transport tells its node; no method may block or raise."""
+    """The callbacks by which the transport reports to its node. No method may block or raise."""
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Messages from a peer, in the order in which it sent them on one lane."""
+        """Receive messages from a peer, in the order in which the peer sent them on one lane."""
         ...
 
     async def wait_room(self) -> None:
@@ -80,15 +86,15 @@ class TransportEvents(Protocol):
         ...
 
     def report_unreachable(self, member_id: int) -> None:
-        """An append to this member was lost."""
+        """Report that an append to this member was lost."""
         ...
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """A snapshot was not sent. With `ok` it was sent, but may not have arrived."""
+        """Report whether a snapshot was sent. Even with `ok`, the snapshot may not have arrived."""
         ...
 
     def removed_by_peer(self, member_id: int) -> None:
-        """The member says that this one was removed from the cluster."""
+        """Report that the peer `member_id` says that this member was removed from the cluster."""
         ...
 
 
@@ -96,19 +102,19 @@ class SilentEvents:
     """Ignores all events: a placeholder, and a base class for hosts that need only some of them."""
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Ignored."""
+        """Drop the messages."""
 
     async def wait_room(self) -> None:
-        """Never waits."""
+        """Return at once."""
 
     def report_unreachable(self, member_id: int) -> None:
-        """Ignored."""
+        """Ignore the report."""
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """Ignored."""
+        """Ignore the report."""
 
     def removed_by_peer(self, member_id: int) -> None:
-        """Ignored."""
+        """Ignore the report."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -124,17 +130,21 @@ class PeerFacts:
     connected_since: float | None = None
     last_error: str = ""
     is_down: bool = False
-    """Whether its process has ended: all its addresses refuse, and none of its lanes is left."""
+    """Whether the peer's process has ended: all its addresses refuse, and no lane from it is
+    open.
+    """
     last_accepted: float | None = None
-    """When its urgent lane was last accepted here. Earlier answers may have been lost."""
+    """When the peer's urgent lane was last accepted here. Earlier answers may have been lost."""
     is_reconnecting: bool = False
-    """Whether a connection to it ended a moment ago, and is being opened again."""
+    """Whether a connection to the peer ended a moment ago, and is being opened again."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Link:
-    """What all peers share. `renewals` counts how often all connections had to authenticate again:
-    a connection that was being opened then may not have done so.
+    """The settings and callbacks that the connections to all peers share.
+
+    `renewals` counts how often all connections were made to authenticate again. A connection that
+    was being opened during a renewal may have missed it, which the count reveals.
     """
 
     hello: Callable[[int, Lane], peer_pb2.Hello]
@@ -181,7 +191,7 @@ class LaneSender:
         self._rested = trio.Event()
         self._in_flight: Sequence[Message] = ()
         self._unproven: trio.CancelScope | None = None
-        self._idle: Connection | None = None  # while nothing is being sent on it
+        self._idle: Connection | None = None  # the connection, while nothing is being sent on it
         self._unsent = b""  # the rest of a message that `push` began to send
 
     def push(self, message: Message) -> bool:
@@ -203,7 +213,7 @@ class LaneSender:
             self._unproven.cancel()
 
     def wake(self) -> None:
-        """The peer has just sent something: dial now instead of waiting."""
+        """End the pause between connection attempts, so that the lane dials at once."""
         self._rested.set()
 
     async def run(self) -> None:
@@ -292,7 +302,7 @@ class LaneSender:
                 buffers += encode_message(message)
             if buffers:
                 await connection.send(gather(buffers), stall_seconds=timings.write)
-            # It is only known that they were sent; the core asks again, or waits for an answer.
+            # Sent does not mean received. The core repeats a message that gets no answer.
             self._in_flight = ()
 
     def _encode_probe(self, number: int) -> bytes:
@@ -326,9 +336,9 @@ class LaneSender:
         self._peer.connection_changed()
 
     def _lost(self, error: BaseException | None) -> None:
-        """Drop what was queued, tell the core, and log the reason unless it was logged before.
+        """Drop the queued messages of a lost connection, tell the core, and log a new reason.
 
-        None: the connection is reopened on purpose.
+        `error` is None if the connection is being reopened on purpose.
         """
         events, member_id = self._link.events, self._peer.id
         lost = [*self._in_flight, *self.queue.take(1 << 62)]
@@ -338,7 +348,7 @@ class LaneSender:
                 events.report_snapshot(member_id, ok=False)
         if lost:
             self._peer.count_dropped(len(lost))
-        # Either lane may be the one that finds the last address refusing.
+        # Either lane may be the first to find that all addresses refuse connections.
         if self._lane is Lane.APPEND or not self._peer.listens:
             events.report_unreachable(member_id)
         if error is not None:
@@ -348,10 +358,10 @@ class LaneSender:
 
 
 class Peer:
-    """Another member: its addresses, its two lanes and its state.
+    """Another member, with its addresses, its two outgoing lanes and its state.
 
-    `members_index` is set for a member known only by its own hello. It is dropped once the
-    membership of that index is known here and does not include it.
+    `members_index` is set for a member that is known only from its own hello. Such a peer is
+    dropped once this node has the membership of that index, and the peer is not in it.
     """
 
     def __init__(
@@ -381,27 +391,27 @@ class Peer:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The addresses to try.
+        """The addresses at which the peer is dialled.
 
-        The last one that worked is among them, because a member that moves stays there until it is
-        restarted.
+        They include the last address that worked, because a member whose address was changed stays
+        at the old address until it is restarted.
         """
         if not self._reached or self._reached in self._urls:
             return self._urls
         return (*self._urls, self._reached)
 
     def next_url(self) -> str:
-        """The address for the next attempt; several are tried in turn."""
+        """Return the address for the next connection attempt, rotating through all addresses."""
         self._turn += 1
         return self.addresses[self._turn % len(self.addresses)]
 
     def reached(self, url: str) -> None:
-        """The member answered at this address."""
+        """Record that the member answered at `url`."""
         self._reached = url
         self._refusing.clear()
 
     def not_reached(self, url: str, *, is_refused: bool) -> None:
-        """An attempt at this address failed."""
+        """Record that a connection attempt at `url` failed, and whether it was refused."""
         if is_refused:
             self._refusing.add(url)
         else:
@@ -409,11 +419,11 @@ class Peer:
 
     @property
     def listens(self) -> bool:
-        """False once each of its addresses has refused a connection."""
+        """Whether the peer may be listening. False once each of its addresses has refused."""
         return not self._refusing.issuperset(self.addresses)
 
     def move(self, urls: Sequence[str]) -> None:
-        """The member's addresses have changed. An existing connection is kept."""
+        """Change the member's addresses. An existing connection is kept."""
         self._urls = tuple(urls)
         for lane in self._lanes.values():
             lane.wake()
@@ -457,14 +467,14 @@ class Peer:
         metrics.PEER_DROPPED.labels(self.name).inc(count)
 
     def heard(self, now: float, *, connecting: bool = False) -> None:
-        """The member sent something, so it is running: dial it now if it was unreachable."""
+        """Record contact with the member. If it is `connecting`, dial it back without a pause."""
         self.facts.last_contact = now
         if connecting:
             for lane in self._lanes.values():
                 lane.wake()
 
     def snapshot_facts(self) -> PeerFacts:
-        """The present facts."""
+        """Update and return the peer's state for monitoring."""
         self.facts.queued = sum(len(lane.queue) for lane in self._lanes.values())
         until = self._reconnect_deadline
         self.facts.is_reconnecting = (
@@ -473,9 +483,10 @@ class Peer:
         return self.facts
 
     def complain(self, reason: str) -> None:
-        """Log why the member is unreachable, but each reason only once until it is reached.
+        """Log why the member is unreachable, but each reason only once until it is reached again.
 
-        Two addresses that are tried in turn give two reasons in turn.
+        Several reasons are remembered, because two addresses that are tried in turn may alternate
+        between two reasons.
         """
         self.facts.last_error = reason
         if reason in self._complaints:
@@ -486,7 +497,7 @@ class Peer:
         self._link.log.warning("peer not reached", peer=self.name, reason=reason)
 
     def connection_changed(self) -> None:
-        """A lane was connected or disconnected."""
+        """Update the peer's state and metrics after a lane was connected or disconnected."""
         connected = all(lane.connected for lane in self._lanes.values())
         if connected and self.facts.last_error:
             self.facts.last_error = ""
@@ -500,7 +511,11 @@ class Peer:
             metrics.PEER_CONNECTED.labels(self.name).set(connected)
 
     def measured(self, lane: Lane, reply: peer_pb2.ProbeReply, rtt_seconds: float) -> None:
-        """Store the result of a probe; on the append lane that is mostly the time in the queue."""
+        """Record a probe's round-trip time and the clock difference.
+
+        Only the urgent lane is measured, because a probe on the append lane mostly measures the
+        queue.
+        """
         self.facts.last_contact = trio.current_time()
         if lane is not Lane.URGENT:
             return

@@ -14,16 +14,17 @@ from kingbus.raft.types import Message, MessageType
 from kingbus.transport.hello import Lane
 
 APPEND_QUEUE_BYTES_MAX = 40 << 20
-"""The core keeps 16 MiB and one more entry in flight to a peer. This is twice as much, for
-probes."""
+"""The byte limit of the append queue. The core keeps 16 MiB and one more entry in flight to a peer;
+the limit is twice as much, to leave space for probes.
+"""
 URGENT_QUEUE_BYTES_MAX = 4 << 20
 QUEUE_MESSAGES_MAX = 4096
-"""As in etcd: far more than the 512 in flight, or the heartbeats of a second."""
+"""The message limit of a queue, as in etcd. It is far above the 512 appends in flight."""
 APPEND_LANE_TYPES = (MessageType.APP, MessageType.SNAP)
 
 
 def message_bytes(message: Message) -> int:
-    """Approximate size of a message in a queue."""
+    """Estimate the size of a message in a queue."""
     size = 128 + len(message.context) if message.context else 128
     for entry in message.entries:
         size += len(entry.data) + 48
@@ -33,12 +34,12 @@ def message_bytes(message: Message) -> int:
 
 
 def lane_of(message: Message) -> Lane:
-    """The lane of a message. All MsgApps use the same one, so that none overtakes another."""
+    """Return the lane of a message. All appends share one lane, so that none overtakes another."""
     return Lane.APPEND if message.type in APPEND_LANE_TYPES else Lane.URGENT
 
 
 def coalesce(messages: Sequence[Message]) -> list[Message]:
-    """The messages without AppResps superseded by a later one to the same peer.
+    """Drop the acknowledgements (AppResp) that a later acknowledgement to the same peer supersedes.
 
     Only plain acknowledgements of one term are left out; a rejection is always sent.
     """
@@ -70,7 +71,7 @@ class LaneQueue:
         return len(self._messages)
 
     def push(self, message: Message) -> bool:
-        """Queue a message; False if there is no room."""
+        """Queue a message. Return False if the queue is full."""
         size = message_bytes(message)
         if self._messages and (
             len(self._messages) >= self._messages_max or self.bytes + size > self._bytes_max
@@ -82,7 +83,7 @@ class LaneQueue:
         return True
 
     def take(self, bytes_max: int) -> list[Message]:
-        """The oldest messages, up to `bytes_max` but at least one."""
+        """Remove and return the oldest messages, up to `bytes_max` bytes but at least one."""
         taken: list[Message] = []
         size = 0
         while self._messages and (not taken or size + self._messages[0][1] <= bytes_max):

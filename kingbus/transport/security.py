@@ -37,11 +37,15 @@ class Security(Protocol):
     def judge(
         self, hello: peer_pb2.Hello, verdict: Verdict, connection: Connection, cluster: Cluster
     ) -> Verdict:
-        """The verdict, or a refusal if the connection's certificate does not match the hello."""
+        """Return `verdict`, or a refusal if the connection's certificate does not match the
+        hello.
+        """
         ...
 
     def prove(self, connection: Connection) -> peer_pb2.MemberProof | None:
-        """Proof of which member this is, for a client that was shown a certificate without that."""
+        """Return proof of this member's identity, if the certificate shown does not name a
+        member.
+        """
         ...
 
 
@@ -64,7 +68,7 @@ class AsGiven:
         return verdict
 
     def prove(self, _connection: Connection) -> None:
-        """Nothing: the client's TLS context decides."""
+        """Return no proof, because the client's TLS context decides whom to trust."""
 
 
 NO_CERTIFICATE: Final = "shows no certificate of this cluster"
@@ -73,9 +77,10 @@ NO_CERTIFICATE: Final = "shows no certificate of this cluster"
 def judge_identity(
     hello: peer_pb2.Hello, verdict: Verdict, identity: Identity | None, cluster: Cluster
 ) -> Verdict:
-    """The verdict on a sender whose certificate was verified; `identity` is its subject.
+    """Check a hello against the sender's verified certificate, whose subject is `identity`.
 
-    None stands for a certificate that names no member, such as a client's.
+    Returns `verdict` or a refusal. `identity` is None for a certificate that names no member, such
+    as a client's certificate.
     """
     if identity is None or identity.role != MEMBER:
         return _refused("its certificate is not a member's")
@@ -103,10 +108,10 @@ def judge_unproven(
     is_encrypted: bool,
     newcomers: Collection[int],
 ) -> Verdict:
-    """The verdict on a sender without a certificate, in a cluster whose members have them.
+    """Decide on a sender without a certificate, in a cluster whose members must have one.
 
-    Over TLS, strangers may use the methods that are open to them. So may `newcomers`, and request
-    the key.
+    Over TLS, strangers may call the methods that are open to them. `newcomers` may do the same, and
+    may also request the cluster key. Everything else is refused.
     """
     if not is_encrypted:
         return _refused(
@@ -121,9 +126,9 @@ def judge_unproven(
 
 
 def doubt_receiver(hello: peer_pb2.Hello, identity: Identity | None) -> str:
-    """Why the dialled member is not the hello's receiver; empty if it is.
+    """Return why the dialled member is not the hello's receiver, or "" if it is.
 
-    An id of 0 in the hello is unknown to the caller and matches any.
+    An id of 0 in the hello means that the caller does not know the id, and matches any member.
     """
     if identity is None or identity.role != MEMBER:
         return "the certificate there is not a member's"

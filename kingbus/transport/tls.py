@@ -18,12 +18,13 @@ from kingbus.transport.errors import TlsError
 CLUSTER_NAME: Final = "cluster.kingbus.internal"
 """The server name with which a client requests the certificate of the cluster's own authority."""
 TURN_BYTES: Final = 1 << 20
-"""Bytes received or sent before other tasks run: about a millisecond."""
+"""The most bytes that are received or sent before other tasks may run: about a millisecond."""
 TURN_BYTES_MIN: Final = 64 << 10
-"""After sending less than this, no other tasks run first: the caller soon waits anyway, and another
-turn of the event loop would cost more than a heartbeat."""
+"""A send of fewer bytes does not yield to other tasks. The caller soon waits anyway, and another
+iteration of the event loop would cost more than sending a heartbeat.
+"""
 SEND_BYTES: Final = 256 << 10
-"""Bytes encrypted before a send: many records, which are still in the processor's cache."""
+"""The most bytes encrypted for one send: many records, but still within the processor's cache."""
 RECEIVE_BYTES_FIRST: Final = 32 << 10
 RECEIVE_BYTES_MAX: Final = 256 << 10
 """The most received with one call; connections with little traffic have a smaller buffer."""
@@ -48,7 +49,7 @@ _DOUBTS: Final = {
     19: _OF_ANOTHER,
     20: _OF_ANOTHER,
 }
-"""Explanations by OpenSSL's error number (X509_V_ERR_...)."""
+"""Explanations of failed certificate checks, by OpenSSL's error number (X509_V_ERR_...)."""
 _CLOSED: Final = "the other side closed the connection during the TLS handshake"
 _OTHERS: Final = {
     "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
@@ -59,7 +60,7 @@ _OTHERS: Final = {
 
 
 def client_context(authorities: str) -> ssl.SSLContext:
-    """For dialling members, which need a certificate of these authorities (PEM).
+    """Build the TLS context for dialling members with a certificate from `authorities` (PEM).
 
     Host names are not compared, because members move. Without authorities, any server is accepted.
     """
@@ -74,7 +75,7 @@ def client_context(authorities: str) -> ssl.SSLContext:
 
 
 def server_context(authorities: str) -> ssl.SSLContext:
-    """For incoming connections. A client certificate is optional, but must be valid."""
+    """Build the TLS context for incoming peers. A client certificate is optional, but verified."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0  # sessions are never resumed
@@ -85,9 +86,9 @@ def server_context(authorities: str) -> ssl.SSLContext:
 
 
 async def begins_with_tls(stream: trio.SocketStream) -> bool:
-    """Whether the client's first bytes, which stay unread, start a TLS handshake.
+    """Peek at the client's first bytes, and return whether they start a TLS handshake.
 
-    As the length of a frame they would exceed any hello's.
+    They cannot be mistaken for a plain frame, because as a length they would exceed any hello's.
     """
     connected = stream.socket
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _HEAD_BYTES)
@@ -167,7 +168,7 @@ class TlsStream(trio.abc.Stream):
                 return
 
     async def _send_own(self) -> None:
-        """Send OpenSSL's own messages."""
+        """Send the handshake messages and alerts that OpenSSL has produced."""
         own = self._leaves.read()
         while own:
             await trio.lowlevel.wait_writable(self.socket)
@@ -175,7 +176,9 @@ class TlsStream(trio.abc.Stream):
                 own = own[self.socket.send(own) :]
 
     async def _say_goodbye(self) -> None:
-        """Close after the other side. Otherwise it might never read why it was refused."""
+        """Send the TLS alert, and close only after the other side, so that the alert is not
+        lost.
+        """
         try:
             with trio.move_on_after(_GOODBYE_SECONDS), suppress(OSError):
                 await self._send_own()
@@ -203,9 +206,10 @@ class TlsStream(trio.abc.Stream):
                 return count
 
     def receive_record(self) -> bytes:
-        """The next record, after a stream that `is_empty` has become readable.
+        """Receive the next TLS record, after a stream that `is_empty` has become readable.
 
-        Empty if there is no whole one; `receive_into` then continues, or finds the stream's end.
+        Returns no bytes if no whole record has arrived. `receive_into` then continues, or finds the
+        end of the stream.
         """
         self._is_drained = self.is_empty = False
         try:
