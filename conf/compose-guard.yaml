@@ -1,4 +1,4 @@
-# Adds a guard to compose.yaml; docs/operating/promotion.md says how to prepare the servers. Set
+# Adds a guard to compose.yaml; docs/operating/automatic-failover.md says how to prepare the servers. Set
 # as the listener an address under which they reach this host. In this directory:
 #
 #   export KINGBUS_TARGET_PASSWORD=...

@@ -5,10 +5,10 @@ from kingbus.source.choice.decision import ROWS
 from scripts.reference.markdown import line, table, with_generated
 
 _CHAPTERS = {
-    Code.ON_RECORD: "../operating/promotion.md#a-source-that-was-put-back",
-    Code.GAP: "../operating/promotion.md#gaps-and-stray-transactions",
+    Code.ON_RECORD: "../operating/repairing-history.md#a-source-that-was-put-back",
+    Code.GAP: "../operating/repairing-history.md#gaps-and-stray-transactions",
     Code.ERRANT: "../operating/promotion.md#errant-transactions",
-    Code.STRAY: "../operating/promotion.md#gaps-and-stray-transactions",
+    Code.STRAY: "../operating/repairing-history.md#gaps-and-stray-transactions",
 }
 
 

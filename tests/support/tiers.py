@@ -36,14 +36,23 @@ PROMISES = {
 
 CHAPTERS = {
     "archive": ("test_archive.py::test_a_directory_and_a_store_that_is_away",),
+    "automatic-failover": (
+        "test_guard.py::test_a_killed_source_is_replaced_and_rejoined_though_a_guard_dies",
+    ),
     "cdc": ("test_pass_through.py::test_a_chunk_is_bracketed_by_the_sources_positions[modern]",),
     "checklist": ("test_doctor.py::test_a_password_and_an_applier",),
     "get-started": ("test_operating.py::test_one_node_without_a_configuration_file",),
     "incident": ("test_semi_sync_command.py::test_a_full_source_is_freed_without_any_credentials",),
     "interfaces": ("test_sql.py::test_receiver_at_a_prompt",),
+    "making-replicas": (
+        "test_seed.py::test_a_direct_replica_is_added_and_an_empty_server_seeded[mysql-9]",
+    ),
     "members": ("test_end_to_end.py::test_fourth_node_joins_serves_and_leaves[mysql-9]",),
     "monitoring": ("test_events.py::test_what_happens_is_told",),
     "promotion": ("test_promotion.py::test_direct_replicas_take_over[mariadb]",),
+    "repairing-history": (
+        "test_source_failover.py::test_a_gap_is_named_accepted_and_told_to_replicas",
+    ),
     "replicas": ("test_filtered_dumps.py::test_a_replica_keeps_its_place_and_gets_past_a_refusal",),
     "security": ("test_users.py::test_a_new_user_of_the_listener_locks_nobody_out",),
     "sources": ("test_semi_sync.py::test_who_acknowledged_what_is_shown_both_ways[mariadb]",),

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -72,7 +73,11 @@ class ReleasedSite(Site):
         return released_file(self._commit, "conf/haproxy.cfg")
 
     def _create_operator(self, source: MySQLServer) -> None:
-        page = released_file(self._commit, "docs/operating/promotion.md")
+        # Up to 0.4.0 the guard's login is in promotion.md.
+        try:
+            page = released_file(self._commit, "docs/operating/automatic-failover.md")
+        except subprocess.CalledProcessError:
+            page = released_file(self._commit, "docs/operating/promotion.md")
         grants = re.findall(r"^(GRANT [^;]*) TO guard;", page, re.MULTILINE)
         source.execute("CREATE USER %s IDENTIFIED BY %s", OPERATOR, ADMIN_PASSWORD)
         source.execute(f"{grants[-1] if self.flavor == 'mariadb' else grants[0]} TO {OPERATOR}")

@@ -33,7 +33,8 @@ def has_guard(commit: str) -> bool:
 
 
 def released_file(commit: str, path: str) -> str:
-    return subprocess.check_output(["git", "-C", REPOSITORY, "show", f"{commit}:{path}"], text=True)
+    command = ["git", "-C", str(REPOSITORY), "show", f"{commit}:{path}"]
+    return subprocess.check_output(command, text=True, stderr=subprocess.PIPE)
 
 
 class Installed:

@@ -32,7 +32,8 @@ def options_of(words: list[str]) -> dict[str, str]:
 def test_the_unit_gives_the_guard_its_secrets_and_its_directory() -> None:
     """With the options that the manual shows, and every limit that a node has."""
     unit = (CONF / "kingbus-guard.service").read_text().replace("\\\n", "")
-    (shown,) = re.findall(r"GUARD_OPTIONS=(.*)", (ROOT / "docs/operating/promotion.md").read_text())
+    page = (ROOT / "docs/operating/automatic-failover.md").read_text()
+    (shown,) = re.findall(r"GUARD_OPTIONS=(.*)", page)
     (command,) = re.findall(r"^ExecStart=\S+ (.*)", unit, re.MULTILINE)
     options = options_of(shlex.split(command.replace("$GUARD_OPTIONS", shown)))
     names = re.findall(r"^LoadCredential=(\w+):", unit, re.MULTILINE)
