@@ -30,7 +30,7 @@ def build_event(
     log_pos: int = 0,
     flags: int = 0,
 ) -> bytes:
-    """An event with this type and body, the right size, and optionally a CRC32."""
+    """Build an event with this type and body, the correct size, and optionally a CRC32."""
     size = HEADER_BYTES + len(body) + (CRC_BYTES if crc else 0)
     header = EventHeader(
         timestamp=timestamp,
@@ -45,10 +45,10 @@ def build_event(
 
 
 def fake_rotate(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
-    """The ROTATE that announces the next file and position.
+    """Build the artificial ROTATE event that announces a file and position.
 
-    Before a connection's first FORMAT_DESCRIPTION it has a CRC32 if the client asked for one; later
-    it has one if the file's events do.
+    Before a connection's first FORMAT_DESCRIPTION, the event has a CRC32 if the client asked for
+    one. Later it has a CRC32 if the file's events do.
     """
     return build_event(
         EventType.ROTATE,
@@ -62,11 +62,12 @@ def fake_rotate(file_name: str, position: int, *, server_id: int, crc: bool) -> 
 def format_description_for_dump(
     event: BytesLike, *, from_start: bool, log_pos: int | None = None
 ) -> bytes:
-    """The stored FORMAT_DESCRIPTION as a source sends it.
+    """Return a stored FORMAT_DESCRIPTION in the form in which a source sends it.
 
-    For a dump from the start of the file (`from_start`) only the bit for a file in use is cleared.
-    Otherwise `created` is set to 0, so that the replica does not detect a restart of the source,
-    and log_pos is set to `log_pos`. The CRC is updated; it exists from 5.6.1 on with any algorithm.
+    The flag for a file in use is always cleared. Unless the dump begins at the start of the file
+    (`from_start`), `created` is set to 0, so that the replica does not detect a restart of the
+    source, and log_pos is set to `log_pos`. The CRC is updated; from MySQL 5.6.1 on this event
+    always has one.
     """
     changed = bytearray(event)
     flags = int.from_bytes(changed[_FLAGS : _FLAGS + 2], "little") & ~FLAG_IN_USE
@@ -85,7 +86,7 @@ def _has_crc(event: BytesLike) -> bool:
 
 
 def heartbeat_v1(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
-    """Type 27: the position is in the header, which has only its lower 32 bits."""
+    """Build a heartbeat of type 27, whose header holds only the lower 32 bits of the position."""
     return build_event(
         EventType.HEARTBEAT,
         file_name.encode("utf-8"),
@@ -96,7 +97,7 @@ def heartbeat_v1(file_name: str, position: int, *, server_id: int, crc: bool) ->
 
 
 def heartbeat_v2(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
-    """Type 41, for clients that support it: file name and full position are in the body."""
+    """Build a heartbeat of type 41, whose body holds the file name and the full position."""
     name = file_name.encode("utf-8")
     number = _length_encoded(position)
     body = bytes((1, len(name))) + name + bytes((2, len(number))) + number + b"\0"

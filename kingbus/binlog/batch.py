@@ -1,6 +1,7 @@
-"""Builds a batch: what was read of a file since the last batch, and its metadata.
+"""Builds the metadata of a batch, the packets of one file that become one entry of the log.
 
-Positions are u64 and count from the start of the file; packets count from the start of the batch.
+Positions are 64-bit and count from the start of the file. Packets are counted from the start of the
+batch.
 """
 
 from dataclasses import dataclass, field
@@ -13,7 +14,7 @@ from kingbus.pb.command_pb2 import EventBatch, FileStart, GtidRun, LastTransacti
 
 @dataclass(slots=True, kw_only=True)
 class Run:
-    """Transactions with consecutive numbers; anonymous ones have an empty uuid."""
+    """A range of transactions with consecutive GTIDs. Anonymous transactions have an empty uuid."""
 
     uuid: bytes
     tag: str
@@ -23,7 +24,9 @@ class Run:
 
 @dataclass(slots=True, kw_only=True)
 class Visible:
-    """The part up to the batch's last event after which no transaction is open."""
+    """The size of a batch's visible part, up to the last event after which no transaction is
+    open.
+    """
 
     packets: int = 0
     bytes: int = 0
@@ -34,7 +37,7 @@ class Visible:
 
 @dataclass(slots=True)
 class BatchBuilder:
-    """Packets that are contiguous in the file and in memory, and not part of a batch yet."""
+    """Collects the metadata of the next batch, whose packets are contiguous in file and memory."""
 
     start_position: int
     gap_before: int = 0
@@ -47,9 +50,11 @@ class BatchBuilder:
     first_time: int = 0
     last_time: int = 0
     started: int = 0
-    """Transactions that start in the batch."""
+    """The number of transactions that start in the batch."""
     closed: int = 0
-    """How many of those also end in the batch: all, or all but the last."""
+    """The number of transactions that start and end in the batch: all of `started`, or all but the
+    last.
+    """
     closes_transaction: bool = False
     last_transaction: LastTransaction | None = None
     visible: Visible = field(default_factory=Visible)
@@ -68,7 +73,7 @@ class BatchBuilder:
         self.last_time = last or self.last_time
 
     def add_transactions(self, packets: NDArray[np.int64], runs: list[Run]) -> None:
-        """Add transactions that start here: the packet of each, and their GTIDs."""
+        """Add transactions that start in the batch, given their first packets and their GTIDs."""
         self._transaction_packets.append(packets.astype(np.uint32))
         self.started += len(packets)
         for run in runs:
@@ -83,7 +88,7 @@ class BatchBuilder:
                 self.runs.append(run)
 
     def close_carried(self) -> None:
-        """The open transaction ends in the next packets.
+        """Record that the open transaction ends in the packets that are being added.
 
         Call this before adding the transactions that start in those packets.
         """
@@ -93,19 +98,19 @@ class BatchBuilder:
             self.closes_transaction = True
 
     def mark_visible(self, *, packets: int, byte_count: int, events: int, position: int) -> None:
-        """No transaction is open after the first `packets` packets, at `position`."""
+        """Record that no transaction is open after the first `packets` packets, at `position`."""
         self.visible.packets = packets
         self.visible.bytes = byte_count
         self.visible.events = events
         self.visible.position = position
 
     def open_run(self) -> Run:
-        """The GTID of the transaction that starts in this batch and does not end in it."""
+        """Return the GTID of the transaction that starts in this batch and does not end in it."""
         last = self.runs[-1]
         return Run(uuid=last.uuid, tag=last.tag, first=last.last, last=last.last)
 
     def closed_runs(self) -> list[Run]:
-        """The GTIDs of the transactions that start and end in this batch."""
+        """Return the GTIDs of the transactions that start and end in this batch."""
         if self.started == self.closed:
             return self.runs
         last = self.runs[-1]
@@ -115,7 +120,9 @@ class BatchBuilder:
         return [*self.runs[:-1], cut]
 
     def describe(self, *, visible_only: bool) -> EventBatch:
-        """The metadata of the complete batch or its visible part, without file, session and end."""
+        """Build the metadata of the whole batch or its visible part, without file, session and
+        end.
+        """
         packets = self.visible.packets if visible_only else self.packets
         starts = self.closed if visible_only else self.started
         runs = self.closed_runs() if visible_only else self.runs
@@ -141,7 +148,9 @@ class BatchBuilder:
 
 
 def _joined(parts: list[NDArray[np.uint32]], count: int) -> bytes:
-    """The first `count` numbers, little-endian."""
+    """Concatenate the arrays, and return the first `count` numbers as little-endian 32-bit
+    words.
+    """
     if not parts:
         return b""
     whole = parts[0] if len(parts) == 1 else np.concatenate(parts)

@@ -10,7 +10,7 @@ from kingbus.pb.command_pb2 import EventBatch, SourceSkip
 
 @dataclass(slots=True, kw_only=True)
 class IngestedBatch:
-    """The content of an entry: complete metadata, and packets."""
+    """A finished batch, ready to become an entry of the log: its metadata and its packets."""
 
     meta: EventBatch
     packets: bytes
@@ -18,7 +18,7 @@ class IngestedBatch:
 
 
 class BatchCutter:
-    """The parsers add to `builder`; complete batches wait in `ready`."""
+    """Cuts parsed packets into batches. The parsers add to `builder`; batches wait in `ready`."""
 
     def __init__(self, state: StreamState) -> None:
         self._state = state
@@ -30,7 +30,7 @@ class BatchCutter:
         self.last_event_time = 0
 
     def begin(self) -> None:
-        """Starts a batch at the cursor, unless there is one."""
+        """Start a new batch at the stream's current position, unless a batch is being built."""
         state = self._state
         if self.builder.packets:
             return
@@ -54,13 +54,15 @@ class BatchCutter:
         builder.visible.last_time = builder.last_time
 
     def drop(self, stop: int) -> None:
-        """Removes a packet that ends at `stop`; everything before it becomes a batch."""
+        """Discard a packet that ends at `stop`, after making a batch of the packets before it."""
         if self.builder.packets:
             self.emit_all()
         self._state.buffer.base = stop
 
     def emit_visible(self) -> None:
-        """Cuts a batch after the end of the last transaction; the rest is scanned again."""
+        """Cut a batch after the last complete transaction. The remaining packets are scanned
+        again.
+        """
         state = self._state
         builder, visible = self.builder, self.builder.visible
         if not visible.packets or state.expects_previous_gtids:
@@ -77,7 +79,7 @@ class BatchCutter:
         self._emit(meta, byte_count=visible.bytes, events=visible.events)
 
     def emit_all(self) -> None:
-        """Makes a batch of everything that was scanned."""
+        """Make a batch of all scanned packets, even if it ends inside a transaction."""
         state = self._state
         builder = self.builder
         if state.expects_previous_gtids:
@@ -101,7 +103,9 @@ class BatchCutter:
         self.ready.append(IngestedBatch(meta=meta, packets=packets, events=events))
 
     def number(self, meta: EventBatch, byte_count: int, events: int) -> None:
-        """Makes this the next batch of the session, on either path."""
+        """Fill in the metadata that makes this batch the session's next one, and update the
+        counters.
+        """
         state = self._state
         meta.channel = state.resume.channel
         meta.session = state.resume.session
@@ -115,7 +119,7 @@ class BatchCutter:
         self.last_event_time = meta.last_time or self.last_event_time
 
     def skip(self) -> SourceSkip:
-        """Makes the gap before the cursor the session's next entry; no packet may be waiting."""
+        """Build the log entry for the gap before the current position. No packet may be pending."""
         state = self._state
         assert not self.builder.packets and not self.ready
         skip = SourceSkip(
@@ -132,10 +136,11 @@ class BatchCutter:
         return skip
 
     def _note_sequence(self, meta: EventBatch) -> None:
-        """Stores the first packet's number if the numbers of all packets are consecutive.
+        """Store the first packet's sequence number in `meta` if the batch's numbers are
+        consecutive.
 
-        Each number was checked when its packet arrived, and a removed packet ends the batch. So the
-        last number shows whether one is missing.
+        Each number was checked when its packet arrived, and a discarded packet ends the batch. So
+        the last number shows whether one is missing.
         """
         state = self._state
         if not state.is_numbered:

@@ -29,7 +29,9 @@ class EventClass(IntEnum):
     """The role of an event in a transaction, with the names of MySQL's parser."""
 
     FILE = 0
-    """Belongs to the file and is never inside a transaction."""
+    """An event that belongs to the file itself, such as ROTATE, and is never inside a
+    transaction.
+    """
     GTID = 1
     BEGIN = 2
     END = 3
@@ -38,7 +40,7 @@ class EventClass(IntEnum):
     STATEMENT = 6
     INCIDENT = 7
     IGNORE = 8
-    """Allowed anywhere, without effect."""
+    """An event that is allowed anywhere and does not affect transaction boundaries."""
     GTID_BEGIN = 9
     """A GTID event that also replaces BEGIN."""
 
@@ -100,11 +102,11 @@ _NEVER_INSIDE: Final = _table(EventClass.FILE, EventClass.GTID, EventClass.GTID_
 
 
 QUERY_HEAD: Final = 16
-"""Bytes of a statement that suffice to classify it."""
+"""How many leading bytes of a statement suffice to classify it."""
 
 
 def classify_query(text: bytes) -> EventClass:
-    """The class of a QUERY event by its statement, or by the first QUERY_HEAD bytes of it."""
+    """Return the class of a QUERY event from its statement, or from the first QUERY_HEAD bytes."""
     if text.startswith((b"BEGIN", b"XA START")):
         return EventClass.BEGIN
     if text.startswith(b"COMMIT"):
@@ -118,12 +120,12 @@ def classify_query(text: bytes) -> EventClass:
 
 
 class Phase(IntEnum):
-    """How far the current transaction is, by the rules."""
+    """How far the parser is into the current transaction."""
 
     BEFORE_STATEMENT = 0
-    """Its GTID event or a PRE_STATEMENT was read."""
+    """The transaction's GTID event or a PRE_STATEMENT event was read, but no BEGIN."""
     INSIDE = 1
-    """Its BEGIN was read."""
+    """The transaction's BEGIN was read."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -131,7 +133,7 @@ class OpenTransaction:
     """The state of a transaction that continues after a run of events."""
 
     stop: int = 0
-    """Its end according to the GTID event; 0 if unknown."""
+    """The transaction's end position according to its GTID event; 0 if unknown."""
     phase: Phase = Phase.BEFORE_STATEMENT
 
 
@@ -152,7 +154,9 @@ class Split:
 
     @property
     def visible(self) -> int | None:
-        """Events up to the last one after which no transaction is open; None for all."""
+        """The number of leading events after which no transaction is open; None means all
+        events.
+        """
         if self.open is None:
             return None
         return int(self.starts[-1]) if len(self.starts) > len(self.stops) else 0
@@ -175,10 +179,10 @@ def split_by_length(
     position: int,
     carried: OpenTransaction | None,
 ) -> Split:
-    """Splits a run by the lengths in its GTID events.
+    """Split a run of events into transactions, using the lengths in its GTID events.
 
     `codes` are the classes of the events, `ends` the positions after each of them, and `position`
-    is the first event's. `lengths` has an element for each GTID event. Raises
+    is where the first event starts. `lengths` has an element for each GTID event. Raises
     InconsistentTransactionError if the lengths do not match the events.
     """
     starts = np.flatnonzero(_STARTS[codes])
@@ -206,13 +210,14 @@ def split_by_length(
 
 
 def split_by_rules(codes: Codes, *, carried: OpenTransaction | None) -> Split:
-    """Splits a run whose GTID events do not contain lengths.
+    """Split a run of events into transactions by MySQL's rules, if GTID events have no lengths.
 
     Raises InconsistentTransactionError if the events contradict the rules.
     """
     size = len(codes)
     starts = np.flatnonzero(_STARTS[codes])
-    # Where to search for the deciding event: after a plain GTID, but at one that is also a BEGIN.
+    # Find the event that decides whether each transaction is a single statement. The search starts
+    # after a plain GTID event, but at a GTID event that is also a BEGIN.
     begins = starts + (codes[starts] == EventClass.GTID)
     if carried is not None:
         begins = np.concatenate(([0], begins))
@@ -271,7 +276,7 @@ def _checked(
 
 
 class TransactionBoundaryParser:
-    """Applies the rules event by event, also without GTID events."""
+    """Finds transaction boundaries event by event, even in a stream without GTID events."""
 
     __slots__ = ("phase",)
 
@@ -279,7 +284,8 @@ class TransactionBoundaryParser:
         self.phase: Phase | None = None if carried is None else carried.phase
 
     def feed(self, code: int) -> tuple[bool, bool]:
-        """Takes the next event's class; returns whether a transaction starts and ends with it.
+        """Process the next event's class, and return whether it starts and whether it ends a
+        transaction.
 
         Raises InconsistentTransactionError if MySQL's parser would report an error.
         """
@@ -316,7 +322,7 @@ class TransactionBoundaryParser:
 
 
 def split_event_by_event(codes: Codes, *, carried: OpenTransaction | None) -> Split:
-    """`split_by_rules` for streams whose transactions need not start with a GTID event.
+    """Split a run like `split_by_rules`, for streams whose transactions may lack a GTID event.
 
     Raises InconsistentTransactionError.
     """

@@ -48,14 +48,14 @@ _BY_NUMBER: Final = {
     for number in (part if isinstance(part, range) else (part,))
 }
 _MARIADB: Final = {64: "utf-8", 96: "utf-8", 128: "utf-16-be", 160: "utf-16-be", 224: "utf-32-be"}
-"""MariaDB's own collations from number 512 on, in groups."""
+"""The codecs of MariaDB's own collations from number 512 on, by the offset of each group of 32."""
 _UCA_1400: Final = ("utf-8", "utf-8", "utf-16-be", "utf-16-be", "utf-32-be")
-"""MariaDB's collations from number 2048 on, 256 for each character set."""
+"""The codecs of MariaDB's collations from number 2048 on, 256 numbers for each character set."""
 _UNDEFINED_IN_CP1252: Final = {0xDC00 + byte: byte for byte in (0x81, 0x8D, 0x8F, 0x90, 0x9D)}
 
 
 def codec_of(collation: int) -> str:
-    """Python's name for a collation's character set; "" for binary and unknown ones."""
+    """Return Python's codec for a collation's character set, or "" for binary and unknown ones."""
     if collation < 512:
         return _BY_NUMBER.get(collation, "")
     if collation < 1024:
@@ -67,7 +67,9 @@ def codec_of(collation: int) -> str:
 
 
 def decode(data: bytes, collation: int) -> str | None:
-    """The text, or None if the bytes are not valid in that character set."""
+    """Decode text in a collation's character set. Return None if it is invalid, binary or
+    unknown.
+    """
     codec = codec_of(collation)
     if not codec:
         return None
@@ -80,6 +82,6 @@ def decode(data: bytes, collation: int) -> str | None:
 
 
 def text_of(data: bytes, collation: int) -> str:
-    """The text to show; bytes that are not valid in that character set are replaced."""
+    """Decode text for display, falling back to UTF-8 with replacement characters."""
     text = decode(data, collation)
     return data.decode(errors="replace") if text is None else text

@@ -15,23 +15,23 @@ from kingbus.crc import crc32
 CRC_BYTES: Final = 4
 
 RESIDUE: Final = 0x2144DF1C
-"""zlib's crc32 of any bytes followed by their own CRC32."""
+"""The value that zlib's crc32 gives for any bytes followed by their own CRC32."""
 
 
 class ChecksumAlgorithm(IntEnum):
-    """The numbers in a FORMAT_DESCRIPTION event."""
+    """The checksum algorithms, numbered as in a FORMAT_DESCRIPTION event."""
 
     NONE = 0
     CRC32 = 1
 
 
 def is_intact(event: BytesLike) -> bool:
-    """Whether the last four bytes of the event are its CRC32."""
+    """Return whether the last four bytes of the event are its CRC32."""
     return crc32(event) == RESIDUE
 
 
 def with_crc(event_without: BytesLike) -> bytes:
-    """The event with its CRC32 appended, which the size in its header must already include."""
+    """Append the CRC32 to an event. The size in the event's header must already include it."""
     return bytes(event_without) + crc32(event_without).to_bytes(CRC_BYTES, "little")
 
 
@@ -43,10 +43,13 @@ def with_crc(event_without: BytesLike) -> bytes:
 # 2^-32.
 
 _PACKET_HEADER: Final = 5
-"""Length, sequence number and OK byte, which is always 0 here."""
+"""The bytes before each event: the packet's length, its sequence number, and the OK byte, which is
+always 0 here.
+"""
 _FEW: Final = 64
-"""Up to this many events are checked one by one, at 0.2 us each; checking a run costs at least
-20."""
+"""Up to this many events are checked one by one, at 0.2 us each. Checking a whole run at once costs
+at least 20 us.
+"""
 _ALL: Final = 0xFFFF_FFFF
 _AFTER_EVENT: Final = RESIDUE ^ _ALL
 _AFTER_FIVE_BYTES: Final[NDArray[np.uint32]] = np.array(
@@ -59,11 +62,13 @@ _AFTER_FIVE_BYTES: Final[NDArray[np.uint32]] = np.array(
     ],
     dtype=np.uint32,
 ) ^ np.uint32(_ALL)
-"""For each byte of a word, and each of its values: the register after five bytes from 0."""
+"""A lookup table: for each byte of a 32-bit word and each value of that byte, the CRC register
+after five bytes, starting from a register of 0.
+"""
 
 
 def _after_header(words: NDArray[np.uint32], register: int) -> NDArray[np.uint32]:
-    """The register after packet headers that begin with these words and end with a zero."""
+    """Return the CRC register after each packet header that consists of a word and a zero byte."""
     mixed = words ^ np.uint32(register)
     found: NDArray[np.uint32] = _AFTER_FIVE_BYTES[0][mixed & 0xFF]
     found ^= _AFTER_FIVE_BYTES[1][mixed >> 8 & 0xFF]
@@ -75,10 +80,11 @@ def _after_header(words: NDArray[np.uint32], register: int) -> NDArray[np.uint32
 def are_intact(
     data: memoryview, words: NDArray[np.unsignedinteger], packets: NDArray[np.int64], stop: int
 ) -> bool:
-    """Whether all these events end with their CRC32. Each is one packet, without gaps up to `stop`.
+    """Return whether all events in a run of packets have a correct CRC32.
 
-    `words` are the little-endian u32 at each byte of `data`, and are changed during the call. Every
-    event has at least four bytes before its checksum.
+    Each event is one packet, and the packets are contiguous up to `stop`. `words` are the
+    little-endian u32 at each byte of `data`, and are changed temporarily during the call. Every
+    event must have at least four bytes before its checksum.
     """
     if len(packets) <= _FEW:
         ends = [*packets[1:].tolist(), stop]

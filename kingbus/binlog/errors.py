@@ -15,7 +15,7 @@ class MalformedEventError(KingbusError):
 
 
 class SourceError(KingbusError):
-    """The source's stream has ended."""
+    """The base class of the errors that end the stream of events from the source."""
 
     fatal: ClassVar[bool] = False
 
@@ -35,7 +35,7 @@ class SourceErrorPacket(SourceError):  # noqa: N818 - it is the source's packet,
 
 
 class FatalSourceErrorPacket(SourceErrorPacket):
-    """An ERR packet that a retry cannot avoid: purged, unknown position, no privilege."""
+    """An ERR packet that a retry cannot avoid, as for a purged file or a missing privilege."""
 
     fatal = True
 
@@ -54,21 +54,22 @@ class UnknownFileError(SourceErrorPacket):
 
 
 class BrokenFileError(FatalSourceErrorPacket):
-    """The source cannot read its own file from here on.
+    """The source cannot read its own binlog file from this position on.
 
-    MariaDB leaves what it was writing when it crashed, and continues in the next file. Or the file
-    is another one than the relay received, and no event starts at this position.
+    After a crash MariaDB leaves a half-written event, and continues in the next file. Or the
+    source's file differs from the file that the relay received, and no event starts at this
+    position.
     """
 
     hint = "The source's binary log is damaged. Pull from a server that has a complete one."
 
 
 class NextFileError(SourceError):
-    """The rest of the source's file is of no use; ask by GTID set for what follows."""
+    """The rest of the source's file is unusable, so the receiver must continue by GTID set."""
 
 
 class SourceLostTailError(SourceError):
-    """The source lacks, or has changed, what the relay stored from it."""
+    """The source has lost or changed events that the relay has already stored from it."""
 
     fatal = True
     hint = (
@@ -89,7 +90,7 @@ class BeginsInsideError(SourceError):
 
 
 class HeadReceivedError(SourceError):
-    """The file's head was received; nothing else was wanted."""
+    """The requested first events of a file were received, so the dump is no longer needed."""
 
 
 class DifferentFileError(SourceError):
@@ -97,7 +98,7 @@ class DifferentFileError(SourceError):
 
 
 class ChecksumMismatchError(SourceError):
-    """An event's CRC32 is wrong; nothing of it was stored."""
+    """An event's CRC32 is wrong. No part of the event was stored."""
 
 
 class GapError(SourceError):
@@ -138,7 +139,7 @@ class InconsistentTransactionError(SourceError):
 
 
 class FallingNumberError(InconsistentTransactionError):
-    """MariaDB's numbers do not rise in a domain, and a member would serve that wrongly."""
+    """Sequence numbers fall within a MariaDB domain, which an older member would serve wrongly."""
 
     hint = "Upgrade the members that still run an earlier version; then the relay goes on."
 
@@ -147,14 +148,14 @@ class HalfTransactionError(InconsistentTransactionError):
     """A file ends inside a transaction, which its server was writing when it crashed."""
 
 
-_SAME_REPLICA = 4052  # MariaDB's, which compares server ids
+_SAME_REPLICA = 4052  # MariaDB's error for a duplicate server id
 _BROKEN = (
     "truncated in the middle of event",
     "bogus data in log event",
     "event entry exceeded max_allowed_packet",
     "did not pass crc check",
 )
-"""How a source says that there is no event where it reads one."""
+"""Parts of the messages with which a source reports that it cannot read an event from its file."""
 
 PASSING_CODES: Final = frozenset(
     (
@@ -217,11 +218,16 @@ OPERATOR_CODES: Final = frozenset(
         4151,  # MariaDB: account locked
     )
 )
-"""Errors that need an operator. At a login that is every error that is not temporary."""
+"""The server errors that need an operator. During a login, every error that is not temporary needs
+one.
+"""
 
 
 def error_fields(payload: bytes) -> tuple[int, str, str]:
-    """The fields of an ERR packet: ff, code u16, `#` and five characters of state, text."""
+    """Return the code, SQL state and message of an ERR packet.
+
+    The layout is 0xff, the code as u16, `#` with five characters of state, and the message.
+    """
     code = int.from_bytes(payload[1:3], "little")
     state, text = "HY000", payload[3:]
     if text[:1] == b"#":
@@ -230,7 +236,7 @@ def error_fields(payload: bytes) -> tuple[int, str, str]:
 
 
 def error_packet(code: int, sqlstate: str, message: str) -> SourceError:
-    """The error for an ERR packet in a dump."""
+    """Return the exception that fits an ERR packet in the source's dump."""
     if code == 1236:
         lowered = message.lower()
         if "same server_uuid" in lowered:

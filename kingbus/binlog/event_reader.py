@@ -41,7 +41,9 @@ LENGTH_MAX: Final = 1 << 62
 """The longest transaction in bytes, so that sums with positions fit in 64 bits."""
 
 _INTEGER_BYTES: Final = np.ones(256, dtype=np.int64)
-"""How many bytes a length-encoded integer has, by its first one; two cannot begin any."""
+"""The size of a length-encoded integer, by its first byte. The invalid first bytes 0xFB and 0xFF
+get a size that never fits.
+"""
 _INTEGER_BYTES[[0xFB, 0xFC, 0xFD, 0xFE, 0xFF]] = 1 << 32, 3, 4, 9, 1 << 32
 
 _BEGIN: Final = int.from_bytes(b"BEGI", "little")
@@ -52,10 +54,10 @@ _MAY_MATTER[list(b"BCRXbcrx")] = True
 
 
 class EventReader:
-    """Reads events in a receive buffer without copying them. Each event is in one packet.
+    """Reads events in a receive buffer without copying them. Each event must be in one packet.
 
-    `crc_bytes` is the length of the checksum in the current file. Places are the indexes of the
-    events' first bytes in the buffer, and stops those after their last.
+    `crc_bytes` is the length of the checksum in the current file. In the methods, `places` are the
+    offsets in the buffer at which the events start, and `stops` the offsets at which they end.
     """
 
     __slots__ = ("_buffer", "crc_bytes")
@@ -67,9 +69,9 @@ class EventReader:
     def gtids(
         self, places: Indexes, stops: Indexes, types: Codes, *, allow_anonymous: bool
     ) -> tuple[Indexes, list[Run]]:
-        """The transaction lengths (0 if unknown) and GTIDs of GTID events.
+        """Read the transaction lengths (0 if unknown) and the GTIDs from GTID events.
 
-        Raises MalformedEventError, AnonymousTransactionError.
+        Raises MalformedEventError and AnonymousTransactionError.
         """
         if not len(places):
             return places, []
@@ -112,7 +114,9 @@ class EventReader:
     def _gtids_with_tags(
         self, places: Indexes, stops: Indexes, types: Codes
     ) -> tuple[Indexes, list[Run]] | None:
-        """For events that may have tags; None if they have to be read one by one."""
+        """Read a mix of plain and tagged GTID events. Return None if they must be read one by
+        one.
+        """
         tagged = np.flatnonzero(types == EventType.GTID_TAGGED)
         plain = np.flatnonzero(types == EventType.GTID)
         if len(tagged) + len(plain) < len(places):
@@ -123,7 +127,8 @@ class EventReader:
         if (stops[plain] - places[plain] < GTID_BYTES_MIN).any():
             return None
         u64, at = self._buffer.unaligned("<u8"), places[plain]
-        # One row for each event: uuid, tag and its length, which together name a run, and number.
+        # Build one row for each event: the uuid, the tag and the tag's length, which together
+        # identify a run, and then the transaction number.
         rows = np.zeros((len(places), 2 + TAG_WORDS + 2), dtype=np.uint64)
         rows[plain, 0], rows[plain, 1] = u64[at + GTID_UUID], u64[at + GTID_UUID + 8]
         rows[plain, -1] = u64[at + GTID_NUMBER]
@@ -173,7 +178,7 @@ class EventReader:
         ]
 
     def gtid_classes(self, places: Indexes, types: Codes) -> Codes:
-        """The class of each GTID event: MariaDB's usually replaces BEGIN."""
+        """Return the class of each GTID event. MariaDB's GTID event usually also replaces BEGIN."""
         classes = np.full(len(places), EventClass.GTID, dtype=np.uint8)
         if not len(places):
             return classes
@@ -185,7 +190,9 @@ class EventReader:
     def _gtids_one_by_one(
         self, places: Indexes, stops: Indexes, types: Codes, *, allow_anonymous: bool
     ) -> tuple[Indexes, list[Run]]:
-        """For events with tagged or anonymous transactions, one by one."""
+        """Read GTID events in a Python loop, as the fallback for tagged or anonymous
+        transactions.
+        """
         lengths: list[int] = []
         runs: list[Run] = []
         view = self._buffer.view
@@ -211,7 +218,7 @@ class EventReader:
         return np.array(lengths, dtype=np.int64), runs
 
     def _lengths(self, places: Indexes, stops: Indexes) -> Indexes:
-        """The length-encoded integer after the one or two timestamps of a GTID event."""
+        """Read each GTID event's transaction length, which follows its one or two timestamps."""
         bytes8 = self._buffer.bytes8
         at = places + (GTID_TIMESTAMP + GTID_TIMESTAMP_BYTES)
         has_length = at < stops
@@ -232,7 +239,7 @@ class EventReader:
         return lengths.astype(np.int64)
 
     def query_classes(self, places: Indexes, stops: Indexes) -> Codes:
-        """The class of each QUERY event by its statement; raises MalformedEventError."""
+        """Return the class of each QUERY event by its statement. Raises MalformedEventError."""
         classes = np.full(len(places), EventClass.STATEMENT, dtype=np.uint8)
         if not len(places):
             return classes
@@ -263,6 +270,8 @@ class EventReader:
 
 
 def _runs(changes: NDArray[np.bool_]) -> tuple[list[int], list[int]]:
-    """The first and the last event of each run, from where an event does not continue the run."""
+    """Return the first and the last index of each run. `changes` is true after a run's last
+    event.
+    """
     firsts = [0, *(np.flatnonzero(changes) + 1).tolist()]
     return firsts, [*(first - 1 for first in firsts[1:]), len(changes)]

@@ -75,21 +75,21 @@ ROWS_TYPES: Final = frozenset(
         EventType.PARTIAL_UPDATE_ROWS,
     }
 )
-"""MySQL's types with changed rows."""
+"""MySQL's event types that carry changed rows."""
 
 ALL_ROWS_TYPES: Final = ROWS_TYPES | {each for each in EventType if "ROWS_COMPRESSED" in each.name}
-"""These, and MariaDB's with compressed rows."""
+"""All event types that carry changed rows, including MariaDB's compressed ones."""
 
 HEARTBEAT_TYPES: Final = frozenset((EventType.HEARTBEAT, EventType.HEARTBEAT_V2))
-"""Types that are only sent, and never in a file."""
+"""The heartbeat event types, which are only sent and are never in a file."""
 
 
 MARIADB_EVENT_TYPES_MIN: Final = EventType.GTID_LIST
-"""A FORMAT_DESCRIPTION with this many event types is MariaDB's."""
+"""A FORMAT_DESCRIPTION with at least this many event types was written by MariaDB."""
 
 
 def name_of(type_number: int) -> str:
-    """The type's name, or its number if it is unknown."""
+    """Return the name of an event type, or its number if the type is unknown."""
     try:
         return EventType(type_number).name
     except ValueError:

@@ -67,9 +67,10 @@ class FormatDescription:
 
     @classmethod
     def decode(cls, event: BytesLike) -> "FormatDescription":
-        """Decodes it. From 5.6.1 on it has the algorithm byte and a CRC, with any algorithm.
+        """Decode a FORMAT_DESCRIPTION event. Raises MalformedEventError.
 
-        Raises MalformedEventError.
+        From MySQL 5.6.1 on, the event ends with the algorithm byte and a CRC, even if checksums are
+        off.
         """
         if len(event) < _TABLE:
             raise MalformedEventError(f"a FORMAT_DESCRIPTION of {len(event)} bytes is too short")
@@ -110,7 +111,7 @@ def _file_name(name: bytes) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rotate:
-    """The next file, and the position at which the stream continues in it."""
+    """A ROTATE event: the next file, and the position at which the stream continues in it."""
 
     position: int
     file_name: str
@@ -127,13 +128,15 @@ class Rotate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gtid:
-    """One of the three GTID events. An anonymous one has an empty uuid and number 0."""
+    """A plain, tagged or anonymous GTID event. An anonymous event has an empty uuid and number
+    0.
+    """
 
     uuid: bytes
     tag: str
     number: int
     transaction_length: int
-    """Bytes of the complete transaction with this event; 0 before MySQL 8.0.2."""
+    """The size of the whole transaction in bytes, including this event; 0 before MySQL 8.0.2."""
     committed: int = 0
     """The original commit time in microseconds since 1970; 0 if unknown."""
     committed_here: int = 0
@@ -163,7 +166,7 @@ def _commit_time(event: BytesLike, end: int) -> int:
     at = GTID_TIMESTAMP
     if at + GTID_TIMESTAMP_BYTES > end:
         return 0
-    if event[at + GTID_TIMESTAMP_BYTES - 1] & 0x80:  # the original one follows
+    if event[at + GTID_TIMESTAMP_BYTES - 1] & 0x80:  # the original commit timestamp follows
         at += GTID_TIMESTAMP_BYTES
     return int.from_bytes(event[at : min(at + GTID_TIMESTAMP_BYTES, end)], "little")
 
@@ -184,7 +187,10 @@ def _transaction_length(event: BytesLike, end: int) -> int:
 
 
 class _VariableLengthReader:
-    """MySQL's variable-length integers: the trailing 1 bits of the first byte count the rest."""
+    """Reads MySQL's variable-length integers.
+
+    The number of trailing 1 bits in the first byte is the number of further bytes.
+    """
 
     __slots__ = ("at", "data", "end")
 
@@ -264,12 +270,12 @@ def _decode_tagged(event: BytesLike, end: int) -> Gtid:
 
 
 def previous_gtids_body(event: BytesLike, *, crc_bytes: int) -> bytes:
-    """The encoded set in a PREVIOUS_GTIDS event."""
+    """Return the encoded GTID set in a PREVIOUS_GTIDS event."""
     return bytes(event[HEADER_BYTES : len(event) - crc_bytes])
 
 
 def decode_previous_gtids(event: BytesLike, *, crc_bytes: int) -> GtidSet:
-    """The set in a PREVIOUS_GTIDS event; raises MalformedEventError."""
+    """Decode the GTID set in a PREVIOUS_GTIDS event. Raises MalformedEventError."""
     try:
         return GtidSet.decode(previous_gtids_body(event, crc_bytes=crc_bytes))
     except MalformedGtidSetError as error:
@@ -277,15 +283,15 @@ def decode_previous_gtids(event: BytesLike, *, crc_bytes: int) -> GtidSet:
 
 
 def table_id(event: BytesLike) -> int:
-    """The table's number, at the start of TABLE_MAP and row events."""
+    """Return the table id with which TABLE_MAP and row events begin."""
     return int.from_bytes(event[HEADER_BYTES : HEADER_BYTES + TABLE_ID_BYTES], "little")
 
 
 def query_text(event: BytesLike, *, crc_bytes: int, size: int | None = None) -> bytes:
-    """The statement of a QUERY event.
+    """Return the statement of a QUERY event. Raises MalformedEventError.
 
-    `event` may be only the beginning of the event if `size` is its full size. Then the statement
-    may be truncated. Raises MalformedEventError.
+    `event` may be only the beginning of the event if `size` is its full size. The statement may
+    then be truncated.
     """
     end = len(event) - crc_bytes if size is None else min(len(event), size - crc_bytes)
     if end < QUERY_POST_HEADER:
@@ -314,7 +320,9 @@ _STATUS_BYTES = {
 }  # fmt: skip
 """The length of each status variable of a QUERY event, by its number."""
 _STATUS_STRINGS = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
-"""Status variables with this many strings, each with a length byte, and this many other bytes."""
+"""The status variables that contain strings, by number: how many strings, each with a length byte,
+and how many other bytes.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -347,9 +355,10 @@ class QueryHead:
 
 
 def status_places(variables: bytes) -> dict[int, int]:
-    """Where the value of each status variable starts, up to the first unknown or truncated one.
+    """Return the offset of each status variable's value, keyed by the variable's number.
 
-    The event does not contain their lengths.
+    Parsing stops at the first unknown or truncated variable, since the event does not contain their
+    lengths.
     """
     places: dict[int, int] = {}
     at = 0
@@ -392,7 +401,7 @@ class Heartbeat:
 
     @classmethod
     def decode(cls, event: BytesLike, *, crc_bytes: int) -> "Heartbeat":
-        """Decodes both versions; raises MalformedEventError."""
+        """Decode a heartbeat event of either version. Raises MalformedEventError."""
         end = len(event) - crc_bytes
         if end < HEADER_BYTES:
             raise MalformedEventError("a heartbeat without a body")

@@ -40,7 +40,7 @@ class FileTracker:
         self.quiet_heartbeats = 0
 
     def rotate(self, rotate: Rotate) -> None:
-        """The source announces the next file and position."""
+        """Handle a ROTATE event, with which the source announces the next file and position."""
         state = self._state
         if rotate.file_name == state.file and rotate.position == state.cursor:
             return
@@ -99,7 +99,9 @@ class FileTracker:
     def format_description(
         self, at: int, stop: int, header: EventHeader, event: memoryview
     ) -> None:
-        """The first event of a file; it begins a batch unless the relay holds the file already."""
+        """Handle a file's FORMAT_DESCRIPTION, which begins a batch unless the relay has the
+        file.
+        """
         state = self._state
         if not state.expects_description:
             raise MalformedStreamError(f"a second FORMAT_DESCRIPTION, {state.place()}")
@@ -146,7 +148,10 @@ class FileTracker:
         self._batches.mark_visible()
 
     def previous_gtids(self, event: memoryview) -> None:
-        """Raises GapError if the source's earlier files have transactions that the relay lacks."""
+        """Handle a file's PREVIOUS_GTIDS event.
+
+        Raises GapError if the source's earlier files have transactions that the relay lacks.
+        """
         state = self._state
         state.check_crc(event, EventType.PREVIOUS_GTIDS)
         body = previous_gtids_body(event, crc_bytes=state.reader.crc_bytes)
@@ -156,7 +161,8 @@ class FileTracker:
         if not state.expects_previous_gtids:
             raise MalformedStreamError(f"a PREVIOUS_GTIDS event, {state.place()}")
         previous = decode_previous_gtids(event, crc_bytes=state.reader.crc_bytes)
-        # Checked first, because a batch must not be returned without it while it is expected.
+        # Check for a gap while the event still counts as expected, which keeps the file's first
+        # batch from being cut.
         if state.resume.gtid_mode and not state.resume.executed.contains(previous):
             raise GapError(previous.subtract(state.resume.executed))
         start = self._batches.builder.file_start
@@ -165,7 +171,9 @@ class FileTracker:
         state.expects_previous_gtids = False
 
     def gtid_list(self, event: memoryview) -> None:
-        """MariaDB's equivalent of PREVIOUS_GTIDS, which is stored in the same form."""
+        """Handle a GTID_LIST event, MariaDB's equivalent of PREVIOUS_GTIDS, stored in the same
+        form.
+        """
         state = self._state
         state.check_crc(event, EventType.GTID_LIST)
         previous = decode_gtid_list(event, crc_bytes=state.reader.crc_bytes)
@@ -183,7 +191,7 @@ class FileTracker:
         state.expects_previous_gtids = False
 
     def heartbeat(self, heartbeat: Heartbeat) -> None:
-        """A heartbeat gives the source's position, which may lie after skipped events."""
+        """Handle a heartbeat, whose position may lie after events that the source has skipped."""
         state = self._state
         if heartbeat.file_name != state.file or state.expects_description:
             raise MalformedStreamError(f"a heartbeat for {heartbeat.file_name}, {state.place()}")
@@ -196,7 +204,7 @@ class FileTracker:
         self.continue_at(position, "heartbeat")
 
     def continue_at(self, position: int, what: str) -> None:
-        """Continue at this position. If it is not the current one, there is a gap."""
+        """Move the stream to `position`, which leaves a gap if it is not the current position."""
         state = self._state
         if state.resume.by_position and state.is_held_file and state.cursor < state.held_end:
             raise SourceLostTailError(

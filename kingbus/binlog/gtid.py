@@ -24,7 +24,7 @@ from kingbus.binlog.mariadb_gtid import Position, Window, is_key, key_of, parse_
 from kingbus.errors import KingbusError
 
 GTID_NUMBER_MAX: Final = (1 << 63) - 2
-"""MySQL's limit: 2^63 - 1 is the end of the numbers and not a valid number itself."""
+"""The highest transaction number in MySQL, for which 2^63 - 1 itself is not valid."""
 
 TAG_LENGTH_MAX: Final = 32
 
@@ -70,17 +70,17 @@ class _Intervals:
 
     @classmethod
     def of(cls, start: int, end: int) -> "_Intervals":
-        """A single interval."""
+        """Create a set with the single interval [start, end)."""
         return cls(array("Q", (start,)), array("Q", (end,)))
 
     @classmethod
     def from_numpy(cls, starts: _Numbers, ends: _Numbers) -> "_Intervals":
-        """From intervals that are in order."""
+        """Create a set from arrays of intervals that are already in order."""
         return cls(array("Q", starts.tobytes()), array("Q", ends.tobytes()))
 
     @classmethod
     def decode(cls, view: memoryview, at: int, count: int) -> "_Intervals | None":
-        """Decode `count` pairs, at least one; None if they are not in order."""
+        """Decode `count` intervals, at least one. Return None if they are not in order."""
         pairs = np.frombuffer(view, "<u8", count * 2, at).reshape(count, 2)
         starts, ends = pairs[:, 0], pairs[:, 1]
         in_order = (starts < ends).all() and (ends[:-1] < starts[1:]).all()
@@ -102,14 +102,18 @@ class _Intervals:
         return _Intervals(self.starts[:], self.ends[:])
 
     def _in_numpy(self) -> tuple[_Numbers, _Numbers]:
-        """Views of both arrays. Release them before adding anything: they prevent resizing."""
+        """Return numpy views of both arrays. Release them before adding, since they prevent
+        resizing.
+        """
         return np.frombuffer(self.starts, np.uint64), np.frombuffer(self.ends, np.uint64)
 
     def count(self) -> int:
         return sum(self.ends) - sum(self.starts)
 
     def add(self, start: int, end: int) -> None:
-        """Adds [start, end): O(1) at the end, else O(log n) and a move of later intervals."""
+        """Add [start, end). That takes O(1) at the end, else O(log n) and a move of later
+        intervals.
+        """
         starts, ends = self.starts, self.ends
         if not starts or start > ends[-1]:
             starts.append(start)
@@ -119,8 +123,8 @@ class _Intervals:
             ends[-1] = end
             self._forget_text(len(ends) - 1)
             return
-        low = bisect_left(ends, start)  # the first that touches it or comes after it
-        high = bisect_right(starts, end, low)  # the first after a gap
+        low = bisect_left(ends, start)  # the first interval that touches or follows it
+        high = bisect_right(starts, end, low)  # the first interval wholly after it
         if low < high:
             start = min(start, starts[low])
             end = max(end, ends[high - 1])
@@ -136,7 +140,7 @@ class _Intervals:
         return at >= 0 and self.ends[at] >= end
 
     def meets(self, start: int, end: int) -> bool:
-        """Whether it contains any number of [start, end)."""
+        """Return whether the set contains any number of [start, end)."""
         at = bisect_right(self.ends, start)
         return at < len(self.starts) and self.starts[at] < end
 
@@ -158,7 +162,7 @@ class _Intervals:
 
     @classmethod
     def joined(cls, parts: "Sequence[_Intervals]") -> "_Intervals":
-        """The union of several, none of them empty."""
+        """Return the union of several sets, none of which may be empty."""
         starts = np.concatenate([part._in_numpy()[0] for part in parts])
         ends = np.concatenate([part._in_numpy()[1] for part in parts])
         order = np.argsort(starts, kind="stable")  # merges two sorted runs
@@ -172,7 +176,7 @@ class _Intervals:
             return self.copy()
         if other.contains(self):  # the usual case when sets are compared, and a fast check
             return _Intervals(array("Q"), array("Q"))
-        # The difference is what lies in the gaps of the other one.
+        # The difference is the intersection with the gaps between the other set's intervals.
         starts, ends = other._in_numpy()
         holes = np.append(_ZERO, ends), np.append(starts, _NUMBERS_END)
         return self._within(*holes)
@@ -181,7 +185,7 @@ class _Intervals:
         return self._within(*other._in_numpy())
 
     def _within(self, starts: _Numbers, ends: _Numbers) -> "_Intervals":
-        """The intersection with intervals that are in order and do not touch.
+        """Return the intersection with intervals that are in order and do not touch.
 
         Each piece starts where one side starts inside an interval of the other, or where both
         start, and ends in the same way. As no two pieces touch, the starts and ends form pairs.
@@ -215,7 +219,7 @@ class _Intervals:
         return _U64.pack(len(self.starts)) + flat.tobytes()
 
     def text(self) -> str:
-        """The text `1-5:7`. The unchanged part is cached."""
+        """Format the intervals like `1-5:7`. The text of the unchanged intervals is cached."""
         last = len(self.starts) - 1
         if last - self._texts >= _BULK:
             self._text += _intervals_text(*(each[self._texts : last] for each in self._in_numpy()))
@@ -239,7 +243,7 @@ def _interval_text(start: int, end: int) -> str:
 
 
 def _intervals_text(starts: _Numbers, ends: _Numbers) -> str:
-    """The text of many intervals, with a colon after each.
+    """Format many intervals at once, with a colon after each.
 
     Formatting a list of numbers takes half the time of formatting each one. The last number of an
     interval is made negative, which supplies the hyphen.
@@ -267,7 +271,7 @@ def _merged(one: _Numbers, two: _Numbers) -> _Numbers:
 
 
 def _are_in(numbers: _Numbers, starts: _Numbers, ends: _Numbers) -> npt.NDArray[np.bool_]:
-    """Which of the numbers are in any of the intervals."""
+    """Return for each number whether it is in any of the intervals."""
     at = np.searchsorted(starts, numbers, side="right")
     found: npt.NDArray[np.bool_] = at > 0
     found[found] = ends[at[found] - 1] > numbers[found]
@@ -286,7 +290,7 @@ class GtidSet:
 
     @classmethod
     def parse(cls, text: str) -> "GtidSet":
-        """Parses MySQL's text, `uuid:1-5:7:tag:3,uuid:…`; white space is ignored.
+        """Parse MySQL's text form, `uuid:1-5:7:tag:3,uuid:…`, ignoring white space.
 
         Raises MalformedGtidSetError, which names the wrong part.
         """
@@ -327,9 +331,10 @@ class GtidSet:
             raise MalformedGtidSetError(f"no transaction numbers after tag {tag!r} in a GTID set")
 
     def _parse_bulk(self, group: str) -> bool:
-        """Parses a long group without tags whose intervals are in order, as servers write it.
+        """Parse a long group with numpy, if it has no tags and its intervals are in order.
 
-        False if it is different. Then it is parsed field by field, which also finds errors.
+        Servers write groups in that form. Return False for any other group, which is then parsed
+        field by field, where errors are reported.
         """
         uuid_text, _, text = group.partition(":")
         if _UUID.fullmatch(uuid_text) is None or not text.isascii():
@@ -394,14 +399,16 @@ class GtidSet:
 
     @property
     def interval_count(self) -> int:
-        """How many intervals the set has, which is what its size and most work depend on."""
+        """The number of intervals, on which the set's size and the cost of most operations
+        depend.
+        """
         return sum(map(len, self._groups.values()))
 
     # -- binary -----------------------------------------------------------------------------
 
     @classmethod
     def decode(cls, data: bytes | bytearray | memoryview) -> "GtidSet":
-        """Decodes both binary formats. `data` must be exactly one set.
+        """Decode a set in either binary format. `data` must be exactly one set.
 
         Raises MalformedGtidSetError.
         """
@@ -436,7 +443,7 @@ class GtidSet:
         return result
 
     def encode(self) -> bytes:
-        """The binary format that MySQL uses: the old one if the set has no tags."""
+        """Encode the set in MySQL's binary format, using the old format if the set has no tags."""
         tagged = any(tag for _, tag in self._groups)
         head = len(self._groups)
         if tagged:
@@ -453,7 +460,9 @@ class GtidSet:
     # -- change -----------------------------------------------------------------------------
 
     def add(self, uuid: bytes, tag: str, first: int, last: int) -> None:
-        """Adds the numbers first to last, inclusive; O(1) if they come after all others."""
+        """Add the numbers `first` to `last`, inclusive. This is O(1) if they come after all
+        others.
+        """
         assert len(uuid) == 16
         assert 0 < first <= last <= GTID_NUMBER_MAX
         intervals = self._groups.get((uuid, tag))
@@ -463,9 +472,9 @@ class GtidSet:
             intervals.add(first, last + 1)
 
     def add_next(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
-        """Like `add`, if `first` directly follows the highest number of this uuid and tag.
+        """Add the numbers only if `first` directly follows the highest number of this uuid and tag.
 
-        Otherwise returns False and changes nothing.
+        Return whether they were added.
         """
         intervals = self._groups.get((uuid, tag))
         if intervals is None or intervals.ends[-1] != first:
@@ -475,7 +484,7 @@ class GtidSet:
         return True
 
     def update(self, other: "GtidSet") -> None:
-        """Adds all of `other`."""
+        """Add all GTIDs of `other` to this set."""
         for key, theirs in other._groups.items():
             mine = self._groups.get(key)
             if mine is None:
@@ -499,7 +508,7 @@ class GtidSet:
         return result
 
     def subtract(self, other: "GtidSet") -> "GtidSet":
-        """This set without `other`."""
+        """Return a new set with the GTIDs of this set that are not in `other`."""
         result = GtidSet()
         for key, mine in self._groups.items():
             theirs = other._groups.get(key)
@@ -517,7 +526,7 @@ class GtidSet:
         return result
 
     def only(self, uuids: Collection[bytes]) -> "GtidSet":
-        """The part with these server uuids, with any tags."""
+        """Return a new set with only the GTIDs of these server uuids, with any tags."""
         result = GtidSet()
         result._groups = {
             key: intervals.copy() for key, intervals in self._groups.items() if key[0] in uuids
@@ -527,7 +536,7 @@ class GtidSet:
     # -- queries ----------------------------------------------------------------------------
 
     def contains(self, other: "GtidSet") -> bool:
-        """Whether `other` is a subset."""
+        """Return whether `other` is a subset of this set."""
         for key, theirs in other._groups.items():
             mine = self._groups.get(key)
             if mine is None or not mine.contains(theirs):
@@ -538,14 +547,14 @@ class GtidSet:
         return self.contains_run(uuid, tag, number, number)
 
     def contains_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
-        """Whether it contains all numbers from first to last, inclusive."""
+        """Return whether the set contains all numbers from `first` to `last`, inclusive."""
         intervals = self._groups.get((uuid, tag))
         return intervals is not None and intervals.has(first, last + 1)
 
     def overlaps(self, other: "GtidSet") -> bool:
-        """Whether any GTID is in both sets. The time depends on the smaller one.
+        """Return whether any GTID is in both sets. The time depends on the smaller set.
 
-        Dumps call it `meets`, which `mariadb_gtid.Position` also has.
+        Dumps use the alias `meets`, a method that `mariadb_gtid.Position` also has.
         """
         few, many = (self, other) if len(self._groups) < len(other._groups) else (other, self)
         for key, theirs in few._groups.items():
@@ -557,19 +566,21 @@ class GtidSet:
     meets = overlaps
 
     def overlaps_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
-        """Whether it contains any number from first to last, inclusive."""
+        """Return whether the set contains any number from `first` to `last`, inclusive."""
         intervals = self._groups.get((uuid, tag))
         return intervals is not None and intervals.meets(first, last + 1)
 
     def count(self) -> int:
-        """The number of transactions."""
+        """Return the number of transactions in the set."""
         return sum(intervals.count() for intervals in self._groups.values())
 
     def uuids(self) -> set[bytes]:
         return {uuid for uuid, _ in self._groups}
 
     def runs(self) -> Iterator[tuple[bytes, str, int, int]]:
-        """Each interval as (uuid, tag, first, last), last inclusive, in MySQL's order."""
+        """Yield each interval as (uuid, tag, first, last), with `last` inclusive, in MySQL's
+        order.
+        """
         for uuid, tag in sorted(self._groups):
             intervals = self._groups[uuid, tag]
             for start, end in zip(intervals.starts, intervals.ends, strict=True):
@@ -587,19 +598,23 @@ class GtidSet:
 
 
 GtidsHad: TypeAlias = GtidSet | Position
-"""What a replica has; a MariaDB replica only sends the last GTID of each domain."""
+"""The transactions that a replica has. A MariaDB replica sends only the last GTID of each
+domain.
+"""
 
 GtidsLeftOut: TypeAlias = GtidsHad | Window
-"""What a dump skips: what the replica has, and what comes after the end that it asked for."""
+"""The transactions that a dump skips: those that the replica has, and those after the end that it
+asked for.
+"""
 
 
 def is_tag(text: str) -> bool:
-    """Whether it is a valid tag."""
+    """Return whether `text` is a valid GTID tag."""
     return _TAG.fullmatch(text) is not None
 
 
 def _decode_intervals(view: memoryview, at: int) -> tuple[_Intervals | None, int]:
-    """The intervals of a group, None if there are none, and the index after them."""
+    """Decode one uuid's intervals, and return them (None if empty) with the offset after them."""
     if at + 8 > len(view):
         raise MalformedGtidSetError("an encoded GTID set is truncated")
     count: int = _U64.unpack_from(view, at)[0]
@@ -640,7 +655,7 @@ def _mariadb_text(key: bytes, intervals: _Intervals) -> str:
 
 
 def format_gtid(uuid: bytes, tag: str, number: int) -> str:
-    """`uuid:number` or `uuid:tag:number`; MariaDB GTIDs as `domain-server-number`."""
+    """Format a GTID as `uuid:number`, `uuid:tag:number`, or MariaDB's `domain-server-number`."""
     if is_key(uuid):
         domain, server = split_key(uuid)
         return f"{domain}-{server}-{number}"

@@ -14,7 +14,7 @@ EVENT_SIZE_AT: Final = 9
 FLAG_IN_USE: Final = 0x0001
 """Set in a file's FORMAT_DESCRIPTION until the file is closed. The CRC is computed without it."""
 FLAG_ARTIFICIAL: Final = 0x0020
-"""An artificial event, which is in no file."""
+"""The header flag of an artificial event, which the source sends although it is in no file."""
 FILE_MAGIC: Final = b"\xfebin"
 FIRST_POSITION: Final = 4
 """The position of a file's first event, after the magic number."""
@@ -24,8 +24,10 @@ _LAYOUT: Final = Struct("<IBIIIH")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventHeader:
-    """`timestamp` is in seconds, `size` is the whole event's. `log_pos` is the event's end modulo
-    2^32, 0 for an artificial event.
+    """The common header of a binlog event.
+
+    `timestamp` is in seconds, and `size` covers the whole event. `log_pos` is the event's end
+    position modulo 2^32, or 0 for an artificial event.
     """
 
     timestamp: int

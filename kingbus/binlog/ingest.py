@@ -35,11 +35,11 @@ BATCH_BYTES: Final = 1 << 20
 proposal, an fdatasync, some forty numpy calls), and small enough to take only about 10 ms."""
 
 ENTRY_BYTES_MAX: Final = PACKET_LENGTH_MAX + PACKET_HEADER
-"""The longest packet must fit into an entry."""
+"""The largest entry that the ingest produces. The longest packet must fit into one entry."""
 
 
 class IngestStream:
-    """A source's stream after a dump command. Do not use it again after an error."""
+    """Turns the bytes of a source's dump into batches. Do not use it again after an error."""
 
     def __init__(
         self,
@@ -53,15 +53,13 @@ class IngestStream:
         is_numbered: bool = True,
         head_only: bool = False,
     ) -> None:
-        """`first_rotate_has_crc`: the connection announced a checksum other than NONE.
+        """Create the parser for a dump that starts at `resume`.
 
-        `is_numbered`: packets have consecutive numbers. On compressed connections a source skips
-        some of them.
-
-        `head_only`: end with HeadReceivedError after the first events of a file.
-
-        `packet_length_max` is set lower by tests, so that events of several packets need not have
-        16 MiB.
+        `first_rotate_has_crc` says that the connection announced a checksum other than NONE.
+        `is_numbered` says that packets have consecutive sequence numbers; on compressed connections
+        a source skips some. With `head_only` the stream ends with HeadReceivedError after the first
+        events of a file. Tests lower `packet_length_max`, so that events of several packets need
+        not have 16 MiB.
         """
         assert entry_bytes_max >= ENTRY_BYTES_MAX
         assert 0 < batch_bytes <= entry_bytes_max
@@ -90,7 +88,7 @@ class IngestStream:
         self._failure: SourceError | None = None
 
     def free(self) -> memoryview:
-        """Free memory for reading the socket (256 KiB or more). Then call `wrote`."""
+        """Return free memory (256 KiB or more) to read the socket into. Call `wrote` afterwards."""
         try:
             return self._buffer.free()
         except BufferError:
@@ -98,7 +96,7 @@ class IngestStream:
             return self._buffer.free()
 
     def wrote(self, count: int) -> None:
-        """`count` bytes were read into the memory from `free`."""
+        """Record that `count` bytes were read into the memory from `free`."""
         self._buffer.wrote(count)
         if self._failure is not None:
             self._buffer.base = self._buffer.end
@@ -110,19 +108,23 @@ class IngestStream:
 
     @property
     def incident(self) -> str:
-        """Where the last INCIDENT event of the stream ends; "" if it has had none."""
+        """The file and position at which the stream's last INCIDENT event ends; "" if there was
+        none.
+        """
         return self._state.incident
 
     @property
     def is_going_on(self) -> bool:
-        """Whether the stream was found to continue where the relay ends."""
+        """Whether the stream has been verified to continue where the relay's log ends."""
         state = self._state
         return bool(state.file) and not state.expects_description and state.cursor >= state.held_end
 
     @property
     def skipped(self) -> tuple[str, int, int] | None:
-        """File, start and end of what the source has left out after the last batch, if that is the
-        last thing it said. It leaves out only what the relay had when it asked for the dump.
+        """The file, start and end of a range that the source has skipped after the last batch.
+
+        This is None unless the skip is the last thing that the source sent. The source skips only
+        transactions that the relay had when it requested the dump.
         """
         state = self._state
         is_between = not self._batches.builder.packets and state.transactions.open is None
@@ -136,12 +138,12 @@ class IngestStream:
         return None
 
     def take_skipped(self) -> SourceSkip:
-        """What is `skipped`, as an entry of its own. Call it after `take`."""
+        """Return the `skipped` range as a log entry of its own. Call this after `take`."""
         assert self.skipped is not None
         return self._batches.skip()
 
     def receive(self, data: memoryview | bytearray | bytes) -> None:
-        """Adds a copy of received bytes."""
+        """Copy received bytes into the buffer."""
         view = memoryview(data)
         while view and self._failure is None:
             room = self.free()
@@ -158,9 +160,9 @@ class IngestStream:
             self._fail(error)
 
     def take(self, *, idle: bool) -> list[IngestedBatch]:
-        """The complete batches.
+        """Parse the received bytes, and return the batches that are complete.
 
-        With `idle` there is nothing more to read now, so everything up to the end of the last
+        `idle` says that there is nothing more to read now, so everything up to the end of the last
         transaction is returned. An open transaction is only returned in full batches. Raises
         SourceError after everything before the error was returned.
         """
@@ -171,17 +173,19 @@ class IngestStream:
         return ready
 
     def is_steady(self, semi_sync: SemiSyncStream | None) -> bool:
-        """Whether `take_steady` would accept usual transactions now."""
+        """Return whether `take_steady` would accept ordinary transactions now."""
         return self._failure is None and self._steady.is_ready(semi_sync)
 
     def take_steady(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
     ) -> SteadyBatch | None:
-        """The batch that `take` would return for the source's next bytes, if all of them are usual.
+        """Parse the source's next bytes on the steady path, the fast path for small transactions.
 
-        Otherwise it returns None and changes nothing. The bytes that it has not used belong in the
-        next call, or to the general path. `semi_sync` is what feeds this stream, if anything does.
-        More than `unasked_bytes_max` are unusual unless the source asks for an acknowledgement.
+        The result is the batch that `take` would return. If anything in `data` is unusual, this
+        returns None and changes nothing. Bytes that were not used belong in the next call, or to
+        the general path. `semi_sync` is the semi-sync stream that feeds this stream, if there is
+        one. More than `unasked_bytes_max` bytes count as unusual unless the source asks for an
+        acknowledgement.
         """
         if self._failure is not None:
             return None
@@ -201,7 +205,11 @@ class IngestStream:
             self._fail(self._explained(MalformedStreamError(f"{error}, {self._state.place()}")))
 
     def _explained(self, error: SourceError) -> SourceError:
-        """Asked for a position at which no event begins, a source may send any bytes as one."""
+        """Report a malformed first event as a sign that the source's file differs from the relay's.
+
+        A source that is asked for a position at which no event begins may send any bytes as an
+        event.
+        """
         state = self._state
         resume = state.resume
         is_first = state.is_held_file and state.cursor == resume.dump_position > FIRST_POSITION
@@ -217,7 +225,10 @@ class IngestStream:
         return error
 
     def _fail(self, error: SourceError) -> None:
-        """Returns what was complete before the error; the next session asks for the rest again."""
+        """Record the error, and make a batch of the transactions that were complete before it.
+
+        The next session asks the source for the rest again.
+        """
         self._failure = error
         try:
             self._batches.emit_visible()
@@ -227,7 +238,7 @@ class IngestStream:
 
     @property
     def open_transaction_bytes(self) -> int:
-        """Bytes of the open transaction at the end of the scanned part."""
+        """The number of bytes that have been scanned of the transaction that is still open."""
         return self._state.open_transaction_bytes
 
     @property
@@ -237,12 +248,12 @@ class IngestStream:
 
     @property
     def events(self) -> int:
-        """Events in all batches so far."""
+        """The number of events in all batches so far."""
         return self._batches.events
 
     @property
     def bytes(self) -> int:
-        """Bytes of packets in all batches so far."""
+        """The total size of the packets in all batches so far."""
         return self._batches.bytes
 
     @property
@@ -252,5 +263,5 @@ class IngestStream:
 
     @property
     def quiet_heartbeats(self) -> int:
-        """Heartbeats with which the source said that it had nothing more."""
+        """The number of heartbeats with which the source said that it had nothing more to send."""
         return self._files.quiet_heartbeats

@@ -13,18 +13,23 @@ from kingbus.crc import crc32
 
 @dataclass(slots=True, kw_only=True)
 class LargeEvent:
-    """`crc` is the CRC32 of the received bytes without `checksum`, which is at the event's end."""
+    """The progress of receiving an event that spans several packets.
+
+    `crc` is the CRC32 computed so far, and `checksum` is the value found at the event's end.
+    """
 
     header: EventHeader
     start: int
     split: Split | None = None
-    """Its role in a transaction; None if it is already stored and only compared."""
+    """The event's role in a transaction; None if the event is already stored and is only
+    compared.
+    """
     received: int = 0
     crc: int = 0
     checksum: int = 0
 
     def take(self, part: memoryview, *, crc_bytes: int) -> None:
-        """Adds the next part."""
+        """Add the next part of the event to the byte count and the CRC."""
         checksum_at = self.header.size - crc_bytes
         body = max(0, min(len(part), checksum_at - self.received))
         self.crc = crc32(part[:body], self.crc)

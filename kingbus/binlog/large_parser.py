@@ -15,14 +15,14 @@ from kingbus.binlog.stream_state import StreamState
 
 
 class LargeEventParser:
-    """Takes such an event packet by packet; `StreamState.large` has its progress."""
+    """Parses an event that spans several packets. `StreamState.large` holds the progress."""
 
     def __init__(self, state: StreamState, batches: BatchCutter) -> None:
         self._state = state
         self._batches = batches
 
     def begin(self, at: int, stop: int, header: EventHeader) -> None:
-        """The first packet of an event."""
+        """Handle the first packet of a large event."""
         state = self._state
         event = state.buffer.view[at + EVENT_AT : stop]
         if not state.file or state.expects_description:
@@ -61,7 +61,7 @@ class LargeEventParser:
         state.large = large
 
     def add(self, large: LargeEvent, at: int, stop: int) -> None:
-        """One of the following packets."""
+        """Handle a packet of a large event after the first."""
         state = self._state
         if large.split is not None and not self._batches.builder.packets:
             self._batches.begin()

@@ -24,15 +24,15 @@ GTID_FLAGS: Final = HEADER_BYTES + 12
 GTID_BYTES_MIN: Final = HEADER_BYTES + 13
 
 STANDALONE: Final = 0x01
-"""A single statement follows, without an event that ends the transaction."""
+"""The GTID flag that announces a single statement, without an event that ends the transaction."""
 COMPLETED_XA: Final = 0x80
-"""XA COMMIT or XA ROLLBACK follows: also a single statement."""
+"""The GTID flag that announces XA COMMIT or XA ROLLBACK, which is also a single statement."""
 _COMMIT_ID, _DDL, _PREPARED_XA = 0x02, 0x20, 0x40
 
 _ENTRY: Final = Struct("<IIQ")
 _COUNT: Final = Struct("<I")
 _COUNT_MASK: Final = 0x0FFF_FFFF
-"""The highest four bits are flags."""
+"""The bits of a GTID_LIST's first word that count its entries. The highest four bits are flags."""
 
 UNTIL_REACHED: Final = 1 << 28
 """This flag tells a replica that it has reached the end given in START SLAVE UNTIL."""
@@ -66,14 +66,15 @@ class MariaDBGtid:
 
 
 def commit_id_of(gtid: bytes) -> bytes:
-    """The id that the transactions of a group commit share; empty if it was committed alone."""
+    """Return the group commit id in a GTID event, or b"" if the transaction was committed alone."""
     return gtid[GTID_FLAGS + 1 : GTID_FLAGS + 9] if gtid[GTID_FLAGS] & _COMMIT_ID else b""
 
 
 def as_begin(gtid: bytes) -> bytes:
-    """Any GTID event, without its checksum, as that of an ordinary transaction.
+    """Convert any GTID event, given without its checksum, into that of an ordinary transaction.
 
-    The flags after the commit id are cleared: they would announce a part of an ALTER in two phases.
+    The flags after the commit id are cleared, since they would announce a part of a two-phase
+    ALTER.
     """
     flags = gtid[GTID_FLAGS] & ~(STANDALONE | _DDL | _PREPARED_XA | COMPLETED_XA)
     commit_id = commit_id_of(gtid) or bytes(6)
@@ -81,7 +82,7 @@ def as_begin(gtid: bytes) -> bytes:
 
 
 def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
-    """The set in a GTID_LIST: for each domain and server, everything up to its last number.
+    """Decode a GTID_LIST as a set with, for each domain and server, all numbers up to the last.
 
     Raises MalformedEventError.
     """
@@ -92,7 +93,7 @@ def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
 
 
 def position_in_gtid_list(event: BytesLike, *, crc_bytes: int) -> Position:
-    """The position in a GTID_LIST: the last entry of each domain. Raises MalformedEventError."""
+    """Return the last entry of each domain in a GTID_LIST. Raises MalformedEventError."""
     return Position({}).after(_listed(event, crc_bytes))
 
 
@@ -116,14 +117,14 @@ def _listed(event: BytesLike, crc_bytes: int) -> Iterator[Run]:
 def fake_gtid_list(
     position: Position, log_pos: int, *, server_id: int, crc: bool, flags: int = 0
 ) -> bytes:
-    """The artificial GTID_LIST that tells a replica what it has at a position of the file."""
+    """Build the artificial GTID_LIST that tells a replica which GTIDs it has at `log_pos`."""
     entries: Sequence[bytes] = [
         _ENTRY.pack(domain, server, sequence)
         for domain, (server, sequence) in sorted(position.last.items())
     ]
     return build_event(
         EventType.GTID_LIST,
-        # MariaDB's own always has room for an entry.
+        # Pad an empty list, because MariaDB's own event is never shorter than this.
         _COUNT.pack(len(entries) | flags) + (b"".join(entries) or b"\0\0"),
         server_id=server_id,
         crc=crc,

@@ -19,13 +19,13 @@ from kingbus.binlog.header import HEADER_BYTES, BytesLike
 from kingbus.binlog.mariadb import GTID_BYTES_MIN, GTID_FLAGS, STANDALONE
 
 ANNOTATE: Final = 1
-"""From this level on a replica knows ANNOTATE_ROWS and ignores it."""
+"""The capability level from which a replica knows ANNOTATE_ROWS and ignores it."""
 TOLERATE_HOLES: Final = 2
-"""From this level on events can be left out without a replacement."""
+"""The capability level from which events can be left out without a replacement."""
 BINLOG_CHECKPOINT: Final = 3
-"""From this level on a replica knows BINLOG_CHECKPOINT."""
+"""The capability level from which a replica knows BINLOG_CHECKPOINT."""
 GTID: Final = 4
-"""From this level on a replica also knows GTID and GTID_LIST."""
+"""The capability level from which a replica also knows GTID and GTID_LIST."""
 
 _TYPE: Final = 4
 _FLAGS: Final = 17
@@ -37,13 +37,15 @@ _GTID_BYTES: Final = HEADER_BYTES + 19
 """The length of a GTID event without a commit id, which BEGIN fits exactly."""
 _TIME_ZONE: Final = 5
 _TIME_ZONE_BYTES_MAX: Final = 2 + 255
-"""The code, one byte for the length, and the name. The longest XID needs much less."""
+"""The largest time zone status variable: its code, a length byte, and the name. It pads a BEGIN,
+and the longest XID needs much less padding.
+"""
 _DUMMY_VARIABLE: Final = b"!dummyvar"
 
 
 @lru_cache(maxsize=16)
 def types_to_change(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
-    """For each event type, whether it must be changed for a client with this capability."""
+    """Return for each event type whether it must be changed for a client with this capability."""
     table = np.zeros(256, dtype=np.bool_)
     table[EventType.ANNOTATE_ROWS] = not annotate and (
         capability < ANNOTATE or capability >= TOLERATE_HOLES
@@ -55,7 +57,9 @@ def types_to_change(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
 
 
 def replacement(event: BytesLike, capability: int, *, crc: bool) -> bytes | None:
-    """The replacement of an event; None to leave it out."""
+    """Return the replacement for an event that the client does not know, or None to leave it
+    out.
+    """
     type_ = event[_TYPE]
     if type_ == EventType.GTID_MARIADB:
         if len(event) < GTID_BYTES_MIN:
@@ -68,7 +72,7 @@ def replacement(event: BytesLike, capability: int, *, crc: bool) -> bytes | None
 
 
 def _changed(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
-    """A copy without its checksum, with another type and the flags of an artificial event."""
+    """Copy an event without its checksum, and give it another type and a replacement's flags."""
     changed = bytearray(event[: len(event) - CRC_BYTES] if crc else event)
     flags = int.from_bytes(changed[_FLAGS:HEADER_BYTES], "little")
     flags = flags & ~_THREAD_SPECIFIC | _SUPPRESS_USE
@@ -78,7 +82,7 @@ def _changed(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
 
 
 def _begin(event: BytesLike, *, crc: bool) -> bytes:
-    """A QUERY with BEGIN, of the same length."""
+    """Build a QUERY event with BEGIN that has the same length as the GTID event it replaces."""
     changed = _changed(event, EventType.QUERY, crc=crc)
     more = len(changed) - _GTID_BYTES
     if more < 0 or more == 1 or more > _TIME_ZONE_BYTES_MAX:
@@ -91,7 +95,9 @@ def _begin(event: BytesLike, *, crc: bool) -> bytes:
 
 
 def _dummy(event: BytesLike, *, crc: bool) -> bytes:
-    """An event of the same length without effect: a comment, or an unused variable."""
+    """Build a replacement of the same length that has no effect: a comment or an unused
+    variable.
+    """
     old_type = event[_TYPE]
     changed = _changed(event, EventType.QUERY, crc=crc)
     size = len(changed)

@@ -11,7 +11,7 @@ from kingbus.binlog.resume import ResumePoint
 
 
 class Domains:
-    """The domains of one stream, from its resume point on."""
+    """Tracks the position of each MariaDB domain in one stream, from its resume point on."""
 
     __slots__ = ("_ends", "_highest", "_last", "_may_fall", "_sought")
 
@@ -25,9 +25,10 @@ class Domains:
         self._sought = set() if resume.by_position else set(self._last)
 
     def take(self, runs: Sequence[Run], *, place: str) -> bool:
-        """The next transactions; returns whether one is not above all before it in its domain.
+        """Record the next transactions, and return whether a sequence number falls within a domain.
 
-        Raises InconsistentTransactionError, and then changes nothing.
+        A number falls if it is not above all earlier numbers of its domain. Raises
+        InconsistentTransactionError, and then changes nothing.
         """
         if not runs or not is_key(runs[0].uuid):
             return False
@@ -48,7 +49,9 @@ class Domains:
         return falls
 
     def take_steady(self, runs: Sequence[Run]) -> bool:
-        """Like `take` while numbers rise; otherwise False, and nothing has changed."""
+        """Record transactions like `take`. Return False and change nothing if a number does not
+        rise.
+        """
         highest, last = {**self._highest}, {}
         for run in runs:
             domain, server = split_key(run.uuid)
@@ -81,12 +84,16 @@ class Domains:
             )
 
     def lacks(self, listed: GtidSet, last: Position) -> bool:
-        """Whether the relay lacks something before a file, by set and position of its GTID_LIST."""
+        """Return whether the relay lacks transactions from before a file.
+
+        `listed` and `last` are the set and the position in the file's GTID_LIST.
+        """
         passed = passed_domains(Position(self._last), listed, last)
         for domain, (server, number) in last.last.items():
             if number <= self._ends.get(key_of(domain, server), 0):
                 continue
-            # Otherwise the relay began after it, and the source has yet to come to that position.
+            # There is no gap if the relay began after this GTID, and the source has yet to reach
+            # the relay's position.
             is_higher = domain not in self._sought and number > self._highest.get(domain, 0)
             if domain in passed or is_higher:
                 return True

@@ -22,7 +22,9 @@ MYSQL: Final = "mysql"
 """The two flavors; a log without a flavor is MySQL's."""
 
 SEQUENCE_MAX: Final = (1 << 63) - 2
-"""The same limit as for MySQL. In theory MariaDB's numbers go up to 2^64 - 1."""
+"""The highest sequence number, the same limit as for MySQL. In theory MariaDB's numbers go up to
+2^64 - 1.
+"""
 
 _MARK: Final = b"MariaDB\0"
 _KEY: Final = Struct(">8sII")
@@ -38,23 +40,23 @@ class MalformedPositionError(KingbusError):
 
 
 def key_of(domain: int, server: int) -> bytes:
-    """The key of a domain and a server: 16 bytes in place of a server uuid."""
+    """Return the 16-byte key that stands for a domain and server in place of a server uuid."""
     return _KEY.pack(_MARK, domain, server)
 
 
 def is_key(uuid: bytes) -> bool:
-    """Whether these bytes are such a key, and not a server uuid."""
+    """Return whether these bytes are a MariaDB key from `key_of`, and not a server uuid."""
     return uuid[:8] == _MARK and len(uuid) == _KEY.size
 
 
 def split_key(key: bytes) -> tuple[int, int]:
-    """The domain and the server of a key."""
+    """Return the domain id and the server id in a key from `key_of`."""
     _, domain, server = _KEY.unpack(key)
     return domain, server
 
 
 def parse_gtid(text: str) -> tuple[int, int, int] | None:
-    """Domain, server and sequence number of `0-1-5`; None if the text is different."""
+    """Parse a GTID like `0-1-5` into domain, server and sequence number; None if it is invalid."""
     found = _GTID.fullmatch(text)
     if found is None:
         return None
@@ -79,7 +81,7 @@ class Position:
 
     @classmethod
     def parse(cls, text: str) -> "Position":
-        """Parses `0-1-5,1-2-7`. If a domain is repeated, the higher number counts.
+        """Parse a position like `0-1-5,1-2-7`. If a domain is repeated, the higher number counts.
 
         Raises MalformedPositionError.
         """
@@ -99,7 +101,7 @@ class Position:
 
     @classmethod
     def of(cls, gtids: _Runs) -> "Position":
-        """The highest GTID of each domain in a set."""
+        """Return the position made of the highest GTID of each domain in a set."""
         last: dict[int, tuple[int, int]] = {}
         if not any(map(is_key, gtids.uuids())):
             return cls(last)  # a MySQL set can have very many runs
@@ -112,7 +114,7 @@ class Position:
         return cls(last)
 
     def after(self, runs: Iterable[Run]) -> "Position":
-        """The position after these transactions, which are in the order of the log."""
+        """Return the position after these transactions, which must be in the order of the log."""
         last = dict(self.last)
         for key, _, _, sequence in runs:
             if is_key(key):
@@ -127,20 +129,20 @@ class Position:
         )
 
     def end_of(self, uuid: bytes) -> int:
-        """The last number in this key's domain; 0 if there is none."""
+        """Return the position's sequence number in this key's domain, or 0 if there is none."""
         if not is_key(uuid):
             return 0
         return self.last.get(split_key(uuid)[0], (0, 0))[1]
 
     def covers(self, other: "Position") -> bool:
-        """Whether the other position is not ahead in any domain."""
+        """Return whether this position is at or past `other` in every domain."""
         return all(
             self.last.get(domain, (0, 0))[1] >= sequence
             for domain, (_, sequence) in other.last.items()
         )
 
     def beyond(self, other: "Position") -> "Position":
-        """The part of this position in domains where it is ahead of the other one."""
+        """Return the part of this position for the domains in which it is ahead of `other`."""
         return Position(
             {
                 domain: end
@@ -152,43 +154,48 @@ class Position:
     # The methods that a dump calls on a replica's set, named as in GtidSet.
 
     def contains(self, gtids: _Runs) -> bool:
-        """Whether all of a set is at or before this position."""
+        """Return whether all GTIDs of a set are at or before this position."""
         return all(last <= self.end_of(uuid) for uuid, _, _, last in gtids.runs())
 
     def meets(self, gtids: _Runs) -> bool:
-        """Whether any of a set is at or before this position."""
+        """Return whether any GTID of a set is at or before this position."""
         return any(first <= self.end_of(uuid) for uuid, _, first, _ in gtids.runs())
 
     def contains_gtid(self, uuid: bytes, _tag: str, number: int) -> bool:
         return number <= self.end_of(uuid)
 
     def overlaps_run(self, uuid: bytes, _tag: str, first: int, _last: int) -> bool:
-        """Whether any number from `first` on is at or before this position."""
+        """Return whether any number from `first` on is at or before this position."""
         return first <= self.end_of(uuid)
 
 
 class Sought:
-    """A position that a reader of the log looks for.
+    """Tracks whether a reader of the log has reached a MariaDB position, domain by domain.
 
-    As in MariaDB's `send_event_to_slave`, everything of a domain is before the position until its
-    server comes to its number. The numbers of other servers do not count.
+    As in MariaDB's `send_event_to_slave`, all transactions of a domain are before the position
+    until the position's server reaches the position's sequence number. The numbers of other servers
+    do not count.
     """
 
     __slots__ = ("_ends", "ahead")
 
     def __init__(self, position: Position) -> None:
         self.ahead = dict(position.last)
-        """The part that the reader has not come to."""
-        self._ends: dict[bytes, int] = {}  # the last number before it, where that still matters
+        """The domains in which the reader has not reached the position yet, with their target
+        GTIDs.
+        """
+        self._ends: dict[bytes, int] = {}  # by key, the last number before the position
 
     def end_of(self, key: bytes) -> int:
-        """Up to which number this server's transactions are before the position, from here on."""
+        """Return the number up to which this server's next transactions are before the position."""
         if is_key(key) and split_key(key)[0] in self.ahead:
             return SEQUENCE_MAX
         return self._ends.get(key, 0)
 
     def is_in(self, gtids: _Runs) -> bool:
-        """Whether the reader comes to the position of a domain among these transactions."""
+        """Return whether the reader reaches the position of some domain among these
+        transactions.
+        """
         return bool(self.ahead) and any(self._reached(run) is not None for run in gtids.runs())
 
     def _reached(self, run: Run) -> int | None:
@@ -201,7 +208,7 @@ class Sought:
         )
 
     def read(self, runs: Iterable[Run]) -> None:
-        """The next transactions, in their order."""
+        """Advance the reader over the next transactions, which must be in log order."""
         for run in runs:
             key, _, _, last = run
             if (domain := self._reached(run)) is not None:
@@ -210,8 +217,10 @@ class Sought:
                 self._ends[key] = last
 
     def begin_file(self, before: _Runs, position: Position) -> None:
-        """A file begins after this set, at this position. The reader has not seen all of the set if
-        it starts here, or if an accepted gap is part of it.
+        """Advance the reader to the start of a file that follows the set `before` and `position`.
+
+        The reader has not seen all of that set if it starts at this file, or if part of the set is
+        an accepted gap.
         """
         runs = list(before.runs()) if self.ahead else []
         for run in runs:
@@ -224,24 +233,25 @@ class Sought:
 
 
 class _Set(Protocol):
-    """The part of `gtid.GtidSet` that a window asks."""
+    """The methods of `gtid.GtidSet` that `Window` calls."""
 
     def contains_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
     def overlaps_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
 
 
 class Window:
-    """What a dump skips that goes from one position on, perhaps up to and including another.
+    """The transactions that a MariaDB dump skips: those up to `had`, and those after `until`.
 
-    A domain that is not in the end position is skipped completely. The answers are about
-    transactions that were passed to `had` and `until`, or in which neither `is_in`.
+    A domain that is not in `until` is skipped completely. The answers are valid for transactions
+    that were already passed to `read` of `had` and `until`, and for transactions that contain
+    neither position (see `is_in`).
     """
 
     __slots__ = ("given_up", "had", "places", "until")
 
     def __init__(self, had: Position, until: Position | None = None) -> None:
         self.given_up: _Set | None = None
-        """Skipped wherever they are."""
+        """Transactions that were given up, and are skipped wherever they are in the log."""
         self.had = Sought(had)
         self.until = None if until is None else Sought(until)
         self.places = (self.had,) if self.until is None else (self.had, self.until)

@@ -15,20 +15,20 @@ from kingbus.binlog.mariadb_gtid import Position, Run, is_key, key_of, split_key
 
 
 def server_ends(gtids: GtidSet) -> dict[bytes, int]:
-    """The last number under each key of domain and server."""
+    """Return the last sequence number for each key of domain and server in a set."""
     if not any(map(is_key, gtids.uuids())):
         return {}  # a MySQL set can have very many runs
     return {key: last for key, _, _, last in gtids.runs() if is_key(key)}
 
 
 def position_of(gtids: GtidSet, fallen: str) -> Position:
-    """The position at the end of a log with this set."""
+    """Return the position at the end of a log with this GTID set and this `fallen` part."""
     highest = Position.of(gtids)
     return Position({**highest.last, **Position.parse(fallen).last}) if fallen else highest
 
 
 def _above(gtids: GtidSet, position: Position) -> set[bytes]:
-    """The keys of other servers than the position's, whose numbers are not below it."""
+    """Return the keys of other servers whose last numbers are at or above the domain's position."""
     found = set()
     for key, end in server_ends(gtids).items():
         domain, server = split_key(key)
@@ -39,29 +39,31 @@ def _above(gtids: GtidSet, position: Position) -> set[bytes]:
 
 
 def fallen_of(gtids: GtidSet, position: Position) -> str:
-    """The fallen part of the position of a log with this set."""
+    """Return, as text, the domains of `position` whose last number is not above all others."""
     domains = {split_key(key)[0] for key in _above(gtids, position)}
     return str(Position({domain: position.last[domain] for domain in domains}))
 
 
 def fallen_after(gtids: GtidSet, fallen: str, runs: Iterable[Run]) -> str:
-    """The fallen part after more transactions, in their order; `gtids` includes them."""
+    """Return the `fallen` text after more transactions, in log order. `gtids` must include them."""
     return fallen_of(gtids, Position.parse(fallen).after(runs))
 
 
 def ending_at(gtids: GtidSet, position: Position) -> GtidSet:
-    """The set without the servers that have numbers above the position, so that `Position.of` gives
-    the position. That is all that a source is told of its replica.
+    """Return the set without the servers that have numbers above the position.
+
+    `Position.of` the result is then `position`, which is all that a replica tells its source.
     """
     above = _above(gtids, position)
     return gtids.only(gtids.uuids() - above) if above else gtids
 
 
 def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
-    """The position of a log with this set, if it did not end with transactions that were given up.
+    """Return the position of a log with this set, moved back before transactions that were given
+    up.
 
-    Where numbers fell, the order of what remains is not known. A source that is asked for too early
-    a position sends a transaction again, which stops the receiver.
+    Where sequence numbers fell, the order of the remaining transactions is not known. A source that
+    is asked for too early a position sends a transaction again, which stops the receiver.
     """
     if not given_up:
         return position
@@ -75,21 +77,23 @@ def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
 
 
 def state_text(gtids: GtidSet, position: Position) -> str:
-    """`gtid_binlog_state`: the last GTID of each server, and in each domain the position last."""
+    """Format `gtid_binlog_state`: each server's last GTID, with a domain's position listed last."""
     ends = [(*split_key(key), end) for key, end in server_ends(gtids).items()]
     ends.sort(key=lambda each: (each[0], position.last.get(each[0]) == each[1:]))
     return ",".join(f"{domain}-{server}-{end}" for domain, server, end in ends)
 
 
 def position_in_state(text: str) -> Position:
-    """The position in `gtid_binlog_state`. Raises MalformedPositionError."""
+    """Return the position in a `gtid_binlog_state` text. Raises MalformedPositionError."""
     parts = (Position.parse(each).last for each in text.split(","))
     return Position({domain: end for part in parts for domain, end in part.items()})
 
 
 def passed_domains(position: Position, gtids: GtidSet, last: Position) -> set[int]:
-    """The domains in which a log with this set, which ends at `last`, has something after the
-    position. A replica there cannot start with the file that follows.
+    """Return the domains in which a log has transactions after `position`.
+
+    The log has the set `gtids` and ends at `last`. If there is such a domain, a replica at
+    `position` cannot start with the file that follows.
     """
     ends = server_ends(gtids)
     found = set()

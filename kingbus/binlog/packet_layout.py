@@ -15,7 +15,9 @@ LOG_POS_AT: Final = EVENT_AT + 13
 FLAGS_AT: Final = EVENT_AT + 17
 
 ONE_BY_ONE: Final = np.zeros(256, dtype=np.bool_)
-"""By event type: whether it concerns the file or the stream, and so ends a run."""
+"""For each event type, whether it concerns the file or the stream, and is therefore parsed
+singly.
+"""
 ONE_BY_ONE[
     [
         EventType.FORMAT_DESCRIPTION,

@@ -27,7 +27,9 @@ from kingbus.binlog.stream_state import StreamState
 
 
 class PacketScanner:
-    """`IngestStream` documents the options."""
+    """Splits the receive buffer into packets for the parsers. `IngestStream` documents the
+    options.
+    """
 
     def __init__(
         self,
@@ -49,7 +51,7 @@ class PacketScanner:
         self._head_only = head_only
 
     def step(self, *, idle: bool) -> bool:
-        """Scans the packets of about one batch; returns whether there may be more."""
+        """Scan the packets of about one batch, and return whether there may be more."""
         buffer, builder = self._state.buffer, self._batches.builder
         if not idle and len(buffer) < self._batch_bytes:
             return False
@@ -57,7 +59,7 @@ class PacketScanner:
         offsets, stop = buffer.walk(at, max(at + 1, buffer.base + self._batch_bytes))
         is_full = False
         if len(offsets) and stop - buffer.base > self._entry_bytes_max:
-            stop, offsets = int(offsets[-1]), offsets[:-1]  # it needs an entry of its own
+            stop, offsets = int(offsets[-1]), offsets[:-1]  # the last packet gets its own entry
             is_full = True
         if len(offsets):
             self._scan(offsets, stop)
@@ -70,7 +72,7 @@ class PacketScanner:
         return is_full or bool(len(offsets))
 
     def _scan(self, offsets: Indexes, stop: int) -> None:
-        """Processes the packets at `offsets` in the buffer, the last of which ends at `stop`."""
+        """Process the packets at `offsets` in the buffer, the last of which ends at `stop`."""
         state = self._state
         buffer = state.buffer
         bytes8, u32 = buffer.bytes8, buffer.unaligned("<u4")
@@ -118,7 +120,7 @@ class PacketScanner:
             state.open_transaction_bytes = state.cursor - state.transactions.open_position + large
 
     def _special_packet(self, at: int, stop: int) -> None:
-        """A packet that needs special treatment, or whose event spans several packets."""
+        """Handle a packet that is not an ordinary event, or whose event spans several packets."""
         state = self._state
         data, length = state.buffer.data, stop - at - PACKET_HEADER
         if state.large is not None:
@@ -169,7 +171,7 @@ class PacketScanner:
             self._start_encryption(at, stop, header, event)
         elif header.type == EventType.GTID_LIST and header.is_artificial:
             state.check_crc(event, header.type)
-            # Like MySQL's heartbeat: the end of skipped events.
+            # Like MySQL's heartbeat, an artificial GTID_LIST marks the end of skipped events.
             position = state.cursor + ((header.log_pos - state.cursor) & U32)
             self._files.continue_at(position, "GTID_LIST")
             self._batches.drop(stop)
@@ -191,9 +193,10 @@ class PacketScanner:
                 raise HeadReceivedError(f"the head of {state.file} was received")
 
     def _start_encryption(self, at: int, stop: int, header: EventHeader, event: memoryview) -> None:
-        """MariaDB's file is encrypted, but its events are sent in plain text.
+        """Handle START_ENCRYPTION, which marks an encrypted MariaDB file that is sent in plain
+        text.
 
-        This event is in the file, between the first event and the GTID_LIST.
+        The event is part of the file, between the FORMAT_DESCRIPTION and the GTID_LIST.
         """
         state = self._state
         if header.log_pos == 0:

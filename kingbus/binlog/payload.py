@@ -14,19 +14,25 @@ from kingbus.binlog.header import EVENT_SIZE_AT, HEADER_BYTES
 from kingbus.binlog.table_map import packed
 
 EVENT_BYTES_MAX: Final = 16 << 20
-"""Of a larger event only this much is returned."""
+"""The most bytes that are returned of one event in a compressed transaction. A larger event is
+truncated.
+"""
 _END, _COMPRESSION, _UNPACKED_SIZE = 0, 2, 3
 _ZSTD, _NONE = 0, 255
 _HEADER_BYTES_MAX: Final = 4 << 10
 _STEP_BYTES: Final = 256
-"""The library has no limit for the output of a step, so its input is limited. Four bytes can stand
-for a block of 128 KiB, so a step gives about 8 MiB at most."""
+"""How many compressed bytes are decompressed in one step. The library cannot limit a step's output,
+so the input is limited. Four bytes can stand for a block of 128 KiB, so a step gives about 8 MiB at
+most.
+"""
 _WINDOW_BYTES_MAX: Final = 128 << 20
-"""What the highest level of compression needs; the default level needs 2 MiB."""
+"""The largest zstd window that is accepted. The highest compression level needs this much; the
+default level needs 2 MiB.
+"""
 
 
 def is_whole(event: bytes) -> bool:
-    """Whether `PayloadReader` returned all of this event, and not only its beginning."""
+    """Return whether `PayloadReader` returned all of this event, and not only its beginning."""
     return len(event) == _size(event)
 
 
@@ -35,13 +41,15 @@ def _size(event: bytes | bytearray) -> int:
 
 
 class PayloadReader:
-    """Accepts the parts of one event and returns the events inside, with one of them in memory."""
+    """Decompresses one TRANSACTION_PAYLOAD event part by part, holding one inner event at a
+    time.
+    """
 
     def __init__(self) -> None:
         self._kept = b""  # the start of the header or of a frame
         self._unpack: zstandard.ZstdDecompressionObj | None = None
         self._compression: int | None = None  # known after the header
-        self._left: int | None = None  # of the size that the header states
+        self._left: int | None = None  # bytes still due of the header's stated size
         self._events = bytearray()
         self._skipped = 0  # bytes still to come of an event that is too large
 
@@ -52,12 +60,17 @@ class PayloadReader:
         return self._compression is not None and not (self._unpack or self._left or is_in_event)
 
     def take(self, part: bytes) -> Iterator[bytes]:
-        """The events that are now complete; see `is_whole`. Raises MalformedEventError."""
+        """Decompress the next part, and yield the events that are now complete; see `is_whole`.
+
+        Raises MalformedEventError.
+        """
         for data in self.unpack(part):
             yield from self._events_with(data)
 
     def unpack(self, part: bytes) -> Iterator[bytes]:
-        """In place of `take`: the bytes of the events, in pieces that end anywhere."""
+        """Decompress the next part like `take`, but yield raw bytes without regard to event
+        boundaries.
+        """
         if self._compression is None:
             part = self._opened(self._kept + part)
         for at in range(0, len(part), _STEP_BYTES):
@@ -66,7 +79,9 @@ class PayloadReader:
                 yield data
 
     def _opened(self, start: bytes) -> bytes:
-        """Read the header; returns the part of the payload after it."""
+        """Read the payload's header, and return the bytes after it; b"" if it is still
+        incomplete.
+        """
         at, fields = HEADER_BYTES, {_COMPRESSION: _ZSTD}
         while at < len(start):
             kind, at = packed(start, at)

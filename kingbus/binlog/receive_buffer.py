@@ -23,15 +23,17 @@ READ_BYTES_MIN: Final = 256 << 10
 """The least free memory for a read. At 500 MB/s a read returns about this much."""
 
 _SLACK: Final = 64
-"""Bytes after the end that may be read, so that reading header fields of many packets at once needs
-no check for short ones."""
+"""Spare bytes at the end of the buffer, so that the header fields of many packets can be read at
+once without checking for short packets.
+"""
 
 _DENSE_BYTES: Final = 160
-"""Guessing is used up to this average packet size. It takes as long as a walk over packets of 210
-bytes, and after a wrong guess the walk is needed as well."""
+"""Packet boundaries are guessed with numpy up to this average packet size. Guessing takes as long
+as a walk over packets of 210 bytes, and after a wrong guess the walk is needed as well.
+"""
 
 _GUESS_BYTES_MIN: Final = 16 << 10
-"""For fewer bytes a walk is faster than a guess."""
+"""Below this many bytes, walking from packet to packet is faster than guessing the boundaries."""
 
 _SIZE: Final = PACKET_HEADER + 1 + 9
 """The offset of the event's size in its packet."""
@@ -60,7 +62,9 @@ class ReceiveBuffer:
     )
 
     def __init__(self, *, bytes_usual: int, bytes_max: int, prefix_bytes: int = 0) -> None:
-        """There are `prefix_bytes` between the OK byte and each event."""
+        """Create a buffer for packets that have `prefix_bytes` between the OK byte and each
+        event.
+        """
         self._prefix = prefix_bytes
         self._capacity_usual = bytes_usual + READ_BYTES_MIN + _SLACK
         self._capacity_max = max(bytes_max, bytes_usual) + READ_BYTES_MIN + _SLACK
@@ -85,9 +89,9 @@ class ReceiveBuffer:
         return self.end - self.base
 
     def free(self) -> memoryview:
-        """Free memory to read into, at least READ_BYTES_MIN. Then call `wrote`.
+        """Return free memory to read into, at least READ_BYTES_MIN. Call `wrote` afterwards.
 
-        Positions in the buffer may change. Raises BufferError if it is full, because complete
+        Offsets in the buffer may change. Raises BufferError if the buffer is full because complete
         packets were not removed.
         """
         held, capacity = len(self), len(self.data)
@@ -111,10 +115,9 @@ class ReceiveBuffer:
         assert self.end <= len(self.data) - _SLACK
 
     def walk(self, at: int, until: int) -> tuple[NDArray[np.int64], int]:
-        """The positions of the complete packets from `at` on that start before `until`, and the
-        end.
+        """Return the offsets of the complete packets that start from `at` and before `until`.
 
-        The last one may end after `until`.
+        The second value is the end of the last packet, which may lie after `until`.
         """
         limit = min(until, self.end - PACKET_HEADER + 1)
         if at >= limit:
@@ -136,9 +139,11 @@ class ReceiveBuffer:
         return offsets, at
 
     def _guess(self, at: int, limit: int) -> tuple[NDArray[np.int64], int]:
-        """Guess the first packets, as long as they contain events, and their end."""
+        """Find the leading packets that contain events with numpy, and return their offsets and
+        end.
+        """
         low, words = self.bytes8, self.unaligned("<u4")
-        # Comparing two bytes excludes most places; only the others are compared completely.
+        # Comparing two bytes excludes most offsets; only the others are compared completely.
         more, size = 1 + self._prefix, _SIZE + self._prefix
         may_be = low[at:limit] - np.uint8(more) == low[at + size : limit + size]
         may_be &= low[at + 2 : limit + 2] == low[at + size + 2 : limit + size + 2]
@@ -162,6 +167,8 @@ class ReceiveBuffer:
         return np.concatenate(chain), at
 
     def unaligned(self, dtype: str) -> NDArray[np.uint64]:
-        """The memory as integers of that type, one for each byte position; a view."""
+        """Return a view of the buffer with an integer of this type starting at every byte
+        offset.
+        """
         width = np.dtype(dtype).itemsize
         return np.ndarray((len(self.data) - width + 1,), dtype, self.data, 0, (1,))

@@ -1,7 +1,7 @@
-"""Where a session resumes, and whether the source still has what the relay stored there.
+"""Describes where a receiver session resumes, and checks that the source's file matches there.
 
-A file's name and start time do not prove that it is the one that the relay holds: Galera nodes
-share both. So an event before the stored end is left out only if it is shown to be held.
+A file's name and start time do not prove that it is the file that the relay has stored: Galera
+nodes share both. So an event before the stored end is discarded only if the relay provably has it.
 
 If the source lacks the file, or cannot read it to its end, the next session asks by GTID set. The
 usual checks then decide whether that leaves a gap.
@@ -30,40 +30,51 @@ class ResumePoint:
     by_position: bool
     """Whether the dump starts at a file and position, so that the source skips nothing."""
     file_name: str
-    """Empty if the relay has no file of this epoch."""
+    """The source's name of the relay's last file; empty if the relay has no file of this epoch."""
     position: int
-    """The visible end in that file."""
+    """The position of the visible end in the relay's last file."""
     executed: GtidSet
-    """Owned by the stream, which adds what it returns."""
+    """The GTIDs that the relay has. The stream owns this set, and adds the transactions that it
+    returns.
+    """
     file_created: int
-    """The timestamp of that file's FORMAT_DESCRIPTION; 0 if there is no file."""
+    """The timestamp of the last file's FORMAT_DESCRIPTION; 0 if there is no file."""
     file_start: FileStart | None
     last_transaction: LastTransaction | None
-    """Received again and compared if the dump starts at or before it."""
+    """The last stored transaction, which is received again and compared if the dump starts at or
+    before it.
+    """
     dump_position: int
-    """The start of the dump, at most `position`."""
+    """The position at which the dump starts, at most `position`."""
     gtid_mode: bool = True
-    """Every transaction must have a GTID."""
+    """Whether every transaction must have a GTID."""
     held_files: Mapping[str, int] = field(default_factory=dict)
     """Names of the epoch's files and the timestamps of their FORMAT_DESCRIPTION; 0 if purged."""
     may_repeat: bool = True
-    """Whether held transactions may follow `position` in the source's file, which it then skips."""
+    """Whether the source's file may have transactions after `position` that the relay already has,
+    which the source then skips.
+    """
     mariadb_position: Position | None = None
-    """What MariaDB is asked to continue after; None if that is the end of `executed`."""
+    """The GTID position after which MariaDB is asked to continue; None if that is the end of
+    `executed`.
+    """
     may_fall: bool = True
     """Whether all members can serve a MariaDB domain whose numbers do not rise."""
 
     @property
     def last_gtids(self) -> Position:
-        """`mariadb_position`, also if it is not given."""
+        """The MariaDB position to continue after: `mariadb_position`, or else the end of
+        `executed`.
+        """
         return self.mariadb_position or Position.of(self.executed)
 
 
 class HeldPart:
-    """Checks what the source sends of the held file before the stored end.
+    """Checks the events that the source sends from the part of a file that is already stored.
 
-    By position, the last stored transaction comes again and is compared. By GTID the source may
-    send any transaction there, which is held only if the relay has its GTID.
+    In a dump by position, the last stored transaction arrives again and is compared. In a dump by
+    GTID the source may send any transaction there, which counts as stored only if the relay has its
+    GTID.
     """
 
     __slots__ = ("_has_first", "_has_gtid", "_has_last", "_last", "_resume")
@@ -79,11 +90,16 @@ class HeldPart:
         self._has_gtid = False  # a transaction was left out because of its GTID
 
     def differs(self, text: str) -> SourceError:
-        """The error for a file that is not the held one. By GTID, a new epoch gets past it."""
+        """Build the error for a source file that differs from the stored file of that name.
+
+        The error is fatal for a dump by position. With GTIDs the receiver continues in a new epoch.
+        """
         return SourceLostTailError(text) if self._resume.by_position else DifferentFileError(text)
 
     def check_head(self, previous_gtids: bytes) -> None:
-        """Raises SourceError unless the file begins after the same transactions as the held one."""
+        """Raise SourceError unless the source's file has the same previous GTIDs as the stored
+        file.
+        """
         start = self._resume.file_start
         if start is not None and start.previous_gtids not in {b"", previous_gtids}:
             raise self.differs(
@@ -92,7 +108,9 @@ class HeldPart:
             )
 
     def check_skip(self, position: int) -> None:
-        """Raises SourceError if the source skips to where the held file cannot go on."""
+        """Raise SourceError if the source skips to a position where the stored file cannot
+        continue.
+        """
         resume = self._resume
         if position > resume.position and not resume.may_repeat:
             raise self.differs(
@@ -103,9 +121,9 @@ class HeldPart:
     def check_events(
         self, types: Codes, starts: Indexes, ends: Indexes, gtids: Sequence[Run] = ()
     ) -> None:
-        """Raises SourceError unless these events, which begin before the stored end, are held.
+        """Raise SourceError unless the relay has these events, which begin before the stored end.
 
-        `gtids` are those of the GTID events among them.
+        `gtids` are the GTIDs of the GTID events among them.
         """
         resume, classes = self._resume, CLASS_OF_TYPE[types]
         if ends[-1] > resume.position:
@@ -142,7 +160,7 @@ class HeldPart:
                 )
 
     def check_next(self, type_: int) -> None:
-        """Raises SourceError if the event at the stored end continues what was left out."""
+        """Raise SourceError if the event at the stored end continues a discarded transaction."""
         resume = self._resume
         if self._has_gtid and CLASS_OF_TYPE[type_] not in {EventClass.GTID, EventClass.FILE}:
             raise self.differs(
@@ -151,9 +169,10 @@ class HeldPart:
             )
 
     def compare(self, starts: Indexes, ends: Indexes, crc_of: Callable[[int], int]) -> None:
-        """Compare events before the stored end: their starts and ends, and the CRC of one of them.
+        """Compare the last stored transaction with the source's, by positions and two event CRCs.
 
-        Raises SourceLostTailError if the transaction is different or missing.
+        `starts` and `ends` describe events before the stored end. Raises SourceLostTailError if the
+        transaction is different or missing.
         """
         last = self._last
         if last is None:

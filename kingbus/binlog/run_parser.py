@@ -28,7 +28,7 @@ _BETWEEN_GROUPS: Final = frozenset(
         EventType.STOP,
     )
 )
-"""Events that can follow groups that MariaDB has left out."""
+"""The event types that can directly follow transactions (event groups) that MariaDB has skipped."""
 
 
 class RunParser:
@@ -40,7 +40,7 @@ class RunParser:
         self._files = files
 
     def parse(self, offsets: Indexes, stops: Indexes) -> None:
-        """Events that are stored as they are: one packet each, none of them artificial."""
+        """Parse ordinary events, which take one packet each and are stored as they are."""
         if not self._state.file or self._state.expects_description:
             raise MalformedStreamError("an event before the FORMAT_DESCRIPTION of its file")
         while len(offsets):
@@ -48,7 +48,9 @@ class RunParser:
             offsets, stops = offsets[count:], stops[count:]
 
     def _parse_contiguous(self, offsets: Indexes, stops: Indexes) -> int:
-        """Processes the events that are contiguous in the file; returns how many."""
+        """Process the leading events that are contiguous in the file, and return how many there
+        were.
+        """
         state = self._state
         sizes = stops - offsets - EVENT_AT
         ends = state.cursor + np.cumsum(sizes)
@@ -74,10 +76,11 @@ class RunParser:
         return taken
 
     def _skips_to(self, at: int, size: int) -> bool:
-        """Whether a MariaDB source has left out groups before this event; if so, continue there.
+        """Detect that a MariaDB source skipped transactions before this event, and continue there.
 
-        In a dump by GTID it leaves out what the relay has of each domain. It sends a GTID_LIST only
-        when a domain reaches its start position; otherwise only the next event's position shows it.
+        Return whether it did. In a dump by GTID, MariaDB skips the transactions that the relay has
+        of each domain. It sends a GTID_LIST only when a domain reaches its start position;
+        otherwise only the next event's position shows the skip.
         """
         state = self._state
         data = state.buffer.data
@@ -99,7 +102,9 @@ class RunParser:
     def _wrong_position(
         self, offsets: Indexes, sizes: Indexes, ends: Indexes
     ) -> tuple[int, SourceError] | None:
-        """The first event whose position or size differs from its header."""
+        """Return the index and error of the first event whose header has a wrong size or
+        position.
+        """
         state = self._state
         u32 = state.buffer.unaligned("<u4")
         said_sizes, said_ends = u32[offsets + SIZE_AT], u32[offsets + LOG_POS_AT]
@@ -118,7 +123,7 @@ class RunParser:
     def _wrong_checksum(
         self, offsets: Indexes, stops: Indexes, ends: Indexes
     ) -> tuple[int, SourceError] | None:
-        """The first event with a wrong checksum."""
+        """Return the index and error of the first event with a wrong checksum, or None."""
         state = self._state
         buffer = state.buffer
         view, words = buffer.view, buffer.unaligned("<u4")
@@ -133,7 +138,7 @@ class RunParser:
         )
 
     def _skip_held(self, offsets: Indexes, stops: Indexes, sizes: Indexes, ends: Indexes) -> int:
-        """Skips events up to the stored end, if they are held; returns how many."""
+        """Check and discard the events before the stored end, and return how many there were."""
         state = self._state
         starts = ends - sizes
         count = int(np.searchsorted(starts, state.held_end))
@@ -155,7 +160,9 @@ class RunParser:
         return count
 
     def _event_crc(self, at: int, stop: int) -> int:
-        """The CRC32 of an event without its checksum; if it has one, they are equal."""
+        """Return an event's CRC32: its own checksum if it has one, and otherwise a computed
+        value.
+        """
         state = self._state
         if state.reader.crc_bytes:
             return state.crc_before(stop)

@@ -1,12 +1,12 @@
 """Removes the semi-sync headers from a source's stream, and encodes acknowledgements.
 
 With semi-sync each event has a header of two bytes: `0xef`, and whether the source waits for an
-acknowledgement. After an event for which it waits, the source restarts its packet numbers. Both are
-removed here, so that the stored bytes are the same as without semi-sync.
+acknowledgement. After an event for which it waits, the source restarts its packet numbers. Both
+effects are removed here, so that the stored bytes are the same as without semi-sync.
 
-Runs of complete packets are changed by some forty numpy calls; `steady_parser` handles a few small
-transactions itself. Large events are passed on as their bytes come. They are handled packet by
-packet, because without the header an event that needs several packets is split at other places.
+Runs of complete packets are converted by some forty numpy calls; `steady_parser` handles a few
+small transactions itself. Large events are passed on as their bytes arrive. They are handled packet
+by packet, because without the header an event that needs several packets is split at other offsets.
 """
 
 from collections.abc import Iterator
@@ -22,9 +22,13 @@ from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX, Rece
 MARK: Final = 0xEF
 MARK_BYTES: Final = 2
 REQUEST: Final = bytes((0, MARK, 1))
-"""Precedes each event for which the source waits. An event's data may contain it too."""
+"""The bytes that precede each event for which the source waits. An event's data may contain the
+same bytes.
+"""
 BUFFER_BYTES: Final = 1 << 20
-"""Twice the size of a read, since few packets are large."""
+"""The size of the buffer for the semi-sync stream: twice the size of a read, since few packets are
+large.
+"""
 
 PASSED_ON_FROM: Final = 256 << 10
 """A packet of this length is passed on before it is complete. Otherwise 16 MiB would have to be
@@ -34,8 +38,9 @@ _MARK_AT: Final = PACKET_HEADER + 1  # after the OK byte
 _NEEDS_ACK_AT: Final = _MARK_AT + 1
 _SIZE_AT: Final = PACKET_HEADER + 1 + MARK_BYTES + 9  # the event's own size
 _FEW_PACKETS: Final = 16 << 10
-"""From this average packet size on, the bytes between two headers are passed on one by one. For
-smaller packets a single copy of everything is faster."""
+"""From this average packet size on, the bytes between two semi-sync headers are passed on piece by
+piece. For smaller packets a single copy of everything is faster.
+"""
 _SMALLEST: Final = _SIZE_AT + 4 - PACKET_HEADER
 """The shortest packet that contains an event's size; no event is shorter."""
 _ACKNOWLEDGEMENT: Final = Struct("<IBQ")
@@ -43,7 +48,7 @@ _ACKNOWLEDGEMENT: Final = Struct("<IBQ")
 
 
 def acknowledgement(file_name: str, position: int) -> bytes:
-    """The packet that acknowledges everything up to this position of a source's file."""
+    """Build the packet that acknowledges everything up to this position of a source's file."""
     name = file_name.encode()
     length = _ACKNOWLEDGEMENT.size - PACKET_HEADER + len(name)
     return _ACKNOWLEDGEMENT.pack(length, MARK, position) + name
@@ -66,11 +71,13 @@ class SemiSyncStream:
     """
 
     def __init__(self, plain: PlainStream, *, packet_length_max: int = PACKET_LENGTH_MAX) -> None:
-        """`packet_length_max` is the protocol's number; tests set a smaller one."""
+        """Create a converter that feeds `plain`. Only tests lower `packet_length_max`."""
         self.is_active: bool | None = None
         """Whether the source sends headers; None before its first packet."""
         self.is_asked = False
-        """An acknowledgement was requested. The acknowledger resets this."""
+        """Whether the source has requested an acknowledgement. The code that acknowledges resets
+        this.
+        """
         self.asked = 0
         """How many acknowledgements were requested."""
         self.next_number = 1
@@ -90,11 +97,11 @@ class SemiSyncStream:
     # -- bytes in ---------------------------------------------------------------------------
 
     def free(self) -> memoryview:
-        """Free memory for reading the socket."""
+        """Return free memory to read the socket into. Call `wrote` afterwards."""
         return self._plain.free() if self.is_active is False else self._buffer.free()
 
     def wrote(self, count: int) -> None:
-        """`count` bytes were read into the memory from `free`."""
+        """Process `count` bytes that were read into the memory from `free`."""
         if self.is_active is False:
             self._plain.wrote(count)
             return
@@ -112,7 +119,9 @@ class SemiSyncStream:
             self._large, self._left = None, 0
 
     def _find_out(self) -> bool:
-        """Whether enough of the first packet was received to decide."""
+        """Detect from the first packet whether the source uses semi-sync. Return False if too
+        early.
+        """
         buffer = self._buffer
         if len(buffer) <= _MARK_AT:
             return False
@@ -130,7 +139,7 @@ class SemiSyncStream:
     # -- the steady path --------------------------------------------------------------------
 
     def is_between_events(self) -> bool:
-        """Whether everything that was received has been passed on, and ends with an event."""
+        """Return whether all received bytes have been passed on, and end with a whole event."""
         buffer = self._buffer
         return self.is_active is not None and buffer.base == buffer.end and self._large is None
 
@@ -143,7 +152,7 @@ class SemiSyncStream:
     # -- packets ----------------------------------------------------------------------------
 
     def _convert(self) -> None:
-        """Converts all complete packets, and what has come of a large one."""
+        """Convert all complete packets, and the part of a large packet that has arrived."""
         if self._left and not self._continue_packet():
             return
         buffer = self._buffer
@@ -168,7 +177,7 @@ class SemiSyncStream:
             self._run(offsets[first:], stop)
 
     def _run(self, offsets: Indexes, stop: int) -> None:
-        """Converts packets with one event each, the last of which ends at `stop`."""
+        """Convert packets with one event each, the last of which ends at `stop`."""
         if not len(offsets):
             return
         bytes8 = self._buffer.bytes8
@@ -202,7 +211,9 @@ class SemiSyncStream:
         self._plain.receive(bytes8[first:stop][keep].data)
 
     def _numbers(self, count: int, requests: Indexes) -> Indexes:
-        """The expected numbers: they restart at 1 after each request for an acknowledgement."""
+        """Return the expected sequence numbers, which restart at 1 after each acknowledgement
+        request.
+        """
         places = np.arange(count)
         numbers = places + self.next_number
         if len(requests):
@@ -236,7 +247,9 @@ class SemiSyncStream:
     # -- large events -----------------------------------------------------------------------
 
     def _large_packets(self, offsets: Indexes, lengths: Indexes, at: int) -> int:
-        """Converts complete packets from `at` on, up to the end of an event; returns how many."""
+        """Convert the complete packets of a large event from index `at` on; return the next
+        index.
+        """
         while at < len(offsets):
             start = self._begin_packet(int(offsets[at]), int(lengths[at]))
             self._pass_on(self._buffer.view[start : start + self._left])
@@ -246,7 +259,9 @@ class SemiSyncStream:
         return at
 
     def _begin_incomplete(self) -> None:
-        """Starts to pass on a packet that is large and not complete."""
+        """Start passing on the incomplete packet at the end of the buffer, if that packet is
+        large.
+        """
         buffer = self._buffer
         is_first = self._large is None
         if len(buffer) < (_SIZE_AT + 4 if is_first else PACKET_HEADER):
@@ -258,7 +273,9 @@ class SemiSyncStream:
             self._continue_packet()
 
     def _continue_packet(self) -> bool:
-        """Passes on what has come of the packet; returns whether it is complete."""
+        """Pass on the bytes of the current packet that have arrived, and return whether it is
+        complete.
+        """
         buffer = self._buffer
         stop = min(buffer.base + self._left, buffer.end)
         self._pass_on(buffer.view[buffer.base : stop])
@@ -266,7 +283,7 @@ class SemiSyncStream:
         return not self._left
 
     def _begin_packet(self, start: int, length: int) -> int:
-        """Checks the header of a large event's packet; returns where the event's bytes begin."""
+        """Check the header of a large event's packet, and return where the event's bytes begin."""
         number = self._buffer.data[start + 3]
         if number != self.next_number:
             self._refuse(start, self.next_number)
@@ -302,13 +319,13 @@ class SemiSyncStream:
                 self._note_asked(1)
 
     def _header(self, length: int) -> bytes:
-        """The header of the next packet to pass on."""
+        """Build the header of the next packet to pass on, and advance the sequence number."""
         number, self._sent = self._sent, (self._sent + 1) & 0xFF
         return length.to_bytes(3, "little") + bytes((number,))
 
 
 class _Large:
-    """An event in several packets; without the header it is split at other places."""
+    """Splits a multi-packet event into new packets after its semi-sync header was removed."""
 
     def __init__(self, *, size: int, needs_ack: bool, length_max: int) -> None:
         self.needs_ack = needs_ack
@@ -320,7 +337,9 @@ class _Large:
         self._was_full = False
 
     def split(self, part: memoryview, *, is_last: bool) -> Iterator[int | memoryview | bytes]:
-        """The packets to pass on: for each the header's length, and then the content."""
+        """Yield the packets for the next part: an int starts a packet of that length, bytes fill
+        it.
+        """
         if len(part) > self._event_left or (is_last and len(part) != self._event_left):
             raise MalformedStreamError(
                 f"an event with the size {self._size} in its header has another length"

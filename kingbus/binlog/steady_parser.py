@@ -41,16 +41,20 @@ from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import EventBatch
 
 STEADY_BYTES_MAX: Final = 48 << 10
-"""An event takes 1.5 us here; numpy takes 500 us plus 0.7 for each. So numpy wins from about 600
-events on, which have 40 KiB or more. With its metadata the entry stays below the node's 64 KiB."""
+"""The most bytes that the steady path parses at once. An event takes 1.5 us here; numpy takes 500
+us plus 0.7 us for each. So numpy wins from about 600 events on, which have 40 KiB or more. With its
+metadata the entry stays below the node's 64 KiB.
+"""
 
 _head: Final = Struct("<IBIB4xIIH").unpack_from
-"""Length and number of a packet, its OK byte; time, type, size, end and flags of the event."""
+"""Unpacks a packet's length, sequence number and OK byte, and its event's time, type, size, end
+position and flags.
+"""
 _marked_head: Final = Struct("<IB2xIB4xIIH").unpack_from
 _packet_header: Final = Struct("<IB").pack
 _mysql_gtid: Final = Struct("<16sQ").unpack_from
 _mariadb_gtid: Final = Struct(f"<{mariadb.GTID_SERVER}xI10xQIB").unpack_from
-"""Server, number, domain and flags."""
+"""Unpacks the server id, sequence number, domain and flags of a MariaDB GTID event."""
 _u32_at: Final = Struct("<I").unpack_from
 
 # Plain numbers, because members of an enum are slow to look up.
@@ -73,20 +77,24 @@ _ALONE: Final = mariadb.STANDALONE | mariadb.COMPLETED_XA
 
 @dataclass(slots=True, kw_only=True)
 class SteadyBatch(IngestedBatch):
-    """The whole transactions at the start of some received bytes."""
+    """A batch made of the whole transactions at the start of some received bytes."""
 
     used: int
-    """How many of the bytes they take; the others are the start of a transaction."""
+    """How many of the received bytes the batch takes. The remaining bytes begin the next
+    transaction.
+    """
     is_awaited: bool
     """Whether the source has asked for an acknowledgement."""
 
 
 INCOMPLETE: Final = SteadyBatch(meta=EventBatch(), packets=b"", events=0, used=0, is_awaited=False)
-"""Nothing is unusual so far, but the first transaction has not arrived completely."""
+"""The result that means that nothing is unusual so far, but the first transaction has not arrived
+completely.
+"""
 
 
 class SteadyParser:
-    """For a receiver that is caught up."""
+    """Parses a few small transactions in one pass, for a receiver that is caught up."""
 
     def __init__(self, state: StreamState, batches: BatchCutter, *, batch_bytes: int) -> None:
         self._state = state
@@ -94,7 +102,7 @@ class SteadyParser:
         self._bytes_max = min(STEADY_BYTES_MAX, batch_bytes)
 
     def is_ready(self, semi_sync: SemiSyncStream | None) -> bool:
-        """Whether the general path has handed on all it got, and a transaction may come next."""
+        """Return whether the general path has nothing pending, and a transaction may come next."""
         state = self._state
         transactions = state.transactions
         return (
@@ -112,7 +120,7 @@ class SteadyParser:
     def parse_steady(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
     ) -> SteadyBatch | None:
-        """See `IngestStream.take_steady`."""
+        """Parse whole transactions from `data`, as described at `IngestStream.take_steady`."""
         state, stop = self._state, len(data)
         marked = semi_sync if semi_sync is not None and semi_sync.is_active else None
         if (
@@ -282,7 +290,7 @@ class SteadyParser:
 
 
 def _transaction_length(event: bytes, stop: int) -> int:
-    """What a GTID event that is long enough says; -1 if it says it in an unusual way."""
+    """Return the transaction length in a GTID event that has one, or -1 for an unusual encoding."""
     at = _LENGTH_AT + GTID_TIMESTAMP_BYTES * (event[_LENGTH_AT - 1] >> 7)
     if at >= stop:
         return -1
@@ -292,7 +300,7 @@ def _transaction_length(event: bytes, stop: int) -> int:
 
 
 def _query_class(event: bytes, stop: int) -> int:
-    """The class of a QUERY event by its statement; 0 if the event is malformed."""
+    """Return the class of a QUERY event by its statement, or 0 if the event is malformed."""
     if stop <= QUERY_POST_HEADER:
         return 0
     at = QUERY_POST_HEADER + 1 + event[QUERY_SCHEMA_LENGTH]

@@ -16,7 +16,9 @@ from kingbus.binlog.transactions import Transactions
 
 
 class StreamState:
-    """The parser's place in a source's stream. `IngestStream` documents the options."""
+    """The parser's position and state in a source's stream. `IngestStream` documents the
+    options.
+    """
 
     def __init__(
         self,
@@ -43,13 +45,17 @@ class StreamState:
         self.file = ""
         self.is_mariadb = False
         self.is_held_file = False
-        """The file is the one in which the relay ended when the session began."""
+        """Whether the current file is the one in which the relay's log ended when the session
+        began.
+        """
         self.expects_description = False
         self.expects_previous_gtids = False
         self.cursor = 0
         """The position of the next event in the file."""
         self.held_end = FIRST_POSITION
-        """The relay had the file up to here already. Earlier events are checked, not stored."""
+        """The position up to which the relay had already stored the current file. Earlier events
+        are checked, not stored.
+        """
         self.batched_end = 0
         """The end of the last batch of the file; `held_end` before the first."""
         self.large: LargeEvent | None = None
@@ -59,16 +65,18 @@ class StreamState:
         """`FILE:POSITION` of the end of the last INCIDENT event that was stored."""
 
     def place(self) -> str:
-        """Where the stream is, for error messages."""
+        """Describe the stream's current file and position, for error messages."""
         return f"in {self.file or 'the first event'} at position {self.cursor}"
 
     def check_crc(self, event: memoryview, type_: int) -> None:
-        """Raises ChecksumMismatchError."""
+        """Raise ChecksumMismatchError if checksums are verified and the event's checksum is
+        wrong.
+        """
         if self.verify_checksums and self.reader.crc_bytes and not is_intact(event):
             raise ChecksumMismatchError(
                 f"the checksum of a {name_of(type_)} event is wrong, {self.place()}"
             )
 
     def crc_before(self, stop: int) -> int:
-        """The checksum at the end of an event."""
+        """Return the checksum of the event that ends at the buffer offset `stop`."""
         return int.from_bytes(self.buffer.view[stop - CRC_BYTES : stop], "little")

@@ -16,7 +16,7 @@ BODY_AT: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
 """Where a TABLE_MAP or row event continues after the table's number and the flags."""
 
 UNPACKED_BYTES_MAX: Final = 32 << 20
-"""The most that a search decompresses of one event."""
+"""The most bytes of one event that a search decompresses."""
 
 TRUNCATED: Final = "the event is shorter than its content"
 
@@ -27,7 +27,7 @@ METADATA_BYTES: Final = {
     # VARCHAR; BIT; MariaDB's compressed VARCHAR; DECIMAL; ENUM and SET; VAR_STRING and STRING.
     **dict.fromkeys((15, 16, 141, 246, 247, 248, 253, 254), 2),
 }
-"""By column type. The other types have no metadata."""
+"""The size of a column's metadata, by column type. The other types have no metadata."""
 
 
 class TableMap(NamedTuple):
@@ -37,15 +37,17 @@ class TableMap(NamedTuple):
     schema: bytes
     name: bytes
     types: bytes
-    """One byte for each column."""
+    """The type of each column, one byte per column."""
     types_at: int
     metadata_at: int
     metadata_end: int
-    """The NULL bits and the optional metadata follow. A truncated event ends before this."""
+    """The offset after the columns' metadata, where the NULL bits and the optional metadata begin.
+    A truncated event may end earlier.
+    """
 
     @classmethod
     def decode(cls, event: bytes) -> "TableMap":
-        """Raises MalformedEventError."""
+        """Decode a TABLE_MAP event up to its columns' metadata. Raises MalformedEventError."""
         schema, name, at = table_names(event)
         count, types_at = packed(event, at)
         size, metadata_at = packed(event, types_at + count)
@@ -53,7 +55,7 @@ class TableMap(NamedTuple):
         return cls(event, schema, name, types, types_at, metadata_at, metadata_at + size)
 
     def columns(self) -> Iterator[tuple[int, int]]:
-        """The type of each column, and its metadata as a little-endian number."""
+        """Yield the type of each column, with its metadata as a little-endian number."""
         at = self.metadata_at
         for type_ in self.types:
             end = at + METADATA_BYTES.get(type_, 0)
@@ -62,7 +64,7 @@ class TableMap(NamedTuple):
 
 
 def table_names(event: BytesLike) -> tuple[bytes, bytes, int]:
-    """Schema and table of a TABLE_MAP event, and the offset after them.
+    """Return the schema and table of a TABLE_MAP event, and the offset after them.
 
     Raises MalformedEventError.
     """
@@ -76,7 +78,10 @@ def table_names(event: BytesLike) -> tuple[bytes, bytes, int]:
 
 
 def packed(data: BytesLike, at: int) -> tuple[int, int]:
-    """A length-encoded integer, and the offset after it. Raises MalformedEventError at the end."""
+    """Read a length-encoded integer, and return it with the offset after it.
+
+    Raises MalformedEventError if `at` is past the end of the data.
+    """
     if at >= len(data):
         raise MalformedEventError(TRUNCATED)
     first = data[at]

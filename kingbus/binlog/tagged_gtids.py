@@ -20,7 +20,7 @@ Words = NDArray[np.uint64]
 
 TAG_WORDS: Final = TAG_LENGTH_MAX // 8
 _FIELDS_MAX: Final = 32
-"""Fields per event; current servers write nine."""
+"""The most fields that are read of one event; current servers write nine."""
 
 # For each possible first byte of a variable-length integer: how many bytes follow it (its trailing
 # 1 bits), and which bits belong to the integer if it fits in eight bytes.
@@ -36,7 +36,7 @@ _PARTS: Final = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=n
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaggedGtids:
-    """The events' fields, with an element or row for each event; uuids and tags are words."""
+    """The fields of many tagged GTID events, one row per event. Uuids and tags are 64-bit words."""
 
     uuids: Words
     tags: Words
@@ -78,7 +78,10 @@ class _Reader:
 
 
 def read_tagged(buffer: ReceiveBuffer, places: Indexes, stops: Indexes) -> TaggedGtids | None:
-    """The events from `places` to `stops`, without checksums; None to decode them one by one."""
+    """Decode the tagged GTID events at `places`. Return None if they must be decoded one by one.
+
+    `stops` are the offsets at which the events end, without their checksums.
+    """
     reader = _Reader(buffer, places + HEADER_BYTES)
     if (reader.unsigned() != 1).any():
         return None

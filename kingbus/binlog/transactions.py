@@ -54,13 +54,13 @@ class Transactions:
         self._domains = domains
         self.open: OpenTransaction | None = None
         self._open_start = _Start(position=0, crc=0)
-        self._open_run: Run | None = None  # the open one's, if it started in an earlier batch
+        self._open_run: Run | None = None  # the open transaction's GTID, from an earlier batch
         self.has_lengths: bool | None = None
         """Whether the file's GTID events contain lengths; None before the first one."""
 
     @property
     def open_position(self) -> int:
-        """The start of the open transaction."""
+        """The file position at which the open transaction starts."""
         return self._open_start.position
 
     def begin_file(self) -> None:
@@ -84,9 +84,9 @@ class Transactions:
     def split(
         self, codes: Codes, ends: Indexes, lengths: Indexes, *, position: int, file: str
     ) -> Split:
-        """Where transactions start and end in a run of events. Changes nothing.
+        """Find where transactions start and end in a run of events, without changing any state.
 
-        Raises AnonymousTransactionError, InconsistentTransactionError.
+        Raises AnonymousTransactionError and InconsistentTransactionError.
         """
         try:
             if self.has_lengths:
@@ -122,7 +122,7 @@ class Transactions:
         position: int,
         crc_of: Callable[[int], int],
     ) -> None:
-        """Records the transactions of a run in which each event is one packet."""
+        """Record the transactions of a run of events in which each event is one packet."""
         start, final = self._open_start, -1
         if split.carried_stop >= 0:
             builder.close_carried()
@@ -147,9 +147,9 @@ class Transactions:
     def begin_large(
         self, builder: BatchBuilder, code: int, *, position: int, end: int, file: str
     ) -> Split:
-        """Records the first packet of an event with several, before it is added.
+        """Record the start of a multi-packet event, before its first packet is added to the batch.
 
-        Raises as `split` does.
+        Raises the errors of `split`.
         """
         codes = np.array([code], dtype=np.uint8)
         split = self.split(codes, np.array([end]), _NO_EVENTS, position=position, file=file)
@@ -162,7 +162,7 @@ class Transactions:
         return split
 
     def end_large(self, builder: BatchBuilder, split: Split, *, end: int, crc: int) -> None:
-        """Records that the event is complete."""
+        """Record that a multi-packet event is complete."""
         if len(split.starts):
             self._open_start.crc = crc
         if len(split.stops) or split.carried_stop >= 0:
@@ -171,12 +171,11 @@ class Transactions:
         self.open = split.open
 
     def count(self, builder: BatchBuilder, *, goes_on: bool, place: str) -> bool:
-        """Adds the transactions that end in a batch to the executed set.
+        """Add the transactions that end in a batch to the executed set.
 
-        Returns whether a number of MariaDB falls among them.
-
-        `goes_on`: the batch ends inside a transaction. Raises InconsistentTransactionError, also if
-        a transaction is repeated.
+        Return whether a MariaDB sequence number falls among them. `goes_on` says that the batch
+        ends inside a transaction. Raises InconsistentTransactionError, also if a transaction is
+        repeated.
         """
         ended = builder.closed_runs()
         if builder.closes_transaction and self._open_run is not None:
@@ -196,8 +195,10 @@ class Transactions:
         return falls
 
     def count_steady(self, runs: list[Run], *, is_mariadb: bool) -> bool:
-        """Like `count` for whole transactions; False, and nothing has changed, if one is repeated
-        or a number of MariaDB falls.
+        """Add whole transactions to the executed set, for the steady path.
+
+        Return False and change nothing if a transaction is repeated or a MariaDB sequence number
+        falls.
         """
         executed, run, is_alone = self._executed, runs[0], not runs[1:]
         if (
@@ -220,7 +221,7 @@ class Transactions:
 
 
 def _overlap(runs: list[Run]) -> bool:
-    """Whether a GTID is in two of the runs."""
+    """Return whether any GTID is in two of the runs."""
     ordered = sorted([(run.uuid, run.tag, run.first, run.last) for run in runs if run.uuid])
     return any(one[:2] == two[:2] and one[3] >= two[2] for one, two in pairwise(ordered))
 
