@@ -2,8 +2,8 @@
 
 These are CHANGE REPLICATION SOURCE, START, STOP and RESET REPLICA, CREATE, ALTER and DROP USER,
 GRANT, REVOKE, SET PASSWORD and FLUSH, with their new and old keywords. `administration` executes
-them. Parts of MySQL's grammar that a relay cannot support are error 1235, never silently ignored.
-Passwords are in fields that repr does not show.
+them. Syntax that a relay cannot support raises error 1235, and is never silently ignored. Passwords
+are kept in fields that `repr` does not show.
 """
 
 from collections.abc import Callable
@@ -28,7 +28,7 @@ from kingbus.sql.tokens import Kind, TokenReader, number_value
 from kingbus.state.accounts import ANY_HOST
 
 USER_CHARS_MAX: Final = 32
-"""As in MySQL."""
+"""The maximum length of a user name, as in MySQL."""
 
 _T = TypeVar("_T")
 
@@ -38,7 +38,9 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeSource:
-    """CHANGE REPLICATION SOURCE TO; the options have their new names and are in order."""
+    """A parsed CHANGE REPLICATION SOURCE TO. The options keep their order, and MASTER_* names are
+    converted to SOURCE_*.
+    """
 
     options: tuple[tuple[str, Value], ...] = field(repr=False)
     channel: str = ""
@@ -46,7 +48,7 @@ class ChangeSource:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ControlReplica:
-    """START, STOP or RESET REPLICA; `everything` is RESET's ALL."""
+    """A parsed START, STOP or RESET REPLICA. `everything` is True for RESET REPLICA ALL."""
 
     action: Literal["START", "STOP", "RESET"]
     everything: bool = False
@@ -55,9 +57,10 @@ class ControlReplica:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccountPassword:
-    """An account, its user None for the current one, and a new password, None to keep the old one.
+    """An account named in a statement, with its new password.
 
-    `native` says whether `mysql_native_password` can be used with it; None: as before.
+    A `user` of None means the current user, and a `password` of None keeps the old password.
+    `native` says whether the account may use `mysql_native_password`; None leaves that unchanged.
     """
 
     user: str | None
@@ -65,9 +68,11 @@ class AccountPassword:
     native: bool | None = None
     host: str = ANY_HOST
     retain: bool = False
-    """The present password stays valid as the second one."""
+    """Whether the current password stays valid as the secondary password (RETAIN CURRENT
+    PASSWORD).
+    """
     discard: bool = False
-    """The second password becomes invalid."""
+    """Whether the secondary password is removed (DISCARD OLD PASSWORD)."""
 
     def __str__(self) -> str:
         return f"'{self.user}'@'{self.host}'"
@@ -78,12 +83,13 @@ UserAction = Literal["create", "password", "drop", "grant", "revoke"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UserOrder:
-    """CREATE, ALTER and DROP USER, SET PASSWORD, GRANT and REVOKE, executed completely or not at
-    all.
+    """A parsed CREATE USER, ALTER USER, DROP USER, SET PASSWORD, GRANT or REVOKE, which is executed
+    atomically.
 
-    `rights` are those to grant or revoke. `require` is the new REQUIRE; None keeps it. `within` is
-    the only channel whose users may be changed, 0 for all. `lenient` (IF EXISTS, IF NOT EXISTS)
-    leaves out users that exist already (create) or do not exist (password, drop).
+    `rights` are the rights to grant or revoke. `require` is the new REQUIRE clause; None keeps the
+    old clause. `within` is the only channel whose users may be changed, or 0 for all channels.
+    `lenient` (IF EXISTS, IF NOT EXISTS) skips users that already exist (create) or do not exist
+    (password, drop).
     """
 
     action: UserAction
@@ -96,7 +102,7 @@ class UserOrder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Flush:
-    """FLUSH, which has no effect on a relay."""
+    """A parsed FLUSH statement, which has no effect on a relay."""
 
     what: str
 
@@ -146,11 +152,11 @@ SOURCE_OPTIONS: Final = frozenset(
         "SOURCE_ZSTD_COMPRESSION_LEVEL",
     }
 )
-"""All options of MySQL 8.4 and 9."""
+"""All options of CHANGE REPLICATION SOURCE in MySQL 8.4 and 9."""
 
 PRIVILEGES: Final = frozenset(
     {
-        # Privileges that give a right on a relay (see `accounts.users`),
+        # These privileges grant a right on a relay (see `accounts.users`).
         "ALL",
         "BINLOG_ADMIN",
         "CONNECTION_ADMIN",
@@ -160,8 +166,8 @@ PRIVILEGES: Final = frozenset(
         "REPLICATION SLAVE",
         "REPLICATION_SLAVE_ADMIN",
         "SUPER",
-        # and privileges that programs request but that have no effect, because a relay has no
-        # tables.
+        # These privileges are accepted because programs request them. They have no effect, because
+        # a relay has no tables.
         "LOCK TABLES",
         "RELOAD",
         "SELECT",
@@ -175,7 +181,7 @@ PRIVILEGES: Final = frozenset(
 
 
 def parse_change(reader: TokenReader) -> ChangeSource:
-    """After CHANGE."""
+    """Parse the rest of CHANGE REPLICATION SOURCE or CHANGE MASTER, after the keyword CHANGE."""
     if reader.words("REPLICATION", "FILTER"):
         raise not_supported("CHANGE REPLICATION FILTER: a relay filters nothing")
     if not reader.word("MASTER"):
@@ -205,7 +211,7 @@ def _source_option(reader: TokenReader) -> tuple[str, Value]:
 
 
 def _id_list(reader: TokenReader) -> str:
-    """(1, 2) as the text "1,2"."""
+    """Parse a list of server ids such as (1, 2), and return it as the text "1,2"."""
     reader.expect_operator("(")
     if reader.operator(")"):
         return ""
@@ -217,7 +223,7 @@ def _id_list(reader: TokenReader) -> str:
 
 
 def parse_channel(reader: TokenReader) -> str:
-    """An optional FOR CHANNEL 'name'."""
+    """Parse an optional FOR CHANNEL 'name', and return the name or ""."""
     if not reader.word("FOR"):
         return ""
     reader.expect_word("CHANNEL")
@@ -225,7 +231,7 @@ def parse_channel(reader: TokenReader) -> str:
 
 
 def parse_start_stop(reader: TokenReader, action: Literal["START", "STOP"]) -> ControlReplica:
-    """After START or STOP, from REPLICA on."""
+    """Parse the rest of START REPLICA or STOP REPLICA, after the first keyword."""
     reader.expect_word(*_REPLICA_WORDS)
     threads = _threads(reader)
     if threads == {"SQL_THREAD"}:
@@ -237,7 +243,9 @@ def parse_start_stop(reader: TokenReader, action: Literal["START", "STOP"]) -> C
 
 
 def _threads(reader: TokenReader) -> set[str]:
-    """IO_THREAD, SQL_THREAD."""
+    """Parse an optional list of thread types, and return the set of IO_THREAD and SQL_THREAD that
+    it names.
+    """
     found: set[str] = set()
     while thread := reader.word("IO_THREAD", "RELAY_THREAD", "SQL_THREAD"):
         found.add("SQL_THREAD" if thread == "SQL_THREAD" else "IO_THREAD")
@@ -249,7 +257,7 @@ def _threads(reader: TokenReader) -> set[str]:
 
 
 def parse_reset(reader: TokenReader) -> ControlReplica:
-    """After RESET, from REPLICA on."""
+    """Parse the rest of RESET REPLICA, after the keyword RESET."""
     reader.expect_word(*_REPLICA_WORDS)
     everything = bool(reader.word("ALL"))
     return ControlReplica(action="RESET", everything=everything, channel=parse_channel(reader))
@@ -260,7 +268,7 @@ _FLUSH_LOGS: Final = ("BINARY", "ENGINE", "ERROR", "GENERAL", "RELAY", "SLOW")
 
 
 def parse_flush(reader: TokenReader) -> Flush:
-    """After FLUSH."""
+    """Parse the rest of a FLUSH statement, after the keyword FLUSH."""
     reader.word("LOCAL", "NO_WRITE_TO_BINLOG")
     found = [_flushed(reader)]
     while reader.operator(","):
@@ -287,7 +295,7 @@ def _flushed(reader: TokenReader) -> str:
 
 
 def parse_create_user(reader: TokenReader) -> UserOrder:
-    """After CREATE USER."""
+    """Parse the rest of a statement that begins with CREATE USER."""
     lenient = bool(reader.words("IF", "NOT", "EXISTS"))
     users = _list(reader, _with_password)
     require = _requirement(reader)
@@ -296,7 +304,7 @@ def parse_create_user(reader: TokenReader) -> UserOrder:
 
 
 def parse_alter_user(reader: TokenReader) -> UserOrder:
-    """After ALTER USER."""
+    """Parse the rest of a statement that begins with ALTER USER."""
     lenient = bool(reader.words("IF", "EXISTS"))
     users = _list(reader, _with_changed_password)
     require = _requirement(reader)
@@ -307,13 +315,13 @@ def parse_alter_user(reader: TokenReader) -> UserOrder:
 
 
 def parse_drop_user(reader: TokenReader) -> UserOrder:
-    """After DROP USER."""
+    """Parse the rest of a statement that begins with DROP USER."""
     lenient = bool(reader.words("IF", "EXISTS"))
     return UserOrder(action="drop", users=_list(reader, parse_account), lenient=lenient)
 
 
 def parse_set_password(reader: TokenReader) -> UserOrder:
-    """After SET PASSWORD."""
+    """Parse the rest of a statement that begins with SET PASSWORD."""
     account = parse_account(reader) if reader.word("FOR") else AccountPassword(user=None)
     if reader.word("TO"):
         raise not_supported("SET PASSWORD TO RANDOM")
@@ -324,7 +332,7 @@ def parse_set_password(reader: TokenReader) -> UserOrder:
 
 
 def parse_grant(reader: TokenReader) -> UserOrder:
-    """After GRANT."""
+    """Parse the rest of a statement that begins with GRANT."""
     rights = rights_of(_privileges(reader))
     _on_everything(reader)
     reader.expect_word("TO")
@@ -339,12 +347,13 @@ def parse_grant(reader: TokenReader) -> UserOrder:
 
 
 def parse_revoke(reader: TokenReader) -> UserOrder:
-    """After REVOKE."""
+    """Parse the rest of a statement that begins with REVOKE."""
     if reader.words("IF", "EXISTS"):
         raise not_supported("REVOKE IF EXISTS")
     rights = rights_of(_privileges(reader))
     if reader.operator(","):
-        # Only after ALL: ALL PRIVILEGES, GRANT OPTION FROM is an older form of ALL ON *.*
+        # A comma can only follow ALL here. "ALL PRIVILEGES, GRANT OPTION" is an older form of "ALL
+        # ON *.*".
         reader.expect_words("GRANT", "OPTION")
     else:
         _on_everything(reader)
@@ -360,7 +369,9 @@ def _list(reader: TokenReader, read: Callable[[TokenReader], _T]) -> tuple[_T, .
 
 
 def parse_account(reader: TokenReader) -> AccountPassword:
-    """'user'[@'host'] or CURRENT_USER. Raises 1210 for a host that no client can come from."""
+    """Parse 'user'[@'host'] or CURRENT_USER. Raises error 1210 for a host that no client can
+    connect from.
+    """
     if reader.next.kind is Kind.WORD and reader.next.text.upper() in {"CURRENT_USER", "USER"}:
         word = reader.take().text.upper()
         if reader.operator("("):
@@ -406,7 +417,9 @@ def _with_password(reader: TokenReader) -> AccountPassword:
 
 
 def _with_changed_password(reader: TokenReader) -> AccountPassword:
-    """Parse RETAIN CURRENT PASSWORD or DISCARD OLD PASSWORD."""
+    """Parse one account of ALTER USER, with its new password and any RETAIN CURRENT PASSWORD or
+    DISCARD OLD PASSWORD.
+    """
     account = _with_password(reader)
     if account.password is not None:
         return _retaining(reader, account)
@@ -447,7 +460,7 @@ _USER_OPTIONS: Final = (
 
 
 def _requirement(reader: TokenReader) -> Requirement | None:
-    """REQUIRE and what follows; None without it."""
+    """Parse an optional REQUIRE clause; return None if there is none."""
     if not reader.word("REQUIRE"):
         return None
     if reader.word("NONE"):
@@ -489,7 +502,7 @@ def _privileges(reader: TokenReader) -> tuple[str, ...]:
 
 
 def _privilege(reader: TokenReader) -> str:
-    """One privilege: one word or two."""
+    """Parse the name of one privilege, which has one or two words."""
     first = reader.next
     if first.kind is not Kind.WORD:
         raise reader.error()
@@ -508,7 +521,9 @@ def _privilege(reader: TokenReader) -> str:
 
 
 def _on_everything(reader: TokenReader) -> None:
-    """ON *.*, which is missing when roles are granted."""
+    """Parse ON *.*, and raise error 1235 for any other target, or for a grant of roles, which has
+    no ON.
+    """
     if reader.next.is_word("TO", "FROM"):
         raise not_supported("roles")
     reader.expect_word("ON")

@@ -1,8 +1,8 @@
-"""Executes the statements of `admin_statements`.
+"""Executes the statements that `admin_statements` parses.
 
-Owns the check of rights, the meaning of the options of CHANGE REPLICATION SOURCE, and the errors.
-An `Administration` makes the changes. Must not know the cluster. Passwords are passed on and not
-stored.
+This module checks the user's rights, interprets the options of CHANGE REPLICATION SOURCE, and
+chooses the errors. An `Administration` makes the changes, so this module must not depend on the
+cluster. Passwords are passed on and never stored.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -30,13 +30,15 @@ from kingbus.state.accounts import ANY_HOST
 
 PORT_MAX: Final = 65535
 HOST_CHARS_MAX: Final = 255
-"""As in MySQL; it is also the limit of DNS."""
+"""The maximum length of a host name, as in MySQL and DNS."""
 
 USERS_AT_ONCE_MAX: Final = 100
-"""Hashing this many passwords takes 5 s of a core."""
+"""The maximum number of users in one statement. Hashing this many passwords takes 5 s of CPU
+time.
+"""
 
 Note = tuple[int, str]
-"""Code and text of a row of SHOW WARNINGS, at level Note."""
+"""The code and text of a SHOW WARNINGS row with the level Note."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,60 +57,73 @@ class SourceChange:
 
 
 class Administration(Protocol):
-    """Changes the cluster. Each method returns after this node has applied the change.
+    """The interface through which SQL statements change the cluster.
 
-    All raise MySQLError.
+    Each method returns after this node has applied the change, and may raise MySQLError.
     """
 
     def of_channel(self, name: str) -> "Administration | None":
-        """The administration of another channel, by its name in lower case; None if unknown."""
+        """Return the `Administration` of the channel with this lower-case name; None if there is no
+        such channel.
+        """
         ...
 
     async def change_source(self, change: SourceChange, *, is_admin: bool) -> None:
-        """Store the configuration without starting. 3021 while the receiver runs.
+        """Store the source's configuration without starting the receiver. Raises error 3021 while
+        the receiver runs.
 
-        Guards log in at a new address only if the user `is_admin`.
+        Guards log in at a new address only if the user who set it `is_admin`.
         """
         ...
 
     async def start_receiver(self) -> bool:
-        """Check the source and start; False if it was running. 1200 without a source."""
+        """Check the source and start the receiver. Return False if it was already running, and
+        raise error 1200 if no source is configured.
+        """
         ...
 
     async def stop_receiver(self) -> bool:
-        """Stop the receiver; False if it was not running."""
+        """Stop the receiver. Return False if it was not running."""
         ...
 
     async def forget_source(self) -> None:
-        """Forget address, user and password. 3081 while the receiver runs."""
+        """Remove the source's address, user and password. Raises error 3081 while the receiver
+        runs.
+        """
         ...
 
     async def change_users(self, order: UserOrder) -> Sequence[str]:
-        """Change users; returns the keys of those that `lenient` left out or REVOKE did not change.
+        """Apply a statement that changes users.
 
-        Raises 1141, 1396, 1410 and 1819.
+        Returns the keys of the users that `lenient` skipped or that REVOKE did not change. Raises
+        the errors 1141, 1396, 1410 and 1819.
         """
         ...
 
     async def note_filtered(self, server_uuid: str, user: str) -> None:
-        """Record that a server reads only some tables. Needs no leader if that is known."""
+        """Record that a replica receives only some tables. No leader is needed if that is already
+        recorded.
+        """
         ...
 
     async def catch_up(self) -> None:
-        """Wait until this node has the present users, because it may lag behind the others."""
+        """Wait until this node has applied the latest changes to users, because it may lag behind
+        the other members.
+        """
         ...
 
     async def note(
         self, change: str, *, by: "Administrator", refusal: str, names_channel: bool = False
     ) -> None:
-        """Add a change to the audit log; `refusal` is the reason if it was refused.
+        """Add a change to the audit log. `refusal` is the reason if the change was refused.
 
-        Unless the change `names_channel`, the line names the channel of the listener.
+        Unless `names_channel` says that the text already names a channel, the line names the
+        listener's channel.
         """
         ...
 
     def users(self) -> Sequence[ServerUser]:
-        """All users that may log in at this node."""
+        """Return all users that may log in at this node."""
         ...
 
 
@@ -128,22 +143,28 @@ class Administrator(Protocol):
     def rights(self) -> frozenset[str]: ...
     @property
     def bound_to(self) -> int:
-        """The only channel that the user may reach and change; 0 if there are others."""
+        """The id of the only channel that the user may access and change; 0 if the user is not
+        limited to one channel.
+        """
         ...
 
     def is_own(self, user: str | None, host: str) -> bool:
-        """Whether this is the user's own account; None is CURRENT_USER."""
+        """Return whether this is the user's own account. A `user` of None stands for
+        CURRENT_USER.
+        """
         ...
 
 
 async def administer(
     statement: AdminStatement, *, by: Administrator, administration: Administration
 ) -> Sequence[Note]:
-    """Execute a statement if the user has the right to; returns notes. Raises MySQLError."""
+    """Check the user's rights and execute an administrative statement. Returns the notes for SHOW
+    WARNINGS, or raises MySQLError.
+    """
     match statement:
         case Flush():
             require(OPERATE, by, "RELOAD")
-            # A relay's files are those of the source and end where the source ends them.
+            # A relay cannot rotate its binlog files, because they mirror the source's files.
             return [(1105, f"FLUSH {statement.what} has no effect on a relay")]
         case ChangeSource() | ControlReplica():
             require(OPERATE, by, "SUPER or REPLICATION_SLAVE_ADMIN")
@@ -181,7 +202,9 @@ async def administer(
 
 
 def _is_own_password(order: UserOrder, by: Administrator) -> bool:
-    """Whether only a user's password changes, which users may do for themselves."""
+    """Return whether the statement changes only the executing user's own password, which needs no
+    privilege.
+    """
     only = order.users[0]
     return (
         (order.action, len(order.users), order.require) == ("password", 1, None)
@@ -191,7 +214,9 @@ def _is_own_password(order: UserOrder, by: Administrator) -> bool:
 
 
 def _left_out(order: UserOrder, key: str) -> Note:
-    """The note that a user was left unchanged, in MySQL's words if it has such a note."""
+    """Build the note that a user was left unchanged, with MySQL's code and text where MySQL has
+    such a note.
+    """
     name, _, host = key.partition("\0")
     account = f"'{name}'@'{host or ANY_HOST}'"
     match order.action:
@@ -204,7 +229,7 @@ def _left_out(order: UserOrder, key: str) -> Note:
 
 
 def _still_allowed(order: UserOrder, users: Iterable[ServerUser]) -> Iterator[Note]:
-    """Notes about users who keep the revoked right through a broader privilege."""
+    """Yield a note for each user who keeps a revoked right through a broader privilege."""
     if order.action != "revoke":
         return
     accounts = {(each.user, each.host) for each in order.users}
@@ -215,7 +240,7 @@ def _still_allowed(order: UserOrder, users: Iterable[ServerUser]) -> Iterator[No
 
 
 def _not_for_replicas(order: UserOrder) -> Iterator[Note]:
-    """Notes about passwords that are too long for a replica."""
+    """Yield a note for each new password that is too long for a replica to use."""
     for each in order.users:
         if warning := password_warning(each.user or "", each.password or ""):
             yield 1105, warning
@@ -227,7 +252,7 @@ def require(right: str, by: Administrator, privilege: str) -> None:
 
 
 def changes_own_password(statement: AdminStatement, by: Administrator) -> bool:
-    """Whether the statement gives the user that executes it another password."""
+    """Return whether the statement sets a new password for the user who executes it."""
     return (
         isinstance(statement, UserOrder)
         and statement.action == "password"
@@ -264,8 +289,9 @@ _WITHOUT_EFFECT: Final = {
     "SOURCE_HEARTBEAT_PERIOD": "a relay requests heartbeats with its own period",
     "SOURCE_RETRY_COUNT": "a relay retries without a limit",
 }
-"""Options that are common for replicas but do not affect what arrives. They are accepted, with a
-note."""
+"""Options that replicas commonly set but that do not affect the data received. Each is accepted,
+with a note that gives this reason.
+"""
 
 _FIXED_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
     "ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS": ("OFF",),
@@ -285,9 +311,10 @@ _FIXED_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
 
 
 def source_change(options: Sequence[tuple[str, Value]]) -> tuple[SourceChange, list[Note]]:
-    """The change for these options, and notes on options without effect.
+    """Convert the options of CHANGE REPLICATION SOURCE into a `SourceChange`, with a note for each
+    option that has no effect.
 
-    Raises 1210 for a wrong value and 1235 for an unsupported one.
+    Raises error 1210 for an invalid value, and error 1235 for an unsupported value.
     """
     changes: dict[str, Value] = {}
     notes: list[Note] = []

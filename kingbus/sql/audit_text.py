@@ -35,12 +35,16 @@ _ADDRESS: Final = ("SOURCE_HOST", "SOURCE_PORT")
 
 
 def names_channel(statement: Statement) -> bool:
-    """Whether the description of the change names a channel."""
+    """Return whether the statement has a FOR CHANNEL clause, so that its audit line already names a
+    channel.
+    """
     return isinstance(statement, ControlReplica | ChangeSource) and bool(statement.channel)
 
 
 def change_of(statement: Statement) -> str:
-    """The description of the change; empty for a statement that changes nothing in the cluster."""
+    """Describe a statement for the audit log. Return "" for a statement that changes nothing in the
+    cluster.
+    """
     match statement:
         case PurgeLogs(to=file, before=None):
             return f"PURGE BINARY LOGS TO {_shown(file)}"
@@ -49,7 +53,7 @@ def change_of(statement: Statement) -> str:
         case ControlReplica(action=action, everything=everything, channel=channel):
             return f"{action} REPLICA{' ALL' if everything else ''}{_channel(channel)}"
         case ChangeSource(options=options, channel=channel):
-            # The address comes first, because a long line is cut.
+            # The address comes first, because a long audit line is truncated.
             ordered = sorted(dict(options).items(), key=lambda each: each[0] not in _ADDRESS)
             listed = ", ".join(f"{name}={_option(name, value)}" for name, value in ordered)
             return f"CHANGE REPLICATION SOURCE TO {listed}{_channel(channel)}"
@@ -67,7 +71,9 @@ def change_of(statement: Statement) -> str:
 
 
 def refusal_of(statement: Statement, error: MySQLError) -> str:
-    """The description of the error with which a change was refused."""
+    """Describe the error that refused a change, masking any user name that may contain a
+    password.
+    """
     names: list[str] = []
     match statement:
         case UserOrder(users=users):
@@ -78,7 +84,7 @@ def refusal_of(statement: Statement, error: MySQLError) -> str:
 
 
 def kill_of(thread_id: int, user: str, host: str) -> str:
-    """The description of a KILL that ended another user's connection."""
+    """Describe a KILL that ended another user's connection, for the audit log."""
     return f"KILL {thread_id} ({_shown(user)} from {host})"
 
 

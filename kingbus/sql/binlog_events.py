@@ -1,6 +1,7 @@
-"""Reads a file's events for SHOW BINLOG EVENTS from the applied log.
+"""Reads a binlog file's events from the applied log, for SHOW BINLOG EVENTS.
 
-Events are described as by a MySQL server; of events that are not decoded only the type is shown.
+Events are described as a MySQL server describes them. For an event that kingbus does not decode,
+the Info column is empty.
 """
 
 from collections.abc import Mapping, Sequence
@@ -38,7 +39,7 @@ from kingbus.relay.walk import FileWalk
 from kingbus.sql.queries import BinlogEventRow
 
 INFO_CHARS_MAX = 1024
-"""Characters of each statement, so that ten thousand rows have at most ten megabytes."""
+"""The maximum length of the Info column, so that ten thousand rows take at most ten megabytes."""
 
 
 _STATEMENT_ENDS = {0x01: "STMT_END_F"}
@@ -49,10 +50,12 @@ _ROW_FLAGS = {
     0x10: "USE_SQL_FOREIGN_KEY_F",
     0x08: "COMPLETE_ROWS_F",
 }
-"""Flags of a rows event."""
+"""The names of the flags of a rows event, by bit."""
 _INTVARS = {1: "LAST_INSERT_ID", 2: "INSERT_ID"}
 _WITHOUT_USE = 0x0008
-"""A flag of a QUERY event that does not depend on the current schema."""
+"""MySQL's LOG_EVENT_SUPPRESS_USE_F, the flag of a QUERY event that does not depend on the current
+schema.
+"""
 
 _OF_EVERY_FILE = {EventType.FORMAT_DESCRIPTION, EventType.PREVIOUS_GTIDS}
 
@@ -70,17 +73,19 @@ _NAMES: Mapping[int, str] = {
     EventType.RAND: "RAND",
     EventType.XA_PREPARE: "XA_prepare",
 }
-"""Types whose names at a server are not just the constant's name in other case."""
+"""The server's names for the event types whose name is not simply the capitalized name of the
+constant.
+"""
 
 
 async def read_binlog_events(
     log: Readable, file: str, position: int, offset: int, limit: int
 ) -> Sequence[BinlogEventRow] | None:
-    """Up to `limit` visible events of a file, starting `offset` events after `position`.
+    """Return up to `limit` visible events of a file, skipping `offset` events from `position` on.
 
-    `file` is the name that clients see, "" for the oldest. None if the file is unknown. Raises
-    MySQLError 1220 if no event starts at the position. As in MySQL, a position near the start of
-    the file is moved to the next event.
+    `file` is the name that clients see, or "" for the oldest file. Returns None if the file is
+    unknown. Raises MySQLError 1220 if no event starts at the position. As in MySQL, a position near
+    the start of the file is moved to the next event.
     """
     state = log.state
     if file:
@@ -104,7 +109,9 @@ async def read_binlog_events(
 
 
 async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") -> bool:
-    """Collect the rows; False if the position is neither an event's start nor the end."""
+    """Fill `page` with the events from `position` on. Return False if the position is neither the
+    start of an event nor the end of the file.
+    """
     first = await log.find_row(row, position, joined=True)
     if first is None:
         begins = max(row.start_position, row.cut_position)
@@ -126,9 +133,10 @@ async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") 
 
 
 async def _moved_on(log: Readable, row: FileRow, position: int) -> int:
-    """The position where MySQL continues.
+    """Return the position at which MySQL would start listing when asked for `position`.
 
-    For any position it first reads the events that every file starts with, and one more.
+    MySQL always reads the file's header events and one more event first, so a position inside those
+    moves to the next event.
     """
     if row.cut_position:
         return position
@@ -166,9 +174,9 @@ class _Page:
         self._limit = limit
 
     def take(self, batch: ServedBatch, packets: int, position: int) -> bool:
-        """Collect events of a batch from `position` on, within its first `packets` packets.
+        """Add a batch's events from `position` on, considering only its first `packets` packets.
 
-        Returns whether there are enough now.
+        Returns whether the row limit has been reached.
         """
         start = 0
         if not self.found:
@@ -203,7 +211,9 @@ class _Page:
 
 
 def _shows_all_flags(version: str) -> bool:
-    """Whether a source shows all flags of rows: MySQL from 9 on. Others show only the first."""
+    """Return whether this server version shows all flags of a rows event. MySQL 9 and later do;
+    other servers show only STMT_END_F.
+    """
     return version_of(version).is_mysql_from(9)
 
 
@@ -241,7 +251,8 @@ def _info(event: memoryview, type_: int, crc_bytes: int, row_flags: Mapping[int,
         case EventType.TABLE_MAP:
             return _table_info(event)
         case EventType.ROWS_QUERY:
-            # The byte before the text is its length, which is wrong for longer texts.
+            # Ignore the length byte before the text, because it is wrong for statements longer than
+            # 255 bytes.
             statement = bytes(event[HEADER_BYTES + 1 : len(event) - crc_bytes])
             return f"# {statement.decode('utf-8', errors='replace')}"
         case _ if type_ in ROWS_TYPES:

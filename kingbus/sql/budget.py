@@ -1,7 +1,8 @@
-"""Limits what one statement may cost in work and text, and lets other tasks run meanwhile.
+"""Limits the work that one statement may do and the text that it may produce, and lets other tasks
+run during a long statement.
 
-Every part of answering a statement is charged to its budget. The budget counts steps and not time,
-so that a statement has the same result on every machine.
+Every part of answering a statement is charged to the statement's budget. The budget counts steps
+rather than time, so that a statement has the same result on every machine.
 """
 
 from typing import Final
@@ -11,21 +12,31 @@ import trio
 from kingbus.mysql.errors import result_too_large, too_much_work
 
 STEPS_MAX: Final = 500_000
-"""Steps of one statement; a step is about a microsecond of a core. `GTID_SUBSET` of two sets of
-100,000 intervals takes a third of this, and the statements of connectors a thousandth."""
+"""The maximum number of steps for one statement; a step is about a microsecond of CPU time.
+`GTID_SUBSET` of two sets of 100,000 intervals takes a third of this limit, and the statements of
+connectors take a thousandth.
+"""
 
 TURN_STEPS: Final = 4_000
-"""After this many steps other tasks run."""
+"""The number of steps after which a statement yields to the event loop, so that other tasks can
+run.
+"""
 
 MADE_CHARS_MAX: Final = 16 << 20
-"""For all text that a statement makes, including its answer: `@@max_allowed_packet`."""
+"""The limit for all text that one statement produces, including its result. It equals
+`@@max_allowed_packet`.
+"""
 
 _one_at_a_time: Final = trio.Lock()
-"""Only one long statement runs between turns of the other tasks, however many there are."""
+"""Lets only one long statement proceed per iteration of the event loop, however many are
+running.
+"""
 
 
 class Budget:
-    """The budget of one statement."""
+    """Counts the steps and the text that one statement has used, and raises an error at the
+    limits.
+    """
 
     __slots__ = ("_made", "_spent", "_turn_at")
 
@@ -35,13 +46,15 @@ class Budget:
         self._turn_at = TURN_STEPS
 
     def spend(self, steps: int, of: str) -> None:
-        """Charge this many steps before doing them. Raises error 3170, which names `of`."""
+        """Charge steps before the work is done. Over the limit, raise error 3170, whose message
+        names the operation `of`.
+        """
         self._spent += steps
         if self._spent > STEPS_MAX:
             raise too_much_work(of, STEPS_MAX)
 
     def make(self, characters: int, of: str) -> None:
-        """Charge a new text of this length. Raises error 1301."""
+        """Charge the creation of a string of this length. Over the limit, raise error 1301."""
         self._made += characters
         self._spent += characters >> 8
         if self._made > MADE_CHARS_MAX:
@@ -49,11 +62,13 @@ class Budget:
 
     @property
     def is_turn(self) -> bool:
-        """Whether it is time for `turn`."""
+        """Whether the statement has done enough work that it should call `turn` to let other tasks
+        run.
+        """
         return self._spent >= self._turn_at
 
     async def turn(self) -> None:
-        """Let other tasks run."""
+        """Yield to the event loop, so that other tasks can run."""
         async with _one_at_a_time:
             await trio.lowlevel.checkpoint()
         self._turn_at = self._spent + TURN_STEPS

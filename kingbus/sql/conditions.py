@@ -1,7 +1,7 @@
-"""Comparisons, arithmetic and LIKE on values, as MySQL does them.
+"""Implements comparisons, arithmetic and LIKE on SQL values, as MySQL does.
 
-Text is compared without case, a number and a text are compared as numbers, and operations with NULL
-give NULL.
+Strings are compared case-insensitively, a number and a string are compared as numbers, and
+operations with NULL give NULL.
 """
 
 import re
@@ -13,7 +13,9 @@ from kingbus.mysql.errors import out_of_range, too_much_work
 from kingbus.mysql.resultset import Value
 
 PATTERN_CHARS_MAX: Final = 4096
-"""Far longer than any variable's name or a pattern for it."""
+"""The maximum length of a LIKE pattern, which is far longer than any variable name or a pattern for
+one.
+"""
 
 _NUMBER_CHARS_MAX: Final = 256
 """Only this many characters of a text are parsed as a number, so that long texts cost no more."""
@@ -22,16 +24,18 @@ _NUMBER: Final = re.compile(r"\s*([+-]?(?:\d{1,40}(?:\.\d{0,40})?|\.\d{1,40})(?:
 _INTEGER_BITS: Final = 64
 _INTEGERS_END: Final = 1 << _INTEGER_BITS
 _FRACTION_DIGITS: Final = 4
-"""Decimal places that a division adds."""
+"""The number of decimal places that a division adds to its result, like MySQL's
+`div_precision_increment`.
+"""
 
 
 def truth(value: Value) -> bool:
-    """Whether a value is true. NULL, 0 and text that is not a number are not."""
+    """Return whether SQL treats a value as true. NULL, 0 and non-numeric strings are false."""
     return bool(number_of(value)) if value is not None else False
 
 
 def number_of(value: Value) -> int | Decimal:
-    """A value as a number; of a text, the number that it starts with."""
+    """Convert a value to a number. A string gives the number that it starts with, or 0."""
     if isinstance(value, (int, Decimal)):
         return value
     match = _NUMBER.match(value or "", 0, _NUMBER_CHARS_MAX)
@@ -42,16 +46,17 @@ def number_of(value: Value) -> int | Decimal:
 
 
 class Like:
-    """A pattern of LIKE, ignoring case: % matches any text, _ any character, a backslash escapes.
+    """A compiled, case-insensitive LIKE pattern: % matches any text, _ matches any character, and a
+    backslash escapes.
 
-    All possible matches are followed at once, with one bit per position in the pattern. So the time
-    per character does not depend on the text or the pattern.
+    All possible matches are followed at once, with one bit per position in the pattern. The time
+    per character therefore does not depend on the text or the pattern.
     """
 
     __slots__ = ("_any", "_end", "_letters", "_runs")
 
     def __init__(self, pattern: str) -> None:
-        """Raises error 3170 for a pattern that is longer than any name."""
+        """Compile a pattern. Raises error 3170 if it is longer than `PATTERN_CHARS_MAX`."""
         if len(pattern) > PATTERN_CHARS_MAX:
             raise too_much_work("characters in a pattern of LIKE", PATTERN_CHARS_MAX)
         letters: dict[str, int] = {}
@@ -76,19 +81,23 @@ class Like:
         self._any, self._runs, self._end = anything, runs, place
 
     def follow(self, text: str, places: int = 1) -> int:
-        """The positions in the pattern that are reached after this text."""
+        """Advance the match over `text`. Both `places` and the result are bit masks of the
+        positions reached in the pattern.
+        """
         letters, runs, anything = self._letters, self._runs, self._any
         for letter in text:
             places = (places & letters.get(letter.lower(), anything)) << 1 | places & runs
         return places
 
     def is_end(self, places: int) -> bool:
-        """Whether the end of the pattern is reached."""
+        """Return whether the bit mask from `follow` includes the end of the pattern, which means
+        that the text matches.
+        """
         return bool(places & self._end)
 
 
 def _order(left: Value, right: Value) -> int:
-    """-1, 0 or 1; neither is None."""
+    """Compare two values that are not NULL, and return -1, 0 or 1."""
     if isinstance(left, str) and isinstance(right, str):
         first, second = left.lower(), right.lower()
         return (first > second) - (first < second)
@@ -97,7 +106,9 @@ def _order(left: Value, right: Value) -> int:
 
 
 def _is_among(value: Value, others: Sequence[Value]) -> bool:
-    """Whether it equals one of them. Its text may be long, so its case is folded only once."""
+    """Return whether `value` equals any of `others`. The value may be a long string, so it is
+    converted to lower case only once.
+    """
     folded = value.lower() if isinstance(value, str) else None
     return any(
         folded == other.lower()
@@ -109,7 +120,7 @@ def _is_among(value: Value, others: Sequence[Value]) -> bool:
 
 
 def compare(operator: str, values: list[Value]) -> Value:
-    """The result of a comparison; None for NULL."""
+    """Apply a comparison, logical or arithmetic operator to its operands. None stands for NULL."""
     match operator:
         case "or":
             if any(truth(value) for value in values):
@@ -165,7 +176,9 @@ _ARITHMETIC: Final = frozenset({"+", "-", "*", "/", "%", "div", "|", "&", "^", "
 
 
 def compute(operator: str, left: Value, right: Value) -> Value:
-    """The result for two values that are not NULL. Raises error 1690 on integer overflow."""
+    """Apply an arithmetic or bit operator to two values that are not NULL. Raises error 1690 on
+    integer overflow.
+    """
     one, other = number_of(left), number_of(right)
     try:
         found = _computed(operator, one, other)

@@ -1,7 +1,7 @@
-"""Evaluates expressions in a session and, in queries with tables, for a row.
+"""Evaluates SQL expressions in a session and, in queries with tables, for one row.
 
-Also finds the type of an expression's column. Every step is charged to the statement's budget. The
-results are those observed at real servers.
+This module also determines the type of an expression's result column. Every step is charged to the
+statement's budget. The results follow what real servers were observed to return.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -39,25 +39,29 @@ from kingbus.sql.syntax_tree import (
 from kingbus.sql.tokens import STATEMENT_CHARS_MAX
 
 ARGUMENT_CHARS_MAX: Final = STATEMENT_CHARS_MAX
-"""For all arguments of one call together: as much as one statement can contain. Without a limit,
-variables and nested calls could make far more."""
+"""The limit for the total length of one call's arguments, which equals the limit for a whole
+statement. Without it, variables and nested calls could produce far more text.
+"""
 
 _VARIABLE_BYTES: Final = 87380
 _USER_VARIABLE_BYTES: Final = 201326580
-"""The column length that a 9.7 server reports for the longest values."""
+"""The column length that MySQL 9.7 reports for a user variable."""
 
 _LIKE_CHARS: Final = 4096
-"""Characters that are matched at once."""
+"""The number of characters that LIKE matches before it charges the budget and may yield to other
+tasks.
+"""
 
 Row = Sequence[Value]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scope:
-    """The context of an expression: the statement, and the row, if there is one.
+    """The context in which an expression is evaluated: the statement's session and budget, and the
+    current row if there is one.
 
-    `names` has the columns' indexes in `row` by name in lower case, with and without the table's
-    name. `rows` are those of a group, for aggregates.
+    `names` maps each lower-case column name, with and without its table name, to the column's index
+    in `row`. `rows` are the rows of the current group, for aggregate functions.
     """
 
     session: Session
@@ -69,18 +73,22 @@ class Scope:
     row: Row | None = None
     rows: Sequence[Row] | None = None
     kept: frozenset[int] = frozenset()
-    """Indexes of columns that are shown with their own spelling, not the query's."""
+    """The indexes of the columns whose names keep the table's spelling in the result, instead of
+    the query's spelling.
+    """
     outer: "Scope | None" = None
     query: "Callable[[Select, Scope], Awaitable[Sequence[Row]]] | None" = None
-    """Answers a subquery."""
+    """The function that executes a subquery; None where subqueries are not supported."""
 
     def place(self, word: Word) -> int | None:
-        """The index of the column with this name."""
+        """Return the index of the column with this name; None if this scope has no such column."""
         name = word.text.lower()
         return self.names.get(f"{word.table.lower()}.{name}" if word.table else name)
 
     def column(self, word: Word) -> Column:
-        """Raises error 1054."""
+        """Look up a column by name in this scope or an outer scope. Raises error 1054 if the column
+        is unknown.
+        """
         place = self.place(word)
         if place is not None:
             return self.columns[place]
@@ -89,7 +97,9 @@ class Scope:
         return self.outer.column(word)
 
     def value(self, word: Word) -> Value:
-        """The column's value in the row; raises error 1054."""
+        """Return a column's value in the current row of this scope or an outer scope. Raises error
+        1054 if the column is unknown.
+        """
         place = self.place(word)
         if place is not None:
             return None if self.row is None else self.row[place]
@@ -99,7 +109,7 @@ class Scope:
 
 
 async def evaluate(expression: Expression, scope: Scope) -> Value:
-    """The value; raises MySQLError."""
+    """Evaluate an expression and return its value. Raises MySQLError."""
     scope.budget.spend(1, "expressions")
     if scope.budget.is_turn:
         await scope.budget.turn()
@@ -132,7 +142,9 @@ async def evaluate(expression: Expression, scope: Scope) -> Value:
 async def evaluate_all(
     expressions: Sequence[Expression], scope: Scope, limit: int, *, of: str
 ) -> list[Value]:
-    """The values of all arguments. Raises error 1301 if they are too long together."""
+    """Evaluate a list of expressions. Raises error 1301 if the values have more than `limit`
+    characters in total.
+    """
     values: list[Value] = []
     characters = 0
     for expression in expressions:
@@ -172,7 +184,9 @@ async def _operation(operation: Operation, scope: Scope) -> Value:
 
 
 async def _compared(operator: str, values: list[Value], scope: Scope) -> Value:
-    """`compare`, charged by the length of the texts, which are read to their end."""
+    """Call `compare`, and charge the budget by the length of the strings, because a comparison
+    reads them completely.
+    """
     characters = sum(len(value) for value in values if isinstance(value, str))
     scope.budget.spend(1 + (characters >> 6), operator.upper())
     if scope.budget.is_turn:
@@ -181,7 +195,9 @@ async def _compared(operator: str, values: list[Value], scope: Scope) -> Value:
 
 
 async def like(text: str, pattern: Value, scope: Scope) -> int:
-    """LIKE on a text of any length."""
+    """Evaluate `text LIKE pattern` as 1 or 0. A long text is matched in parts, between which other
+    tasks can run.
+    """
     length = len(str(pattern))
     found = Like(str(pattern))
     places, steps_each = 1, 1 + length // 1024
@@ -216,7 +232,9 @@ _GTID_FUNCTIONS: Final[dict[str, Callable[[Value, Value, Scope], Awaitable[Value
 }
 _AGGREGATES: Final = frozenset({"count", "max", "min", "sum", "avg", "group_concat"})
 _GROUP_CONCAT_CHARS: Final = 1024
-"""@@group_concat_max_len."""
+"""The maximum length of a GROUP_CONCAT result, which is MySQL's default for
+`@@group_concat_max_len`.
+"""
 
 
 async def _call(call: Call, scope: Scope) -> Value:
@@ -247,7 +265,7 @@ def _made(value: Value, by: str, scope: Scope) -> Value:
 
 
 def has_aggregate(expression: Expression | None) -> bool:
-    """Whether the expression contains an aggregate."""
+    """Return whether the expression contains an aggregate function such as COUNT or MAX."""
     match expression:
         case Call(name=name, arguments=inside):
             return name in _AGGREGATES or any(map(has_aggregate, inside))
@@ -300,7 +318,9 @@ async def _aggregate(call: Call, scope: Scope) -> Value:
 
 
 def _concatenated(values: Sequence[Value]) -> str:
-    """GROUP_CONCAT. All values together may be far longer than the part that is returned."""
+    """Join values for GROUP_CONCAT, stopping at the length limit, because all values together may
+    be far longer.
+    """
     parts: list[str] = []
     left = _GROUP_CONCAT_CHARS
     for value in values:
@@ -315,7 +335,9 @@ def _concatenated(values: Sequence[Value]) -> str:
 
 
 def column_of(expression: Expression, label: str, value: Value, scope: Scope) -> Column:
-    """The column of an expression, with the type that servers report. Raises error 1054."""
+    """Describe the result column of an expression, with the type that real servers report. Raises
+    error 1054 for an unknown column.
+    """
     _check(expression, scope)
     match expression, value:
         case Word(text=text), _:
@@ -345,7 +367,7 @@ _NUMBERS: Final = frozenset({"count", "gtid_subset"})
 
 
 def _type_of(expression: Expression, value: Value, scope: Scope) -> ColumnType:
-    """The type of a function's column, also if there is no value."""
+    """Determine the column type of an expression, even if its value is NULL or there is no row."""
     match expression, value:
         case Word(), _:
             return scope.column(expression).type
@@ -397,6 +419,6 @@ def _check(expression: Expression, scope: Scope) -> None:
 
 
 def check(expression: Expression | None, scope: Scope) -> None:
-    """Raises error 1054 for an unknown column."""
+    """Raise error 1054 if the expression refers to an unknown column."""
     if expression is not None:
         _check(expression, scope)

@@ -1,7 +1,7 @@
-"""Parses expressions into trees.
+"""Parses SQL expressions into syntax trees.
 
-Follows the manual's "Expressions" and "Operator Precedence". What MySQL supports and this parser
-does not is error 1235.
+The parser follows the sections "Expressions" and "Operator Precedence" of the MySQL manual. Syntax
+that MySQL supports and this parser does not raises error 1235.
 """
 
 import re
@@ -27,10 +27,14 @@ from kingbus.sql.syntax_tree import (
 from kingbus.sql.tokens import Kind, TokenReader, number_value
 
 DEPTH_MAX: Final = 32
-"""Nested parentheses, function calls, queries, and operands of NOT, BINARY and INTERVAL."""
+"""The maximum nesting depth of parentheses, function calls, subqueries, and operands of NOT, BINARY
+and INTERVAL.
+"""
 
 LINKS_MAX: Final = 64
-"""Operators of the same precedence in a row. AND, OR and XOR have no limit."""
+"""The maximum number of chained binary operators, as in `1 + 2 + 3`. AND, OR and XOR have no
+limit.
+"""
 
 
 _DECIMAL: Final = re.compile(r"\d{0,40}\.\d{0,30}", re.ASCII)
@@ -72,11 +76,15 @@ _RANKS: Final = {
     "^": 11,
     "COLLATE": 12,
 }
-"""Precedence of binary operators. NOT is between AND and these."""
+"""The precedence of each binary operator; a higher number binds tighter. The prefix NOT ranks
+between AND and the comparisons.
+"""
 
 _NEGATION_RANK: Final = 5
 OPERAND_RANK: Final = 10
-"""Precedence of the operands of plus and minus."""
+"""The minimum precedence of an operand of plus or minus. Parsing at this rank stops before a `+` or
+`-`.
+"""
 _CAST_RANK: Final = 12
 """Precedence of BINARY and COLLATE."""
 
@@ -95,7 +103,7 @@ _NO_ARGUMENT_WORDS: Final = frozenset(
         "UTC_TIMESTAMP",
     }
 )
-"""Functions that may stand without parentheses."""
+"""The functions that may be called without parentheses."""
 
 CLAUSES: Final = frozenset(
     {
@@ -126,13 +134,17 @@ CLAUSES: Final = frozenset(
         "WINDOW",
     }
 )
-"""Reserved words, which are names only if they are quoted."""
+"""The reserved words of a query's clauses. They can be used as names only if they are quoted."""
 
 _NO_VALUES: Final = CLAUSES - {"ON", "LEFT", "RIGHT"}
-"""Reserved words that may also be a value: ON in SET, and functions."""
+"""The reserved words that cannot begin a value. ON is allowed as a value in SET, and LEFT and RIGHT
+are also functions.
+"""
 
 _ELSEWHERE: Final = frozenset({"MATCH", "ROW", "JSON_TABLE", "JSON_VALUE", "LATERAL", "VALUES"})
-"""Functions with a special syntax that no client uses with a relay."""
+"""Functions and constructs with a special syntax. They are unsupported, because no client uses them
+with a relay.
+"""
 
 _UNITS_FIRST: Final = frozenset({"extract", "timestampdiff", "timestampadd"})
 """Functions whose first argument is a word such as DAY."""
@@ -142,7 +154,7 @@ _TYPED: Final = frozenset({"DATE", "TIME", "TIMESTAMP", "BINARY"})
 
 
 def _number(text: str) -> Value:
-    """An integer or a decimal; text for other numbers."""
+    """Convert a numeric literal to an int or a Decimal. Other forms of numbers stay strings."""
     return Decimal(text) if _DECIMAL.fullmatch(text) else number_value(text)
 
 
@@ -151,17 +163,17 @@ class ExpressionReader(TokenReader, ABC):
 
     @abstractmethod
     def query(self) -> Select:
-        """A subquery that starts with the next token, SELECT."""
+        """Parse a subquery. The next token must be SELECT."""
 
     def expression(self, rank: int = 1) -> Expression:
-        """An expression of operators with at least this precedence."""
+        """Parse an expression whose operators have at least the precedence `rank`."""
         self.deepen()
         found = self._binary(rank)
         self.depth -= 1
         return found
 
     def deepen(self) -> None:
-        """Begin something inside something else. Raises error 3170 if it is too deep."""
+        """Enter one more level of nesting. Raises error 3170 beyond `DEPTH_MAX` levels."""
         self.depth += 1
         if self.depth > DEPTH_MAX:
             raise too_much_work("expressions inside each other", DEPTH_MAX)
@@ -189,7 +201,9 @@ class ExpressionReader(TokenReader, ABC):
             left = self._compared(operator, found, left)
 
     def _joined(self, operator: str, rank: int, first: Expression) -> Expression:
-        """One operation with all operands; a tree of pairs would be as deep as the list is long."""
+        """Parse a chain of AND, OR or XOR into one operation with all operands, because a tree of
+        pairs would be as deep as the chain is long.
+        """
         operands = [first]
         while (
             self.next.kind in {Kind.OPERATOR, Kind.WORD}
@@ -200,7 +214,7 @@ class ExpressionReader(TokenReader, ABC):
         return Operation(operator, tuple(operands))
 
     def _compared(self, operator: str, rank: int, left: Expression) -> Expression:
-        """The operation that follows the left operand."""
+        """Parse the rest of a binary operation, after its left operand and its operator."""
         negated = operator == "NOT"
         if negated:
             operator = self.expect_word("IN", "LIKE", "BETWEEN", "REGEXP", "RLIKE")
@@ -325,7 +339,7 @@ class ExpressionReader(TokenReader, ABC):
                 return self._name(token.text)
 
     def _name(self, first: str) -> Expression:
-        """A column, optionally with the names of its table and database."""
+        """Parse the rest of a column name, which may be qualified by a table and a database."""
         names = [first]
         while self.operator("."):
             if self.operator("*"):
@@ -374,7 +388,8 @@ class ExpressionReader(TokenReader, ABC):
             return (query,)
         self.word("DISTINCT")
         arguments = [self._argument()]
-        # SUBSTRING(text FROM 2 FOR 3) and EXTRACT(DAY FROM time) mean what commas would.
+        # In SUBSTRING(text FROM 2 FOR 3) and EXTRACT(DAY FROM time), FROM and FOR separate
+        # arguments like commas.
         while self.operator(",") or self.word("FROM", "FOR"):
             arguments.append(self._argument())
         if self.word("AS", "USING"):
@@ -390,7 +405,7 @@ class ExpressionReader(TokenReader, ABC):
         return self.expression()
 
     def _type(self) -> str:
-        """The first word of a type in CAST, such as CHAR(60) or UNSIGNED INTEGER."""
+        """Parse a type in CAST, such as CHAR(60) or UNSIGNED INTEGER, and return its first word."""
         name = self.text().upper()
         if self.operator("("):
             self.integer()

@@ -1,7 +1,7 @@
-"""The functions that statements may call, as far as connectors, pools and monitoring use them.
+"""Implements the SQL functions that connectors, connection pools and monitoring tools call.
 
-The table has each function's number of arguments, its result and the type of its column. Times are
-UTC, which is also the value of `@@system_time_zone`.
+`TABLE` has each function's number of arguments, its implementation and its column type. All times
+are in UTC, which is also the value of `@@system_time_zone`.
 """
 
 import re
@@ -45,14 +45,16 @@ _UNITS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Function:
-    """`type` is the column's type, None if it depends on the value."""
+    """An SQL function, which takes from `fewest` to `most` arguments. `type` is its result's column
+    type, or None if that depends on the value.
+    """
 
     fewest: int
     most: int
     call: Callable[[Session, list[Value]], Value]
     type: ColumnType | None = None
     null: bool = True
-    """The result is NULL if any argument is."""
+    """Whether the result is NULL if any argument is NULL."""
 
 
 # Times -----------------------------------------------------------------------------------------
@@ -69,7 +71,7 @@ def _moment(session: Session, arguments: list[Value], form: str) -> str:
 
 
 def utc_now(session: Session, arguments: list[Value]) -> Value:
-    """NOW and its synonyms."""
+    """Implement NOW() and its synonyms: return the statement's start time in UTC."""
     return _moment(session, arguments, "%Y-%m-%d %H:%M:%S")
 
 
@@ -134,7 +136,9 @@ def _from_unixtime(_session: Session, arguments: list[Value]) -> Value:
 
 
 def _convert_tz(_session: Session, arguments: list[Value]) -> Value:
-    """Converts between offsets. For zone names it is NULL, as at a server without zone tables."""
+    """Implement CONVERT_TZ for numeric offsets. Named time zones give NULL, as on a server without
+    time zone tables.
+    """
     moment = _datetime(arguments[0])
     offsets = [
         _OFFSET.fullmatch("+00:00" if zone == "SYSTEM" else str(zone)) for zone in arguments[1:]
@@ -163,7 +167,9 @@ def _timestampdiff(_session: Session, arguments: list[Value]) -> Value:
 
 
 def shifted(value: Value, number: Value, unit: str) -> Value:
-    """The time plus an interval."""
+    """Add an interval of `number` units to a date and time. Return None (NULL) for an invalid time
+    or on overflow.
+    """
     if unit not in _UNITS:
         raise not_supported(f"INTERVAL in {unit}")
     moment = _datetime(value)
@@ -412,11 +418,17 @@ _OTHERS: Final = (
     " uuid_short uuid_to_bin wait_for_executed_gtid_set wait_until_sql_thread_after_gtids "
     " week year "
 )
-"""Functions of MySQL that are not supported: error 1235, not 1305."""
+"""The MySQL functions that a relay does not support. Calling one raises error 1235 (not supported)
+instead of 1305 (does not exist).
+"""
 
 
 def function_named(name: str, arguments: Sequence[object]) -> Function:
-    """Raises errors 1235, 1305 and 1582."""
+    """Look up an SQL function and check its number of arguments.
+
+    Raises error 1235 if the function is unsupported, 1305 if it is unknown, and 1582 for a wrong
+    number of arguments.
+    """
     found = TABLE.get(name)
     if found is None:
         raise (
@@ -428,7 +440,9 @@ def function_named(name: str, arguments: Sequence[object]) -> Function:
 
 
 def called(name: str, function: Function, session: Session, arguments: list[Value]) -> Value:
-    """The result of the function with this name. Raises error 1690."""
+    """Call an SQL function with evaluated arguments. Raises error 1690 if the result is out of
+    range.
+    """
     if function.null and None in arguments:
         return None
     try:

@@ -1,7 +1,8 @@
-"""GTID_SUBSET, GTID_SUBTRACT and MariaDB's BINLOG_GTID_POS, without blocking the event loop.
+"""Implements GTID_SUBSET, GTID_SUBTRACT and MariaDB's BINLOG_GTID_POS without blocking the event
+loop.
 
-Sets can be as long as a statement. They are parsed, compared and written in pieces, between which
-other tasks run.
+A GTID set can be as long as a whole statement. Sets are therefore parsed, compared and formatted in
+pieces, between which other tasks run.
 """
 
 import re
@@ -22,10 +23,12 @@ from kingbus.sql.conditions import number_of
 from kingbus.sql.session import ServerProperties
 
 PIECE_CHARS: Final = 8192
-"""Parsed at once; takes up to a microsecond per character."""
+"""The number of characters of a GTID set that are parsed without yielding. Parsing takes up to a
+microsecond per character.
+"""
 
 _RUNS: Final = 4096
-"""Intervals written at once."""
+"""The number of GTID intervals that are formatted without yielding."""
 
 _TAGS: Final = re.compile(r"(?:^|:)\s*([A-Za-z_]\w*)\s*(?=:)", re.ASCII)
 _TAGGED_FORM: Final = 1
@@ -33,7 +36,9 @@ _INTERVAL_BYTES: Final = 16
 
 
 def pieces(text: str) -> Iterator[str]:
-    """Split a set's text into sets, none of them much longer than PIECE_CHARS."""
+    """Split the text of a GTID set into smaller valid sets, none of them much longer than
+    `PIECE_CHARS`.
+    """
     short: list[str] = []
     length = 0
     for part in text.split(","):
@@ -49,7 +54,9 @@ def pieces(text: str) -> Iterator[str]:
 
 
 def _cut(group: str) -> Iterator[str]:
-    """Split the intervals of one server. Each piece starts with its uuid and the current tag."""
+    """Split the long interval list of one server UUID. Each piece starts with the UUID and the
+    current tag.
+    """
     uuid, _, numbers = group.partition(":")
     if len(uuid.strip()) not in {32, 36}:
         raise too_much_work("intervals of a GTID set", PIECE_CHARS)
@@ -69,7 +76,9 @@ def _cut(group: str) -> Iterator[str]:
 
 
 def _is_plain(piece: str) -> bool:
-    """Whether the text has only ordered numbers of one server, which are parsed much faster."""
+    """Return whether the text has only ascending numbers of one server UUID, a form that parses
+    much faster.
+    """
     numbers = piece[36:].replace("-", ":").strip(":")
     if not numbers.replace(":", "").isdecimal() or not numbers.isascii() or "::" in numbers:
         return False
@@ -78,7 +87,9 @@ def _is_plain(piece: str) -> bool:
 
 
 async def gtid_set(value: Value, budget: Budget) -> GtidSet:
-    """Parse a set. Raises errors 1772 and 3170."""
+    """Parse a GTID set within the statement's budget. Raises error 1772 if it is malformed, and
+    3170 if it is too large.
+    """
     text = str(value)
     try:
         if len(text) <= PIECE_CHARS:
@@ -101,7 +112,9 @@ async def gtid_set(value: Value, budget: Budget) -> GtidSet:
 
 
 def _groups(found: GtidSet) -> tuple[int, bytes]:
-    """The number of servers and tags, and their size in the binary form."""
+    """Return the number of (UUID, tag) groups in a set, and the groups in the tagged binary
+    encoding without its header.
+    """
     encoded = found.encode()
     head = int.from_bytes(encoded[:8], "little")
     if head >> 56 == _TAGGED_FORM:
@@ -116,14 +129,16 @@ def _groups(found: GtidSet) -> tuple[int, bytes]:
 
 
 async def gtid_subset(first: Value, second: Value, budget: Budget) -> int:
-    """Whether the first set is a subset of the second."""
+    """Implement GTID_SUBSET: return 1 if the first set is a subset of the second, and otherwise
+    0.
+    """
     sets = await gtid_set(first, budget), await gtid_set(second, budget)
     budget.spend((len(str(first)) + len(str(second))) // 256, "GTID sets")
     return int(sets[1].contains(sets[0]))
 
 
 async def gtid_subtract(first: Value, second: Value, budget: Budget) -> str:
-    """The first set without the second."""
+    """Implement GTID_SUBTRACT: return the GTIDs of the first set that are not in the second."""
     sets = await gtid_set(first, budget), await gtid_set(second, budget)
     budget.spend((len(str(first)) + len(str(second))) // 64, "GTID sets")
     if budget.is_turn:
@@ -132,7 +147,10 @@ async def gtid_subtract(first: Value, second: Value, budget: Budget) -> str:
 
 
 async def binlog_gtid_pos(file: Value, position: Value, properties: ServerProperties) -> str:
-    """The GTIDs before a position. A replica continues without them if it gets error 1305."""
+    """Implement BINLOG_GTID_POS: return the GTID position at a file offset.
+
+    Raises error 1305 if that position is unknown, after which a replica continues without GTIDs.
+    """
     found: str | None = None
     number = number_of(position)
     if properties.flavor == MARIADB and isinstance(number, int) and number >= 0:
@@ -143,7 +161,7 @@ async def binlog_gtid_pos(file: Value, position: Value, properties: ServerProper
 
 
 async def gtid_text(found: GtidSet, budget: Budget) -> str:
-    """The set in MySQL's format, on one line."""
+    """Format a GTID set as MySQL does, but on one line."""
     if any(map(is_key, found.uuids())):
         return str(found)  # MariaDB's sets are short
     parts: list[str] = []

@@ -1,7 +1,7 @@
-"""The prepared statements of one connection.
+"""Stores the prepared statements of one connection.
 
-A statement is parsed when it is prepared and answered like any other when it is executed.
-Parameters are not supported.
+A statement is parsed when it is prepared, and is answered like any other statement when it is
+executed. Parameters are not supported.
 """
 
 from typing import Final
@@ -14,14 +14,20 @@ from kingbus.sql.tables import check_tables
 from kingbus.sql.tokens import Kind, tokens_of
 
 STATEMENTS_MAX: Final = 256
-"""Pools keep some dozens open on each connection."""
+"""The maximum number of prepared statements per connection. Connection pools keep a few dozen open
+on each connection.
+"""
 
 ALL_CHARS_MAX: Final = 4 << 20
-"""For all texts together: the limit of a single statement."""
+"""The limit for the total size of a connection's prepared statements, which equals the limit for a
+single statement.
+"""
 
 
 class PreparedStatements:
-    """Texts by statement id. Ids start at 1 and are not reused."""
+    """The texts of one connection's prepared statements, by statement id. Ids start at 1 and are
+    not reused.
+    """
 
     __slots__ = ("_last_id", "_share", "_texts")
 
@@ -31,9 +37,10 @@ class PreparedStatements:
         self._share = Share()
 
     def prepare(self, sql: str) -> int:
-        """The id of a new statement.
+        """Check and store a statement, and return its new id.
 
-        Raises 1461, 1235 for one with parameters, and what `parse` raises.
+        Raises error 1461 if there are too many statements, error 1235 if the statement has
+        parameters, and the errors of `parse`.
         """
         if any(token.text == "?" and token.kind is Kind.OPERATOR for token in tokens_of(sql)):
             raise not_supported("a prepared statement with parameters")
@@ -49,14 +56,16 @@ class PreparedStatements:
         return self._last_id
 
     def text(self, statement_id: int) -> str:
-        """Raises error 1243."""
+        """Return the SQL text of a prepared statement. Raises error 1243 for an unknown id."""
         try:
             return self._texts[statement_id]
         except KeyError:
             raise unknown_statement(statement_id) from None
 
     def close(self, statement_id: int) -> None:
-        """Forget a statement, if it exists; there is no answer."""
+        """Remove a prepared statement if it exists. COM_STMT_CLOSE has no reply, so an unknown id
+        is not an error.
+        """
         self._share.hold(self._share.held - text_size(self._texts.pop(statement_id, "")))
 
     def clear(self) -> None:

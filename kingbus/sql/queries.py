@@ -1,8 +1,8 @@
 """Answers the statements that replicas, tools and connectors send to a source.
 
-`showing` answers SHOW, `select_results` queries, and `administration` administrative statements.
-Errors are checked in the same order as at a MySQL server. Values that replicas read are never NULL,
-because that crashes them.
+`show_results` answers SHOW, `select_results` answers SELECT, and `administration` executes
+administrative statements. Errors are checked in the same order as on a MySQL server. Values that
+replicas read are never NULL, because NULL would crash the replica.
 """
 
 from collections.abc import Sequence
@@ -56,13 +56,18 @@ __all__ = [
 ]
 
 _LONG_STATEMENT = 4096
-"""Characters."""
+"""After parsing a statement with more characters than this, the connection yields to other
+tasks.
+"""
 
 _UTC_NAMES = {"SYSTEM", "UTC", "+00:00", "-00:00"}
 
 
 async def answer(sql: str, *, session: Session, connections: Connections) -> ResultSet | None:
-    """The result of a statement; None means OK. After a MySQLError the connection stays open."""
+    """Execute one statement and return its result set, or None for an OK reply.
+
+    Raises MySQLError, after which the connection stays open.
+    """
     try:
         statement = parse(sql)
         if isinstance(statement, Show) and statement.what in {"warnings", "errors"}:
@@ -72,17 +77,20 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
         session.system_variables.switched_off = switched_off(sql)
         scope = Scope(session=session, connections=connections, budget=Budget())
         if len(sql) > _LONG_STATEMENT:
-            await scope.budget.turn()  # parsing has already taken its time
+            await scope.budget.turn()  # parsing a long statement was slow already
         change = change_of(statement)
         return await (_noted(change, statement, scope) if change else _done(statement, scope))
     except MySQLError as error:
-        # Not the error itself: its traceback would keep the statement, which may have a password.
+        # Keep only the code and message. The exception's traceback would keep the statement in
+        # memory, and the statement may contain a password.
         session.notes, session.error = (), (error.code, error.message)
         raise
 
 
 async def _noted(change: str, statement: Statement, scope: Scope) -> ResultSet | None:
-    """Add a change to the audit log before the answer is sent, even if it is refused."""
+    """Execute a statement that changes the cluster, and add it to the audit log before replying,
+    even if it is refused.
+    """
     administration = scope.session.properties.administration
     note = partial(
         administration.note, change, by=scope.session, names_channel=names_channel(statement)
@@ -147,7 +155,8 @@ async def _purge(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
     is_ours = isinstance(purge.before, Call) and TABLE[purge.before.name].call is utc_now
     zone = session.system_variables.get("time_zone")
     if not is_ours and str(zone).upper() not in _UTC_NAMES:
-        # Interpreting it as UTC could purge hours of files too many, for good.
+        # Interpreting a local time as UTC could irreversibly purge several hours more than
+        # intended.
         raise not_supported("PURGE BEFORE a time with @@time_zone other than '+00:00'")
     try:
         before = parse_time(str(value))

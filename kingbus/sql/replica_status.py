@@ -1,7 +1,7 @@
-"""SHOW REPLICA STATUS: the receiver in the columns that monitoring tools read.
+"""Answers SHOW REPLICA STATUS by presenting the receiver in the columns that monitoring tools read.
 
-The columns are those of MySQL 8.4, with their new and old names. A relay has no applier: everything
-received counts as executed, and the columns of the SQL thread follow the receiver.
+The columns are those of MySQL 8.4, with their new and old names. A relay has no applier, so
+everything received counts as executed, and the SQL thread's columns mirror the receiver.
 """
 
 from collections.abc import Iterable
@@ -44,7 +44,7 @@ _STATES = {
 
 _RETRY_SECONDS = 1
 _RETRIES = 0
-"""The relay first retries after a second, and without a limit, which MySQL shows as 0."""
+"""The value of Source_Retry_Count. The relay retries without a limit, which MySQL shows as 0."""
 
 _LARGE = frozenset(
     {
@@ -57,14 +57,16 @@ _LARGE = frozenset(
         "Source_Retry_Count",
     }
 )
-"""Columns with 64-bit numbers; the others have 32 bits."""
+"""The numeric columns that have 64 bits. All other numeric columns have 32 bits."""
 _NULLABLE = frozenset({"Seconds_Behind_Source", "SQL_Remaining_Delay"})
 
 _OLD_NAMES = {"Get_Source_public_key": "Get_master_public_key"}
 
 
 def replica_status(receivers: Iterable[ReceiverRow | None], *, old_words: bool) -> ResultSet:
-    """A row for each channel with a source; `old_words` is for SHOW SLAVE STATUS."""
+    """Build the result with one row for each channel that has a source. `old_words` selects the
+    column names of SHOW SLAVE STATUS.
+    """
     rows = [_row(each) for each in receivers if each is not None]
     row = rows[0] if rows else _row(ReceiverRow(state="stopped", host="", port=0, user=""))
     columns = [

@@ -1,7 +1,7 @@
-"""Decides who answers a statement of a user whose statements pass through. Pure.
+"""Decides whether the source or the relay answers a statement of a pass-through user. Does no I/O.
 
-There is one rule: such a session sees the source, but for the log, which is the relay's. The routes
-are the ways in which a statement can be about the log.
+The rule is that such a session sees the source, except for the binary log, where it sees the
+relay's log. Each route is one way in which a statement can concern the binary log.
 """
 
 import re
@@ -16,24 +16,32 @@ from kingbus.sql.tokens import Kind, tokens_of
 
 
 class Route(Enum):
-    """Who answers."""
+    """Which server answers a statement of a pass-through session, and how the answer is amended."""
 
     SOURCE = auto()
     RELAY = auto()
     BOTH = auto()
-    """A SET of variables that the dump reads."""
+    """Both servers execute the statement, which is a SET of variables that the dump reads."""
     PREVIOUS = auto()
-    """Whoever answered the statement before."""
+    """The server that answered the previous statement answers, as for SHOW WARNINGS."""
     KILL = auto()
-    """The relay for the id of a greeting, otherwise the source."""
+    """The relay executes a KILL of a connection id from its own greeting; the source executes any
+    other KILL.
+    """
     FILES = auto()
-    """The relay, with what the source has written beyond its end."""
+    """The relay answers SHOW BINARY LOGS, and adds what the source has written beyond the relay's
+    end.
+    """
     GTID_POSITION = auto()
-    """The source for a position that it has just given, otherwise the relay."""
+    """The source answers BINLOG_GTID_POS for a position that it has just reported; otherwise the
+    relay answers.
+    """
     SOURCE_NAMES = auto()
-    """The source, unless its file names are not the relay's: they cannot be translated here."""
+    """The source answers, but only if it uses the same file names as the relay, because the names
+    cannot be translated in this statement.
+    """
 
-    # The source's answer is amended:
+    # For the following routes the source answers, and the relay amends the answer.
     POSITION = auto()
     LOG_TABLE = auto()
     STATUS = auto()
@@ -44,19 +52,21 @@ class Route(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Routed:
-    """A route, and the statement if the relay understands it."""
+    """The route of a statement, with the parsed statement if the relay can parse it."""
 
     route: Route
     statement: Statement | None = None
     is_known: bool = False
-    """Whether the relay answers while the source is down: readers send it before a dump."""
+    """Whether the relay answers the statement itself while the source is down. Binlog clients send
+    such statements before a dump.
+    """
 
 
 SEMI_SYNC_SWITCHES: Final = frozenset(
     {"rpl_semi_sync_master_enabled", "rpl_semi_sync_source_enabled"}
 )
 LOG_VARIABLES: Final = SEMI_SYNC_SWITCHES | {"binlog_checksum", "gtid_mode", "gtid_purged"}
-"""They describe what a dump sends."""
+"""The system variables that describe what a dump sends, and so must have the relay's values."""
 SYSTEM_SCHEMAS: Final = frozenset({"information_schema", "performance_schema"})
 
 _KNOWN_VARIABLES: Final = LOG_VARIABLES | {
@@ -86,10 +96,13 @@ _OF_REPLICAS: Final = re.compile(
     r"|@@GLOBAL\.(SERVER_ID|SERVER_UUID|GTID_MODE|gtid_domain_id))"
     r"|SHOW VARIABLES LIKE 'SERVER_(ID|UUID)'"
 )
-"""As replicas spell them. They must learn whom they are attached to, and need not load the source.
+"""The queries that a replica sends before a dump, in its exact spelling. The relay answers them,
+because the replica must learn which server it is attached to, and need not load the source.
 """
 _OF_MAXWELL: Final = "SELECT @@server_id as server_id"
-"""Maxwell stores its position under this id. With another one it would skip to the log's end."""
+"""Maxwell's query for the server id, under which it stores its position. If the id changed, Maxwell
+would skip to the end of the log.
+"""
 
 _PARSED_CHARS_MAX: Final = 16 << 10
 _SHORT_CHARS: Final = 64
@@ -103,13 +116,17 @@ _OF_RELAY: Final = re.compile(
     r"(PURGE|CHANGE|STOP|RESET|GRANT|REVOKE|SHUTDOWN|RESTART) \w*|START (?!TRANSACTION)\w*"
     r"|(CREATE|ALTER|DROP|RENAME) USER|SET PASSWORD"
 )
-"""They would change the source's log or its accounts, so the relay executes or refuses them."""
+"""The first words of statements that would change the source's binary log or accounts. The relay
+executes or refuses these statements itself.
+"""
 _CHANGES_LOG: Final = re.compile(
     r"(?<![a-z_])(?:(?:reset|purge)[\W\d]{1,64}+(?:master\b|binary\W{1,64}+logs)|delete_domain_id"
     r"|flush\b[\w\s,]{0,256}\bmaster\b)",
     re.IGNORECASE,
 )
-"""The same inside of other statements, and MariaDB's forms of FLUSH."""
+"""Matches commands that change the binary log when they are nested in other statements, and
+MariaDB's forms of FLUSH that do so.
+"""
 _MAY_CONTAIN: Final = re.compile(
     r"PREPARE|EXECUTE|CALL|FLUSH|BEGIN|DECLARE|IF|CASE|LOOP|REPEAT|WHILE|FOR|"
 )
@@ -162,10 +179,11 @@ _WAY_TO_EVENTS: Final = re.compile(
 
 
 def may_show_events(sql: str) -> bool:
-    """Whether the source could answer with the content of its log.
+    """Return whether the source's answer to this statement could reveal the content of its binary
+    log.
 
-    Not by the parser: which comments count depends on the source's version, and EXECUTE and CALL
-    run text that is put together there.
+    The check uses patterns rather than the parser. Which conditional comments are executed depends
+    on the source's version, and EXECUTE and CALL run text that is assembled on the source.
     """
     if _OF_ROWS.match(sql):
         return False
@@ -173,9 +191,10 @@ def may_show_events(sql: str) -> bool:
 
 
 def first_words(sql: str) -> tuple[str, str, str]:
-    """The first three words in upper case; empty where something else comes first.
+    """Return a statement's first three words in upper case, with "" for each that is missing or not
+    a word.
 
-    MariaDB's SET STATEMENT … FOR and OR REPLACE do not count.
+    Comments and MariaDB's SET STATEMENT … FOR and OR REPLACE are skipped.
     """
     found = _FIRST_WORDS.match(sql, 0, _PARSED_CHARS_MAX)
     assert found is not None, "every part may be empty"
@@ -183,9 +202,10 @@ def first_words(sql: str) -> tuple[str, str, str]:
 
 
 def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed:
-    """`is_server`: the client may be a replica. `database` is the session's.
+    """Choose the route for a statement.
 
-    Raises error 1235 for a statement that could change the source's log.
+    `is_server` says that the client may be a replica, and `database` is the session's current
+    database. Raises error 1235 for a statement that could change the source's binary log.
     """
     first, second, third = first_words(sql)
     if _OF_RELAY.fullmatch(f"{first} {second}") or sql == _OF_MAXWELL:
@@ -198,7 +218,7 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
         return Routed(Route.SOURCE)
     if first != "SET" and len(sql) > _PARSED_CHARS_MAX:
         return Routed(Route.SOURCE)
-    # Replicas ask for the cluster's nodes as for the members of a group.
+    # A replica learns the cluster's nodes by querying the members of a replication group.
     is_of_group = "group_replication" in sql or "replication_group_members" in sql
     if is_server and (is_of_group or _OF_REPLICAS.fullmatch(sql)):
         return Routed(Route.RELAY)
@@ -219,7 +239,7 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
             return _of_set(statement, is_server=is_server)
         case Kill():
             return Routed(Route.KILL, statement, is_known=True)
-        case None if first == "SHOW":  # with a clause that only the source understands
+        case None if first == "SHOW":  # a SHOW that only the source can parse
             what = third if second in {"GLOBAL", "SESSION", "LOCAL"} else second
             route = _SHOWS.get(what.lower()) or _SHOWS.get(f"{second} {third}".lower())
             return Routed(route or Route.SOURCE)
@@ -230,10 +250,11 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
 def _may_change_log(sql: str, first: str) -> bool:
     beginning = sql[:_PARSED_CHARS_MAX]
     if not first and len(sql) > len(beginning) and not beginning.lstrip().startswith("("):
-        return True  # it is not known what it is
+        return True  # the first keyword is beyond the examined part
     if first == "SET" and _SETS_GTIDS.search(beginning):
         return True
-    # The source may take a first word in a conditional comment for a comment.
+    # If the first word is inside a conditional comment, the source may skip it and execute
+    # something else.
     is_unsure = "!" in beginning.upper().partition(first or " ")[0]
     return bool((is_unsure or _MAY_CONTAIN.fullmatch(first)) and _CHANGES_LOG.search(beginning))
 
@@ -246,7 +267,11 @@ def _parsed(sql: str) -> Statement | None:
 
 
 def _of_tables(sql: str, database: str) -> Route | None:
-    """None if it also reads other tables: an amended answer has to be small."""
+    """Return the route for a query of the status, variable or log_status tables.
+
+    Returns None for other queries, including those that also read user tables, because an answer
+    that is amended has to be small.
+    """
 
     def is_system(schema: str) -> bool:
         return (schema or database).lower() in SYSTEM_SCHEMAS
@@ -280,7 +305,7 @@ def _of_select(select: Select, sql: str) -> Routed:
                 is_known = _DUMP_VARIABLE.fullmatch(token.text) is not None
             case Kind.WORD | Kind.QUOTED | Kind.STRING:
                 is_known = may_be_label or token.is_word(*_KNOWN_WORDS)
-            case _:  # how the source calculates depends on its settings
+            case _:  # arithmetic depends on the source's settings
                 is_known = token.text not in {"+", "-", "*", "/", "%"}
         if not is_known:
             return Routed(Route.SOURCE, select)
@@ -302,7 +327,9 @@ def _of_set(statement: Set, *, is_server: bool) -> Routed:
 
 
 def _can_wait(assignment: Assignment) -> bool:
-    """Whether it has the same effect later, and the source is unlikely to refuse it."""
+    """Return whether an assignment can be sent to the source later: it has the same effect then,
+    and the source is unlikely to refuse it.
+    """
     if not isinstance(assignment.value, Literal | Word):
         return False
     if assignment.scope == "session":

@@ -1,8 +1,8 @@
 """Answers SELECT, with or without tables.
 
-Joins, filters, groups and orders rows; `evaluation` has the expressions and `tables` the tables.
-Every row is charged to the statement's budget, so that a large join ends with an error before it
-delays other clients.
+This module joins, filters, groups and sorts rows. `evaluation` evaluates the expressions, and
+`tables` generates the tables. Every row is charged to the statement's budget, so that a large join
+ends with an error before it delays other clients.
 """
 
 from collections.abc import Iterable, Sequence
@@ -28,30 +28,40 @@ from kingbus.sql.syntax_tree import Expression, Literal, Operation, Select, Star
 from kingbus.sql.tables import generated_table
 
 ROW_CHARS_MAX: Final = 8 << 20
-"""For one row of the result: several GTID sets of 100,000 intervals."""
+"""The maximum number of characters in one result row, which is enough for several GTID sets of
+100,000 intervals.
+"""
 
 _MANY_COLUMNS: Final = 256
-"""Describing this many takes some milliseconds."""
+"""A query with more columns than this yields to other tasks, because describing the columns takes
+some milliseconds.
+"""
 
 _ROW_STEPS: Final = 30
-"""The cost of a row, including its memory."""
+"""The budget steps charged for each joined row, which also account for its memory."""
 
 _QUERY_STEPS: Final = 50
-"""The cost of a query without rows, such as one of a union, or one that runs for each row."""
+"""The fixed budget steps charged for each query, including each part of a UNION and each run of a
+subquery.
+"""
 
 _TABLE_STEPS: Final = 500
-"""The cost of generating a table, besides its rows."""
+"""The fixed budget steps charged for generating a table, in addition to the steps for its rows."""
 
 _NUMBERS: Final = frozenset({ColumnType.LONG, ColumnType.LONGLONG, ColumnType.NEWDECIMAL})
 
 Items = Sequence[tuple[Expression, str]]
 _Made = list[tuple[list[Value], Scope]]
-"""The result's values for a row or group, and the scope in which they were evaluated."""
+"""A list of result rows, each with the scope (source row or group) in which its values were
+evaluated.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """The rows of FROM, and a scope with their columns."""
+    """The joined rows of a FROM clause, a scope with their columns, and each column's table
+    alias.
+    """
 
     scope: Scope
     rows: Sequence[Row]
@@ -59,7 +69,7 @@ class _Source:
 
 
 async def select(query: Select, scope: Scope) -> ResultSet:
-    """The answer to a query. Raises MySQLError."""
+    """Execute a SELECT and return its result set. Raises MySQLError."""
     scope = replace(scope, query=_rows_inside)
     await _charge(scope, _QUERY_STEPS, "queries")
     if not query.tables and not query.union and not query.order and query.where is None:
@@ -81,7 +91,9 @@ async def _charge(scope: Scope, steps: int, of: str) -> None:
 
 
 def _folded(value: Value, scope: Scope, of: str) -> Value:
-    """Text without its case, for comparisons. It is a copy, so it is charged."""
+    """Convert a string to lower case for comparisons, and charge the copy to the budget. Other
+    values are returned unchanged.
+    """
     if not isinstance(value, str):
         return value
     scope.budget.make(len(value), of)
@@ -89,9 +101,10 @@ def _folded(value: Value, scope: Scope, of: str) -> Value:
 
 
 def _fitted(columns: Sequence[Column], rows: Sequence[Row]) -> Sequence[Column]:
-    """The columns, with a type that fits the values of all rows and not only of the first.
+    """Widen the types of numeric columns so that they fit the values of all rows, not only of the
+    first row.
 
-    Clients read what is in a column of numbers as numbers.
+    Clients parse every value in a numeric column as a number.
     """
     found = list(columns)
     for at, column in enumerate(columns):
@@ -106,7 +119,9 @@ def _fitted(columns: Sequence[Column], rows: Sequence[Row]) -> Sequence[Column]:
 
 
 async def _without_tables(query: Select, scope: Scope) -> ResultSet:
-    """A query without tables: one row. Nearly all clients only send such queries."""
+    """Answer a SELECT without tables, which has at most one row. Most clients send only such
+    queries.
+    """
     expressions = [expression for expression, _ in query.items]
     if any(isinstance(each, Star) for each in expressions):
         raise MySQLError(1096, "HY000", "No tables used")
@@ -124,7 +139,7 @@ async def _without_tables(query: Select, scope: Scope) -> ResultSet:
 
 
 async def _rows_inside(query: Select, scope: Scope) -> Sequence[Row]:
-    """The rows of a subquery, which may use columns of the outer query."""
+    """Execute a subquery, which may refer to columns of the outer query, and return its rows."""
     inner = replace(scope, outer=scope, columns=(), names={}, row=None, rows=None)
     return (await select(query, inner)).rows
 
@@ -150,7 +165,9 @@ async def _united(
 
 
 def _common(one: Column, other: Column) -> Column:
-    """The column for the values of both: text, unless they are of one kind."""
+    """Return the result column for two columns of a UNION. Its type is a string unless the two
+    types are compatible.
+    """
     if other.type in {one.type, ColumnType.NULL} or {one.type, other.type} <= _NUMBERS:
         return one
     kind = other.type if one.type is ColumnType.NULL else ColumnType.VAR_STRING
@@ -224,7 +241,7 @@ async def _joined(
 
 
 def _at(names: dict[str, int], name: str, scope: Scope) -> Expression:
-    """The column of a table to the left."""
+    """Resolve a column name in USING to the column of a table on the left side of the join."""
     place = names.get(name.lower())
     full = [each for each, at in names.items() if at == place and "." in each]
     return Word(name, full[0].rpartition(".")[0]) if full else Word(name, scope.clause)
@@ -257,10 +274,11 @@ async def _core(query: Select, scope: Scope) -> tuple[Sequence[Column], Sequence
 
 
 def _check_readers(query: Select) -> None:
-    """Raises error 1235 for a query of the column types of a table of the source.
+    """Raise error 1235 for a query that asks information_schema for the column types of one of the
+    source's tables.
 
-    Some clients send it for each table in the log. They would take an empty answer for a dropped
-    table and silently skip its rows.
+    Some clients send this query for each table in the binary log. They would take an empty answer
+    to mean that the table was dropped, and silently skip its rows.
     """
     types = {"column_type", "data_type"}
     if not any(table.name.lower() == "columns" for table in query.tables) or not any(
@@ -289,7 +307,7 @@ async def _item_values(items: Items, scope: Scope) -> list[Value]:
 
 
 def _without_stars(items: Items, source: _Source) -> Items:
-    """The items with * replaced by the columns."""
+    """Expand each * in the select list into the columns that it stands for."""
     found: list[tuple[Expression, str]] = []
     for expression, label in items:
         if not isinstance(expression, Star):
@@ -310,7 +328,9 @@ def _without_stars(items: Items, source: _Source) -> Items:
 async def _scopes(
     query: Select, items: Items, rows: Sequence[Row], scope: Scope
 ) -> Iterable[Scope]:
-    """The scopes of the result's rows: one for each row or group."""
+    """Return one evaluation scope for each result row: one per source row, or one per group if the
+    query aggregates.
+    """
     expressions = [item for item, _ in items] + [each for each, _ in query.order]
     if not query.group:
         if not any(map(has_aggregate, [*expressions, query.having])):
@@ -332,7 +352,9 @@ async def _scopes(
 def _meant(
     expression: Expression, items: Items, labels: dict[str, Expression], scope: Scope
 ) -> Expression:
-    """Resolve GROUP BY: a number is an item of SELECT; a name is a column, or else an item."""
+    """Resolve a GROUP BY expression. A number refers to an item of the select list; a name refers
+    to a column, or else to an item's alias.
+    """
     match expression:
         case Literal(value=int(number)) if 0 < number <= len(items):
             return items[number - 1][0]
@@ -342,7 +364,9 @@ def _meant(
 
 
 def _with_items(columns: Sequence[Column], values: Sequence[Value], scope: Scope) -> Scope:
-    """A scope in which the items of SELECT are also known by their names."""
+    """Extend a scope with the items of the select list, so that HAVING and ORDER BY can refer to
+    their aliases.
+    """
     width = len(scope.columns)
     scope.budget.spend((len(scope.names) + len(scope.rows or ())) // 8, "columns")
     names = dict(scope.names)
@@ -393,7 +417,7 @@ async def _ordered(query: Select, columns: Sequence[Column], made: _Made) -> _Ma
 
 
 def _sort_key(value: Value) -> tuple[int, int | Decimal, str]:
-    """The sort key of a value: NULL first, numbers by size, then text."""
+    """Return a sort key that orders NULL first, numbers by value and strings alphabetically."""
     if value is None:
         return 0, 0, ""
     return (1, 0, value) if isinstance(value, str) else (1, value, "")

@@ -1,6 +1,7 @@
-"""Parses SELECT.
+"""Parses SELECT statements.
 
-Follows the manual's "SELECT Statement". What MySQL supports and this parser does not is error 1235.
+The parser follows the section "SELECT Statement" of the MySQL manual. Syntax that MySQL supports
+and this parser does not raises error 1235.
 """
 
 from dataclasses import replace
@@ -26,10 +27,10 @@ _MODIFIERS: Final = (
 
 
 class SelectReader(ExpressionReader):
-    """Parses queries."""
+    """The parser for SELECT statements and subqueries."""
 
     def query(self) -> Select:
-        """A query that starts with the next token, SELECT."""
+        """Parse a subquery. The next token must be SELECT."""
         self.expect_word("SELECT")
         self.deepen()
         found = self.select()
@@ -37,7 +38,9 @@ class SelectReader(ExpressionReader):
         return found
 
     def select(self) -> Select:
-        """After SELECT."""
+        """Parse the rest of a query after the keyword SELECT, including any UNION, ORDER BY and
+        LIMIT.
+        """
         found = self._core()
         union: list[tuple[Select, bool]] = []
         while self.word("UNION"):
@@ -62,7 +65,7 @@ class SelectReader(ExpressionReader):
         return replace(found, order=order, offset=offset, limit=limit, union=tuple(union))
 
     def _core(self) -> Select:
-        """Parse a query up to HAVING."""
+        """Parse one query block, from the select list up to and including HAVING."""
         distinct = False
         while self.next.is_word("DISTINCT", *_MODIFIERS):
             distinct = self.take().text.upper().startswith("DISTINCT") or distinct
@@ -91,7 +94,9 @@ class SelectReader(ExpressionReader):
         )
 
     def item(self) -> tuple[Expression, str]:
-        """An expression and the name of its column."""
+        """Parse one item of the select list, and return the expression and the name of its result
+        column.
+        """
         if self.operator("*"):
             return Star(), ""
         start = self.next.start
@@ -113,7 +118,9 @@ class SelectReader(ExpressionReader):
         return expression, label
 
     def limit(self) -> tuple[int, int | None]:
-        """Offset and number of rows."""
+        """Parse an optional LIMIT clause, and return the offset and the row count (None without a
+        limit).
+        """
         if not self.word("LIMIT"):
             return 0, None
         first = self.integer()

@@ -1,7 +1,7 @@
-"""Lists that clients request when they connect: collations, plugins, engines, tables.
+"""Builds the lists that clients request when they connect: collations, plugins, engines and tables.
 
-The columns are those of MySQL 9.7. A relay has no engines and no tables, and only the collations
-that clients use.
+The columns are those of MySQL 9.7. A relay has no engines and no tables, and lists only the
+collations that clients use.
 """
 
 from typing import Final
@@ -57,7 +57,7 @@ def _text(name: str, length: int = _NAME_BYTES, *, nullable: bool = False) -> Co
 
 
 def _choice(name: str, length: int) -> Column:
-    """An ENUM, which clients see as a string of one length."""
+    """Describe an ENUM column, which clients see as a fixed-length string."""
     flags = ColumnFlag.NOT_NULL | ColumnFlag.BINARY
     return Column(name=name, type=ColumnType.STRING, length=length, flags=flags)
 
@@ -67,7 +67,7 @@ def _number(name: str, kind: ColumnType, flags: ColumnFlag = ColumnFlag.NOT_NULL
 
 
 def collations() -> ResultSet:
-    """SHOW COLLATION, without its filter."""
+    """Return the unfiltered result of SHOW COLLATION."""
     columns = [
         _text("Collation"),
         _text("Charset"),
@@ -81,7 +81,7 @@ def collations() -> ResultSet:
 
 
 def character_sets() -> ResultSet:
-    """SHOW CHARACTER SET, without its filter."""
+    """Return the unfiltered result of SHOW CHARACTER SET."""
     columns = [
         _text("Charset"),
         _text("Description", 8192),
@@ -92,7 +92,7 @@ def character_sets() -> ResultSet:
 
 
 def engines() -> ResultSet:
-    """SHOW ENGINES: none."""
+    """Return the result of SHOW ENGINES, which has no rows."""
     columns = [
         _text("Engine"),
         _text("Support", 32),
@@ -104,7 +104,9 @@ def engines() -> ResultSet:
 
 
 def plugins(*, semi_sync: bool, license_name: str) -> ResultSet:
-    """SHOW PLUGINS: the authentication plugins, and semi-sync if it is offered."""
+    """Return the result of SHOW PLUGINS: the authentication plugins, and the semi-sync plugin if it
+    is offered.
+    """
     columns = [
         _text("Name"),
         _text("Status", 40),
@@ -121,14 +123,18 @@ def plugins(*, semi_sync: bool, license_name: str) -> ResultSet:
 
 
 def tables(database: str, *, pattern: str | None, full: bool) -> ResultSet:
-    """SHOW [FULL] TABLES: none. The first column's name contains the database and the pattern."""
+    """Return the result of SHOW [FULL] TABLES, which has no rows. As in MySQL, the first column's
+    name contains the database and the pattern.
+    """
     database = database.lower()
     if pattern is not None and database == INFORMATION_SCHEMA:
-        pattern = pattern.upper()  # names there are stored in upper case
+        pattern = pattern.upper()  # information_schema's names are in upper case
     name = filtered_name(f"Tables_in_{database}", pattern)
     return ResultSet(columns=[_text(name), *([_choice("Table_type", 44)] if full else [])])
 
 
 def filtered_name(name: str, pattern: str | None) -> str:
-    """The name of the column of names, which contains the pattern of LIKE."""
+    """Append the LIKE pattern, if any, to a column name, as MySQL does in SHOW DATABASES and SHOW
+    TABLES.
+    """
     return name if pattern is None else f"{name} ({pattern})"

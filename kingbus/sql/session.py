@@ -1,7 +1,8 @@
-"""What statements are answered from: this server's properties, its connections, and the session.
+"""Defines the data from which statements are answered: the server's properties, its connections,
+and the session.
 
-The first two are protocols, so that this package need not know who has them. `Session` is the
-state of one connection.
+`ServerProperties` and `Connections` are protocols, so that this package does not depend on their
+implementations. `Session` is the state of one connection.
 """
 
 import time
@@ -22,7 +23,9 @@ from kingbus.sql.user_variables import UserVariables
 from kingbus.state.accounts import ANY_HOST
 
 DATABASES = ("information_schema", "mysql", "performance_schema", "sys")
-"""Databases that a client may use. Only the first is listed, and none has tables with data."""
+"""The databases that a client may select with USE. SHOW DATABASES lists only the first, and none
+has tables with user data.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,86 +65,102 @@ class RegisteredReplica:
 
 
 class ServerProperties(VariableProperties, Protocol):
-    """This server's properties. They are local and need no waiting, except for purges, the
-    receiver and administration, which concern the whole cluster.
+    """The properties of this binlog server that statements can query.
+
+    They are read locally without waiting, except for purges, the receiver and administration, which
+    involve the whole cluster.
 
     `version` is the version in the greeting, `gtid_mode` is ON or OFF, `binlog_checksum` is CRC32
     or NONE, and `hostname` and `port` are this node's address for replicas. GTID sets are text on
-    one line. With `semi_sync` replicas may ask for it. `variable` gives the source's value of a
-    variable (binlog_format, binlog_row_image, ...), None if unknown.
+    one line. `semi_sync` says whether replicas may request semi-sync. `variable` returns the
+    source's value of a variable such as binlog_format, or None if the value is unknown.
     """
 
     @property
     def semi_sync(self) -> bool: ...
     @property
     def channel_name(self) -> str:
-        """Empty for the default channel."""
+        """The name of this server's channel; empty for the default channel."""
         ...
 
     def source_nodes(self) -> Sequence[SourceNode]:
-        """The nodes that serve this channel's replicas; none if replicas are not to move."""
+        """Return the nodes that serve this channel's replicas; an empty list if replicas should not
+        move between nodes.
+        """
         ...
 
     def node_for(self, replica: str) -> str:
-        """The name of the node that a replica should move to; empty if it may stay."""
+        """Return the name of the node that a replica should move to; empty if the replica may
+        stay.
+        """
         ...
 
     def binlog_files(self) -> Sequence[tuple[str, int]]:
-        """File names as clients see them, with sizes in bytes, oldest first."""
+        """Return the name that clients see and the size in bytes of each binlog file, oldest
+        first.
+        """
         ...
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
-        """The GTIDs before a position, for MariaDB; None if no event begins there."""
+        """Return the MariaDB GTID position at a file offset; None if no event begins there."""
         ...
 
     def visible_position(self) -> tuple[str, int] | None:
-        """File and position of the visible end; None before the first file."""
+        """Return the file and position of the visible end (the end of the last complete
+        transaction); None before the first file.
+        """
         ...
 
     def bytes_until_purge(self, file: str) -> int | None:
-        """Bytes that can still be written before this file is purged; None if unknown."""
+        """Return how many more bytes can be written to the log before this file is purged; None if
+        that is unknown.
+        """
         ...
 
     async def receiver(self) -> ReceiverRow | None:
-        """The leader's receiver; None without a source.
+        """Return the status of the leader's receiver; None if no source is configured.
 
-        Without a leader it is what this node knows.
+        Without a leader, the status is built from this node's own knowledge.
         """
         ...
 
     @property
     def channels(self) -> Mapping[str, "ServerProperties"]:
-        """The channels that can be seen here, by name: this one, and if it is the default channel,
-        whose name is empty, all others after it.
+        """The channels that are visible from this server, by name. The first is this server's own
+        channel. The default channel, whose name is empty, also sees all other channels.
         """
         ...
 
     @property
     def administration(self) -> Administration:
-        """Executes administrative statements."""
+        """The object that executes administrative statements for this channel."""
         ...
 
     def as_of(self, end: LogEnd) -> "ServerProperties":
-        """This server's properties as if its newest transaction were the one at `end`."""
+        """Return this server's properties as if its log ended with the transaction at `end`."""
         ...
 
     def with_rising_names(self) -> "ServerProperties":
-        """This server's properties with the file names that connectors are shown."""
+        """Return this server's properties with the ever-increasing file names that connectors are
+        shown.
+        """
         ...
 
     async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[Note]:
-        """Purge, on all nodes, the files before this one or those last written before a Unix time.
+        """Purge, on all nodes, the files before the file `to`, or the files last written before the
+        Unix time `before`.
 
-        Notes name the replicas that it cuts off.
-
-        Raises error 1373 for an unknown file, and others.
+        Returns notes that name the replicas which the purge cuts off. Raises MySQLError, such as
+        error 1373 for an unknown file.
         """
         ...
 
     async def binlog_events(
         self, file: str, position: int, offset: int, limit: int
     ) -> Sequence[BinlogEventRow] | None:
-        """Events of a file ("" for the oldest) from a position on; None for an unknown file."""
+        """Return the events of a file ("" for the oldest file) from a position on; None for an
+        unknown file.
+        """
         ...
 
 
@@ -149,15 +168,15 @@ class Connections(Protocol):
     """The open connections of this node."""
 
     def processes(self) -> Sequence[ProcessRow]:
-        """All connections, oldest first."""
+        """Return all connections, oldest first."""
         ...
 
     def registered_replicas(self) -> Sequence[RegisteredReplica]:
-        """Replicas that sent COM_REGISTER_SLAVE."""
+        """Return the replicas that have sent COM_REGISTER_SLAVE."""
         ...
 
     def uptime_seconds(self) -> int:
-        """Seconds since the server started."""
+        """Return the number of seconds since the server started."""
         ...
 
     @property
@@ -166,15 +185,19 @@ class Connections(Protocol):
         ...
 
     def semi_sync_clients(self) -> int:
-        """The number of replicas with semi-sync."""
+        """Return the number of replicas that use semi-sync."""
         ...
 
     def acknowledged(self) -> Mapping[str, tuple[str, int]]:
-        """The file and position that each of them acknowledged last, by uuid."""
+        """Return the file and position that each semi-sync replica acknowledged last, by the
+        replica's UUID.
+        """
         ...
 
     def kill(self, thread_id: int, *, by: "Session", query_only: bool) -> None:
-        """End a connection, or its dump. Raises 1094, and 1095 for another user's connection."""
+        """End a connection, or only its dump if `query_only`. Raises error 1094 for an unknown id,
+        and 1095 for another user's connection.
+        """
         ...
 
 
@@ -190,34 +213,48 @@ class Session:
     account_host: str = ANY_HOST
     requirement: Requirement = NONE
     bound_to: int = 0
-    """The only channel that the user may reach and change; 0 if there are others."""
+    """The id of the only channel that the user may access and change; 0 if the user is not limited
+    to one channel.
+    """
     is_filtered: bool = False
     """Whether the user may see only some tables."""
     database: str = ""
     in_transaction: bool = False
-    """Some clients refuse to commit if the server does not say that a transaction is open."""
+    """Whether the client has begun a transaction. This is tracked because some clients refuse to
+    commit unless the server reports an open transaction.
+    """
     offers_semi_sync: bool = False
     offers_tls: bool = False
     tls: tuple[str, str] = ("", "")
-    """Protocol and cipher; empty on a plain connection."""
+    """The TLS protocol version and cipher; both are empty on an unencrypted connection."""
     is_server: bool = False
     """Whether the client may be a MySQL or MariaDB server."""
     may_be_connector: bool = False
-    """Whether the client is anything but a prompt."""
+    """Whether the client may be a CDC connector, which is assumed of every client except an
+    interactive prompt.
+    """
     replica: str = ""
-    """What all connections of one replica's channel have in common; see `programs.replica_of`."""
+    """An identifier shared by all connections of one replica's channel; see
+    `programs.replica_of`.
+    """
     keeps_list: bool = False
-    """Whether it has requested the cluster's nodes, as for a managed source list."""
+    """Whether the client has queried the cluster's nodes, as a replica with a managed source list
+    does.
+    """
     clock: Callable[[], float] = time.time
     statement_time: float = 0.0
-    """When the present statement began: NOW() is the same in all of it, as in MySQL."""
+    """The time at which the current statement began. As in MySQL, NOW() has this value throughout
+    the statement.
+    """
     check_login: Callable[[], None] = lambda: None
     """Updates the user's rights. Raises 1045 if the login is no longer valid."""
     user_variables: UserVariables = field(default_factory=UserVariables)
     notes: Sequence[Note] = ()
     error: Note | None = None
     changed_password: bool = False
-    """The user changed their own password, so this login counts as one with the new password."""
+    """Whether the user has just changed their own password, so that this login counts as made with
+    the new password.
+    """
     system_variables: SystemVariables = field(init=False)
 
     def __post_init__(self) -> None:
@@ -236,33 +273,43 @@ class Session:
         return status | ServerStatus.IN_TRANS if self.in_transaction else status
 
     def source_nodes(self) -> Sequence[SourceNode]:
-        """The cluster's nodes, for a replica that keeps a list of them."""
+        """Return the cluster's nodes for a replica's managed source list; an empty list if the
+        client is not a server.
+        """
         return self.properties.source_nodes() if self.is_server else ()
 
     def reset(self) -> None:
-        """COM_RESET_CONNECTION."""
+        """Reset the session's transaction state and variables, for COM_RESET_CONNECTION."""
         self.in_transaction = False
         self.user_variables.clear()
         self.system_variables.clear()
 
     def use(self, database: str) -> None:
-        """Select a database. Raises error 1044 if it does not exist, as if it were not allowed."""
+        """Select a database. An unknown database raises error 1044, as if access to it were
+        denied.
+        """
         if database and database.lower() not in DATABASES:
             raise access_denied_to_database(self.user, self.host, database)
         self.database = database
 
     def check_listing(self, what: str) -> None:
-        """Raises error 1235 if the client could take an empty list of tables for its snapshot,
-        and go on to read the log.
+        """Refuse to list tables, with error 1235, if the client may be a CDC connector.
+
+        A connector would take the empty list for a complete snapshot, and go on to read the binary
+        log.
         """
         if self.may_be_connector and REPLICATION in self.rights:
             raise holds_no_tables(what)
 
     def is_own(self, user: str | None, host: str) -> bool:
-        """Whether this is the user's own account; None is CURRENT_USER."""
+        """Return whether this is the user's own account. A `user` of None stands for
+        CURRENT_USER.
+        """
         return user is None or (user, host) == (self.user, self.account_host)
 
     def require(self, *rights: str, privilege: str) -> None:
-        """Raises error 1227, naming MySQL's privilege, without one of these rights."""
+        """Raise error 1227, which names MySQL's `privilege`, unless the user has one of these
+        rights.
+        """
         if not allows(self.rights, *rights):
             raise privilege_required(privilege)

@@ -1,4 +1,4 @@
-"""Answers SHOW, as observed at real servers."""
+"""Answers SHOW statements in the same form as real servers do."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -25,13 +25,15 @@ from kingbus.sql.tables import process_rows, status_rows, variable_rows
 from kingbus.sql.user_table import create_user, grants
 
 BINLOG_EVENTS_MAX: Final = 10_000
-"""Rows of one SHOW BINLOG EVENTS, about a megabyte. Use LIMIT to get the following ones."""
+"""The maximum number of rows in one SHOW BINLOG EVENTS, which is about a megabyte. Clients get
+further rows with LIMIT.
+"""
 
 _COUNT: Final = ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED
 
 
 async def show(show: Show, scope: Scope) -> ResultSet:
-    """The answer to a SHOW. Raises MySQLError."""
+    """Execute a SHOW statement and return its result set. Raises MySQLError."""
     session, connections = scope.session, scope.connections
     match show.what:
         case "variables":
@@ -59,7 +61,7 @@ async def show(show: Show, scope: Scope) -> ResultSet:
         case "processlist" | "full processlist":
             return _processlist(session, connections, full=show.what.startswith("full"))
         case "binlog events":
-            # They show the content of statements.
+            # Events reveal the content of statements, so the right to monitor is not enough.
             session.require(REPLICATION, OPERATE, privilege="REPLICATION SLAVE")
             if session.is_filtered:
                 raise reads_some_tables("SHOW BINLOG EVENTS")
@@ -73,7 +75,9 @@ _OF_ALL_DATABASES: Final = frozenset({"function status", "procedure status", "pr
 
 
 def _database(show: Show, session: Session) -> str:
-    """The database whose tables are to be shown. Raises errors 1046 and 1049."""
+    """Return the database whose tables are to be shown. Raises error 1046 if none is selected, and
+    1049 if it is unknown.
+    """
     database = session.database if show.database is None else show.database
     if not database:
         raise no_database_selected()
@@ -157,7 +161,9 @@ async def _filtered(
 
 
 def warnings(show: Show, session: Session) -> ResultSet:
-    """SHOW WARNINGS and SHOW ERRORS, about the last other statement."""
+    """Answer SHOW WARNINGS or SHOW ERRORS with the notes and the error of the preceding
+    statement.
+    """
     columns = [*_texts("Level"), _small_number("Code"), *_texts("Message")]
     last = None if show.limit is None else show.offset + show.limit
     rows: list[list[Value]] = []

@@ -1,22 +1,24 @@
-"""The cluster's nodes, for replicas with a managed source list.
+"""Presents the cluster's nodes as a replication group, for replicas with a managed source list.
 
-With SOURCE_CONNECTION_AUTO_FAILOVER=1 a MySQL replica (8.0.23 and later) asks one of its sources
-for the members of its replication group every five seconds, keeps the list, and moves to another
-member when its source is lost. A relay answers with its own nodes. Only servers get this answer,
-because tools would mistake a relay for a member of a group, and might promote it.
+With SOURCE_CONNECTION_AUTO_FAILOVER=1, a MySQL replica (8.0.23 and later) asks one of its sources
+for the members of the source's replication group every five seconds. The replica stores the list,
+and moves to another member when its source is lost. A relay answers with its own nodes. Only
+servers get this answer, because tools would mistake a relay for a member of a group, and might
+promote it.
 
-What the replica does with a row:
+The replica reacts to the rows as follows:
 
-* It moves at once if the weight of an ONLINE member is larger than that of its own source. The
-  statement that made the list gives one weight to the PRIMARY and one to all SECONDARY members, and
-  `kingbus replica sql` writes the larger one for the latter.
-* An UNREACHABLE member loses its replicas to the next one in the list.
-* A member that is RECOVERING stays in the list, but a replica that connects to it moves on to the
-  next one.
-* Whatever its state, a listed member may be the one that the replica asks next. Until that answers,
-  or `replica_net_timeout` has passed, STOP REPLICA waits. So a silent node is not listed.
-* A member has no quorum, and loses its replicas, if it is itself in no other state than ONLINE or
-  RECOVERING, or if that is true of half of the members.
+* The replica moves at once if an ONLINE member has a larger weight than its current source. The
+  statement that created the list gives one weight to the PRIMARY and one to all SECONDARY members,
+  and `kingbus replica sql` gives the larger weight to the SECONDARY members.
+* An UNREACHABLE member loses its replicas to the next member in the list.
+* A RECOVERING member stays in the list, but a replica that connects to it moves on to the next
+  member.
+* The replica may query any listed member next, whatever the member's state. STOP REPLICA waits
+  until that member answers or `replica_net_timeout` has passed. A node that does not respond is
+  therefore not listed.
+* A member counts as having no quorum, and loses its replicas, if its own state is neither ONLINE
+  nor RECOVERING, or if that is true of half of the members.
 """
 
 import uuid
@@ -32,37 +34,44 @@ PLUGIN: Final = "group_replication"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceNode:
-    """A node on which replicas can log in, as seen by the node that answers."""
+    """A node that accepts replicas, as seen by the node that answers the replica's query."""
 
     name: str
     host: str
     port: int
     is_up: bool
-    """Whether it is reachable; for the answering node itself, whether it reaches a majority, or has
-    reached none for a while."""
+    """Whether the node is reachable. The answering node itself counts as up if it reaches a
+    majority, or if it has reached no majority for a while.
+    """
     leads: bool
     is_asked: bool
     is_leaving: bool = False
-    """Whether its replicas should move: it is about to close its listener, or stores nothing."""
+    """Whether the node's replicas should move, because the node is about to close its listener or
+    stores no new events.
+    """
     is_expelled: bool = False
-    """Whether it is left out of the list: it is silent, and the answering node has a majority."""
+    """Whether the node is left out of the list, because it does not respond while the answering
+    node has a majority.
+    """
     replicas: Sequence[str] | None = None
-    """The attached replicas, by `Session.replica`; None if unknown."""
+    """The replicas attached to the node, identified by `Session.replica`; None if they are
+    unknown.
+    """
 
     @property
     def takes_replicas(self) -> bool:
-        """Whether replicas may move there now."""
+        """Whether replicas may move to this node now."""
         return self.is_up and not self.is_leaving
 
 
 def group_members(
     nodes: Sequence[SourceNode], server_uuid: str, version: str, *, chosen: str = ""
 ) -> list[list[Value]]:
-    """The rows of performance_schema.replication_group_members.
+    """Build the rows of performance_schema.replication_group_members from the cluster's nodes.
 
-    All nodes have one server_uuid. The replica uses it to find the row of the server that it asked,
-    so the others get ids of their own. If a node is `chosen` for the replica, it is the only
-    SECONDARY. Otherwise the leader is the PRIMARY, so that replicas stay away from it.
+    All nodes share one server_uuid. The replica uses that UUID to find the row of the server that
+    it queried, so the other nodes get derived ids. If a node is `chosen` for the replica, that node
+    is the only SECONDARY. Otherwise the leader is the PRIMARY, so that replicas avoid the leader.
     """
     nodes = [node for node in nodes if not node.is_expelled]
     lost = sum(not node.is_up for node in nodes)

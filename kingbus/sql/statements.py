@@ -1,9 +1,10 @@
 """Parses the statements that replicas, tools and connectors send to a source.
 
-A recursive-descent parser for SET, DO, SHOW, KILL, USE, PURGE and transaction control;
-`admin_statements` has the administrative statements, `selects` has SELECT, and `tokens` the
-tokenizer. Anything else is MySQLError 1064 (not understood) or 1235 (not supported by a relay). A
-statement may contain a password, so only the 1064 that is sent to the client quotes it.
+This is a recursive-descent parser for SET, DO, SHOW, KILL, USE, PURGE and transaction control.
+`admin_statements` parses the administrative statements, `selects` parses SELECT, and `tokens` is
+the tokenizer. Anything else raises MySQLError 1064 (syntax error) or 1235 (not supported by a
+relay). A statement may contain a password, so its text is quoted only in the error 1064 that goes
+to the client.
 """
 
 from dataclasses import dataclass, field, fields, is_dataclass, replace
@@ -32,17 +33,18 @@ class Assignment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Set:
-    """SET of one or more variables, in order."""
+    """A parsed SET statement, with its assignments in order."""
 
     assignments: tuple[Assignment, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Show:
-    """SHOW of one of `_SHOWS`, filtered by a condition on its columns.
+    """A parsed SHOW statement. `what` names its kind (see `_SHOWS`), and `pattern` or `where`
+    filters its rows.
 
-    `user` and `host` are for SHOW GRANTS, `user` None for the current one; `database` is for SHOW
-    TABLES, None for the current one.
+    `user` and `host` are for SHOW GRANTS, where a `user` of None means the current user. `database`
+    is for SHOW TABLES, where None means the current database.
     """
 
     what: str
@@ -62,14 +64,14 @@ class Show:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Do:
-    """DO: expressions that are evaluated without a result set."""
+    """A parsed DO statement, whose expressions are evaluated without returning a result set."""
 
     expressions: tuple[Expression, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kill:
-    """KILL [CONNECTION | QUERY] id."""
+    """A parsed KILL [CONNECTION | QUERY] statement."""
 
     thread_id: int
     query_only: bool
@@ -77,26 +79,30 @@ class Kill:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Use:
-    """USE name."""
+    """A parsed USE statement."""
 
     database: str
 
 
 @dataclass(frozen=True, slots=True)
 class Nothing:
-    """UNLOCK TABLES, SAVEPOINT and similar statements, which have no effect."""
+    """A statement that is accepted but has no effect, such as UNLOCK TABLES or SAVEPOINT."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transaction:
-    """BEGIN, COMMIT and ROLLBACK. Clients are told whether a transaction `is_open`."""
+    """A parsed BEGIN, COMMIT or ROLLBACK. Its only effect is the status flag that tells the client
+    whether a transaction `is_open`.
+    """
 
     is_open: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PurgeLogs:
-    """PURGE BINARY LOGS TO 'file', or BEFORE a time: `seconds` before the value of `before`."""
+    """A parsed PURGE BINARY LOGS, with either the file `to` or a time. The time is the value of
+    `before` minus `seconds`.
+    """
 
     to: str = ""
     before: Expression | None = None
@@ -105,7 +111,9 @@ class PurgeLogs:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Administer:
-    """An administrative statement that a relay does not support, by its first words only."""
+    """An administrative statement that a relay does not support. Only its first words and its
+    required privilege are kept.
+    """
 
     name: str
     privilege: str
@@ -169,7 +177,9 @@ _KNOWN_ELSEWHERE = frozenset(
         "HELP",
     ]
 )
-"""First words of statements that MySQL supports and a relay does not: 1235 instead of 1064."""
+"""The first words of statements that MySQL supports and a relay does not. They raise error 1235
+instead of 1064.
+"""
 
 
 class _Parser(SelectReader):
@@ -252,8 +262,11 @@ class _Parser(SelectReader):
                 return admin_statements.parse_drop_user(self)
 
     def _with_settings(self) -> Statement:
-        """MariaDB's `SET STATEMENT max_statement_time=30 FOR SELECT 1`, by which connectors limit a
-        query. The settings have no effect: a query has its own limits here.
+        """Parse MariaDB's `SET STATEMENT max_statement_time=30 FOR SELECT 1`, and return the inner
+        statement.
+
+        Connectors use this form to limit a query. The settings are ignored, because the relay
+        applies its own limits to every query.
         """
         self._assignment()
         while self.operator(","):
@@ -361,7 +374,9 @@ class _Parser(SelectReader):
         return Show(what=what, scope=scope)
 
     def _unlock(self) -> Nothing:
-        """UNLOCK: accepted without effect, because clients send it when they clean up."""
+        """Parse UNLOCK, which is accepted without effect because clients send it when they clean
+        up.
+        """
         self.expect_word("TABLES", "TABLE", "INSTANCE", "BINLOG")
         return Nothing()
 
@@ -386,11 +401,14 @@ class _Parser(SelectReader):
         return Transaction(is_open=first in {"BEGIN", "START"} or is_chained)
 
     def _characteristics(self) -> list[str]:
-        """Take WORK, TRANSACTION READ ONLY, AND NO CHAIN, TO SAVEPOINT x and the like."""
+        """Consume and return the trailing words of a transaction statement, such as WORK, READ
+        ONLY, AND NO CHAIN or TO SAVEPOINT x.
+        """
         words: list[str] = []
         while self.next.kind in {Kind.WORD, Kind.QUOTED} or self.operator(","):
             if self.next.is_word("CONSISTENT"):
-                # A client that reads tables in it would conclude that there are none.
+                # A client that reads tables in such a snapshot would conclude that there are no
+                # tables.
                 raise holds_no_tables("START TRANSACTION WITH CONSISTENT SNAPSHOT")
             if self.next.kind in {Kind.WORD, Kind.QUOTED}:
                 words.append(self.take().text.upper())
@@ -413,13 +431,15 @@ class _Parser(SelectReader):
         return PurgeLogs(before=before, seconds=self._interval() if self.operator("-") else 0)
 
     def _interval(self) -> int:
-        """INTERVAL n unit, in seconds."""
+        """Parse `INTERVAL n unit`, and return its length in seconds."""
         self.expect_word("INTERVAL")
         number = self.integer()
         return number * _INTERVAL_SECONDS[self.expect_word(*_INTERVAL_SECONDS)]
 
     def _administer(self, first: str, privilege: str) -> Administer:
-        """Only the first words are kept; the rest may contain passwords."""
+        """Skip over an unsupported administrative statement. Only its first words are kept, because
+        the rest may contain passwords.
+        """
         name = [first]
         while self.next.kind is Kind.WORD and len(name) < 3:
             name.append(self.take().text.upper())
@@ -478,7 +498,9 @@ _SHOWS_OF_TABLES: Final = (
     "FULL",
     "EXTENDED",
 )
-"""Statements about a table, which could only be answered if it existed."""
+"""The words after SHOW that ask about a specific table. These statements are refused, because a
+relay has no tables.
+"""
 
 _OTHER_SHOWS: Final = (
     "ENGINE",
@@ -496,21 +518,28 @@ _OTHER_SHOWS: Final = (
 
 
 LEVELS_MAX: Final = 200
-"""How deep a parsed statement may be. To evaluate it takes up to four nested calls for each level,
-and Python allows a thousand."""
+"""The maximum depth of a statement's syntax tree. Evaluation needs up to four nested calls per
+level, and Python allows a thousand.
+"""
 
 
 def parse(sql: str) -> Statement:
-    """Parse a statement. Raises MySQLError: 1064, 1065 (empty), 1235, 3170 (too long or deep)."""
+    """Parse one SQL statement.
+
+    Raises MySQLError 1064 (syntax error), 1065 (empty), 1235 (not supported) or 3170 (too long or
+    too deeply nested).
+    """
     parser = _Parser(sql)
     statement = parser.statement()
-    if len(parser.tokens) > LEVELS_MAX:  # a statement is not deeper than it is long
+    if len(parser.tokens) > LEVELS_MAX:  # a tree cannot have more levels than tokens
         _check_levels(statement)
     return statement
 
 
 def _check_levels(statement: Statement) -> None:
-    """Raise error 3170 for a statement that is too deep; `1+1+1` is as deep as it is long."""
+    """Raise error 3170 if a statement's syntax tree is too deep. Even `1+1+1` adds one level per
+    operator.
+    """
     left: list[tuple[object, int]] = [(statement, 1)]
     while left:
         part, level = left.pop()

@@ -1,4 +1,6 @@
-"""The values of SHOW STATUS: one table of names and where each value comes from."""
+"""Provides the values of SHOW STATUS, from one table that maps each name to a function that reads
+its value.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
@@ -10,7 +12,9 @@ ACKNOWLEDGED: Final = "kingbus_semi_sync_acknowledged_"
 
 
 class Process(Protocol):
-    """What an open connection does; see `queries.ProcessRow`."""
+    """The part of `queries.ProcessRow` that status values need: the command that a connection is
+    running.
+    """
 
     @property
     def command(self) -> str: ...
@@ -32,7 +36,9 @@ def _dumps(connections: ConnectionStats) -> int:
 
 
 def _semi_sync() -> dict[str, Callable[[ConnectionStats], Value]]:
-    """Semi-sync's values, in both of MySQL's spellings. Nothing waits, so wait counters are 0."""
+    """Build the table of semi-sync status variables, in both of MySQL's spellings. The relay never
+    waits for a replica, so the counters of waiting sessions are 0.
+    """
     rows: dict[str, Callable[[ConnectionStats], Value]] = {}
     for source, replica in (("source", "replica"), ("master", "slave")):
         rows |= {
@@ -65,9 +71,10 @@ TABLE: Final[Mapping[str, Callable[[ConnectionStats], Value]]] = {
 def status_values(
     connections: ConnectionStats, *, tls: tuple[str, str] = ("", "")
 ) -> dict[str, Value]:
-    """All values, sorted by name. `tls` has the protocol and cipher of the connection.
+    """Return all status variables, sorted by name. `tls` has the connection's TLS version and
+    cipher.
 
-    They include the file and position that each replica with semi-sync acknowledged last.
+    After them come the file and position that each semi-sync replica acknowledged last.
     """
     values = {name: read(connections) for name, read in TABLE.items()}
     values["Ssl_version"], values["Ssl_cipher"] = tls

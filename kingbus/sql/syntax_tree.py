@@ -1,4 +1,6 @@
-"""The nodes of a parsed query. Queries and expressions contain each other, so both are here."""
+"""The node classes of a parsed query. Queries and expressions can contain each other, so this
+module defines both.
+"""
 
 import typing
 from dataclasses import dataclass
@@ -8,21 +10,25 @@ from kingbus.mysql.resultset import Value
 
 @dataclass(frozen=True, slots=True)
 class Literal:
-    """A constant; numbers that are no integers stay text."""
+    """A constant value in an expression. Numbers that are neither integers nor plain decimals are
+    kept as strings.
+    """
 
     value: Value
 
 
 @dataclass(frozen=True, slots=True)
 class UserVariable:
-    """@name."""
+    """A reference to a user variable, written @name."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class SystemVariable:
-    """@@[scope.]name; scope is "", "global" or "session"."""
+    """A reference to a system variable, written @@[scope.]name. `scope` is "", "global" or
+    "session".
+    """
 
     scope: str
     name: str
@@ -38,14 +44,16 @@ class Word:
 
 @dataclass(frozen=True, slots=True)
 class Star:
-    """All columns, of one table or of all."""
+    """A * in a select list, which stands for all columns of `table`, or of all tables if `table` is
+    empty.
+    """
 
     table: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A function in lower case and its arguments."""
+    """A function call, with the function's name in lower case."""
 
     name: str
     arguments: "tuple[Expression, ...]"
@@ -54,8 +62,10 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """`or`, `xor` and `and` of two or more, `not`, a comparison, `like`, `between`, arithmetic, or
-    `in` (the first operand in the others).
+    """An operator applied to its operands.
+
+    The operator is `or`, `xor` or `and` (with two or more operands), `not`, a comparison, `like`,
+    `between`, an arithmetic operator, or `in`, which looks for the first operand among the others.
     """
 
     operator: str
@@ -64,7 +74,9 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """CASE: what is compared, if anything, pairs of WHEN and THEN, and ELSE."""
+    """A CASE expression: the optional value to compare, the (WHEN, THEN) pairs, and the ELSE
+    value.
+    """
 
     subject: "Expression | None"
     branches: "tuple[tuple[Expression, Expression], ...]"
@@ -73,7 +85,9 @@ class Case:
 
 @dataclass(frozen=True, slots=True)
 class Subquery:
-    """A query in parentheses: one value, or those of IN; with `exists` whether it has a row."""
+    """A query in parentheses. It gives a single value or the values for IN; with `exists`, it gives
+    whether the query has a row.
+    """
 
     select: "Select"
     exists: bool = False
@@ -86,7 +100,9 @@ Expression = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Table:
-    """One table of FROM; `query` is a derived table, whose only name is its alias."""
+    """One table in a FROM clause. For a derived table, `query` is set, and the alias is the only
+    name.
+    """
 
     name: str = ""
     database: str = ""
@@ -99,7 +115,7 @@ class Table:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Select:
-    """SELECT; each expression has the name of its column."""
+    """A parsed SELECT. Each of the `items` is an expression with the name of its result column."""
 
     items: tuple[tuple[Expression, str], ...]
     limit: int | None = None
@@ -110,7 +126,8 @@ class Select:
     group: tuple[Expression, ...] = ()
     having: Expression | None = None
     order: tuple[tuple[Expression, bool], ...] = ()
-    """Each with a flag: descending."""
+    """The ORDER BY expressions, each with a flag that is True for DESC."""
     union: "tuple[tuple[Select, bool], ...]" = ()
-    """The queries after UNION, each with a flag: UNION ALL. ORDER and LIMIT then apply to the whole
-    result."""
+    """The queries that follow UNION, each with a flag that is True for UNION ALL. ORDER BY and
+    LIMIT then apply to the combined result.
+    """

@@ -1,8 +1,10 @@
-"""The system variables: one table with the origin of each value, and a session's own settings.
+"""Provides the system variables, from one table that gives the origin of each value, and stores
+each session's own settings.
 
-A name that is not in the table is error 1193 and missing in SHOW VARIABLES. Clients then conclude
-that the feature does not exist. That is right for the variables of cloud vendors, and for those of
-semi-sync if it is disabled. Variables for GTIDs exist only with a source of their own flavor.
+A name that is not in the table raises error 1193 and is missing from SHOW VARIABLES. Clients then
+conclude that the feature does not exist. That conclusion is right for the variables of cloud
+vendors, and for the semi-sync variables while semi-sync is disabled. MySQL's and MariaDB's GTID
+variables exist only if the source has the matching flavor.
 """
 
 from collections.abc import Callable, Mapping
@@ -88,11 +90,15 @@ class Variable:
     read: Callable[[VariableProperties], Value] | None = None
     needs: Needs = Needs.NOTHING
     is_choice: bool = False
-    """It has more values than ON and OFF, and all of them are text."""
+    """Whether the variable is an enumeration with more values than ON and OFF, so that SELECT
+    returns it as a string.
+    """
 
     @property
     def is_switch(self) -> bool:
-        """A switch: 1 and 0 in SELECT, ON and OFF in SHOW."""
+        """Whether the variable is a boolean, which SELECT returns as 1 or 0 and SHOW as ON or
+        OFF.
+        """
         return self.value in {"ON", "OFF"} and not self.is_choice
 
 
@@ -308,9 +314,13 @@ class SystemVariables:
         self._session: dict[str, Value] = {}
         self._share = Share()
         self.switched_off: frozenset[str] = frozenset()
-        """Switches that are OFF for the present statement; see `failover_tools`."""
+        """The boolean variables that appear as OFF for the current statement only; see
+        `failover_tools`.
+        """
         self.overridden: Mapping[str, Value] = {}
-        """Values for the present statement, if it is answered in the source's place."""
+        """Values that replace the normal ones for the current statement, when the relay answers in
+        place of the source.
+        """
 
     def _has(self, variable: Variable) -> bool:
         match variable.needs:
@@ -329,11 +339,13 @@ class SystemVariables:
                 return True
 
     def names(self) -> list[str]:
-        """All names, sorted."""
+        """Return the sorted names of all variables that exist for this session."""
         return sorted(name for name, variable in TABLE.items() if self._has(variable))
 
     def get(self, name: str, scope: str = "") -> Value:
-        """The value for SHOW VARIABLES. Raises error 1193 for an unknown name."""
+        """Return a variable's value as SHOW VARIABLES shows it. Raises error 1193 for an unknown
+        name.
+        """
         variable = TABLE.get(name)
         if variable is None or not self._has(variable):
             raise unknown_variable(name)
@@ -355,7 +367,9 @@ class SystemVariables:
         return variable.value
 
     def select(self, name: str, scope: str = "") -> Value:
-        """The value for SELECT, where switches are 1 and 0. Raises error 1193."""
+        """Return a variable's value as SELECT shows it, with booleans as 1 and 0. Raises error 1193
+        for an unknown name.
+        """
         value = self.get(name, scope)
         if TABLE[name].is_switch and value in {"ON", "OFF"}:
             return int(value == "ON")
@@ -370,8 +384,8 @@ class SystemVariables:
     def set(self, name: str, value: Value, *, scope: str, is_admin: bool = False) -> None:
         """Set a variable of this session.
 
-        Raises 1193 for an unknown name, 1238 for a read-only variable, and 1227 for a global one;
-        1235 for an administrator, because a relay has no global settings.
+        Raises error 1193 for an unknown name, and 1238 for a read-only variable. SET GLOBAL raises
+        error 1227, or 1235 for an administrator, because a relay has no global settings.
         """
         variable = TABLE.get(name)
         if variable is None:
@@ -394,7 +408,7 @@ class SystemVariables:
         self._session[name] = value
 
     def set_default(self, name: str) -> None:
-        """SET name = DEFAULT. Raises as `set`."""
+        """Reset a session variable, for SET name = DEFAULT. Raises the same errors as `set`."""
         variable = TABLE.get(name)
         if variable is None or variable.origin is not Origin.SESSION:
             self.set(name, None, scope="session")
@@ -407,7 +421,9 @@ class SystemVariables:
 
 
 def _character_set(name: str, value: Value) -> Value:
-    """Check a character set, given by its name or a collation's id. Raises 1115 and 1231."""
+    """Validate a character set, given by its name or by a collation id, and return its name. Raises
+    error 1115 or 1231.
+    """
     if value is None:
         if name != "character_set_results":
             raise wrong_value(name, "NULL")

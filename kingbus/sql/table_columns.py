@@ -1,10 +1,11 @@
-"""The columns of information_schema's tables and of SHOW's lists, as MySQL 9.7 describes them.
+"""Defines the columns of the system tables and of SHOW's lists, as MySQL 9.7 describes them.
 
-Clients depend on them even if there are no rows.
+Clients depend on the columns even if there are no rows.
 
-Each column is NAME:TYPE, a space in a name is `~`. Types: i and l integers of 4 and 8 bytes, v and
-e texts and choices with their length, b, m, j longer texts, t and d times, n nothing but NULL, g an
-ENUM; u: unsigned, !: never NULL.
+Each column is written as NAME:TYPE, and `~` stands for a space in a name. The types are i and l
+(integers of 4 and 8 bytes), v and e (variable and fixed strings, followed by their length), b, m
+and j (BLOB, LONG_BLOB and JSON), t and d (TIMESTAMP and DATETIME), n (always NULL) and g (ENUM).
+The suffix u means unsigned, and ! means NOT NULL.
 """
 
 import re
@@ -149,7 +150,7 @@ INFORMATION_SCHEMA: Final[dict[str, str]] = {
         CHARACTER_SET_CLIENT:v256! COLLATION_CONNECTION:v256!
     """,
 }
-"""The tables of information_schema."""
+"""The columns of each table of information_schema."""
 
 PERFORMANCE_SCHEMA: Final[dict[str, str]] = {
     "global_variables": "VARIABLE_NAME:v256! VARIABLE_VALUE:v4096",
@@ -165,7 +166,7 @@ PERFORMANCE_SCHEMA: Final[dict[str, str]] = {
         MEMBER_ROLE:e256! MEMBER_VERSION:e256! MEMBER_COMMUNICATION_STACK:e256!
     """,
 }
-"""The tables of information_schema with the same content as a SHOW statement."""
+"""The columns of the supported tables of performance_schema."""
 
 SHOWS: Final[dict[str, str]] = {
     "table status": """
@@ -196,7 +197,7 @@ SHOWS: Final[dict[str, str]] = {
     """,
     "privileges": "Privilege:v40! Context:v60! Comment:v256!",
 }
-"""Lists that are always empty."""
+"""The columns of the SHOW statements whose result is always empty on a relay."""
 
 NAMED_AS_ASKED: Final = frozenset(
     {
@@ -234,7 +235,7 @@ _LONG_TEXT_BYTES: Final = 262140
 
 @lru_cache(maxsize=128)
 def columns_of(description: str) -> tuple[Column, ...]:
-    """Parse the columns from one of these texts."""
+    """Parse a description in this module's NAME:TYPE notation into columns."""
     return tuple(
         Column(
             name=name.replace("~", " "),

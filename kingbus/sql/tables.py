@@ -1,4 +1,6 @@
-"""The tables of information_schema and performance_schema, with the same rows as SHOW, or empty."""
+"""Generates the tables of information_schema and performance_schema. Each has the same rows as the
+matching SHOW statement, or is empty.
+"""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -30,33 +32,35 @@ Rows = Sequence[Sequence[Value]]
 
 @dataclass(frozen=True, slots=True)
 class GeneratedTable:
-    """Columns and rows."""
+    """The columns and rows of a system table, generated for one query."""
 
     columns: Sequence[Column]
     rows: Rows
     keeps_names: bool = False
-    """Whether columns keep their own spelling, whatever the query's is."""
+    """Whether result columns keep the table's spelling of their names, instead of the query's
+    spelling.
+    """
 
 
 def shown(value: Value) -> str:
-    """A variable's value as SHOW writes it."""
+    """Format a variable's value as SHOW does, with an empty string for NULL."""
     return "" if value is None else str(value)
 
 
 def variable_rows(session: Session, scope: str) -> Rows:
-    """Name and value of every system variable."""
+    """Return a row with the name and value of each system variable."""
     variables = session.system_variables
     return [[name, shown(variables.get(name, scope))] for name in variables.names()]
 
 
 def status_rows(session: Session, connections: Connections) -> Rows:
-    """Name and value of every status variable."""
+    """Return a row with the name and value of each status variable."""
     values = status_values(connections, tls=session.tls)
     return [[name, shown(value)] for name, value in values.items()]
 
 
 def process_rows(session: Session, connections: Connections) -> Rows:
-    """The connections that the current user may see."""
+    """Return a process list row for each connection that the session's user may see."""
     everybody = allows(session.rights, PROCESS)
     return [
         [
@@ -145,7 +149,9 @@ _ROWS: Final[dict[tuple[str, str], Callable[[Session, Connections], Rows]]] = {
     ],
     (MYSQL, "user"): lambda session, _: user_rows(session, columns_of(USER_TABLE)),
 }
-"""The tables with rows; all others are empty."""
+"""The function that generates the rows of each system table. Tables that are not listed here are
+empty.
+"""
 
 _DESCRIPTIONS: Final = {
     INFORMATION_SCHEMA: INFORMATION_TABLES,
@@ -160,7 +166,9 @@ _MOVED: Final = frozenset(
 
 
 def check_tables(query: Select) -> None:
-    """Raises error 1235 for a query of tables with data, whatever the current database is."""
+    """Raise error 1235 if a query reads any table other than the known system tables, whatever the
+    current database is.
+    """
     for table in query.tables:
         if table.query is not None:
             check_tables(table.query)
@@ -184,10 +192,11 @@ def _has_old_tables(session: Session) -> bool:
 def generated_table(
     database: str, name: str, session: Session, connections: Connections
 ) -> GeneratedTable:
-    """The table with this name.
+    """Generate the system table with this name.
 
-    Raises error 1235 for any other, because versions and plugins differ in the tables they have;
-    1109 only for those that MySQL 8 has moved.
+    An unknown table raises error 1235, because server versions and plugins differ in the tables
+    they have. Error 1109 (unknown table) is raised only for the tables that MySQL 8 moved to
+    performance_schema.
     """
     schema, table = (database or session.database).lower(), name.lower()
     if schema == INFORMATION_SCHEMA and table in _MOVED and _has_old_tables(session):
@@ -196,7 +205,7 @@ def generated_table(
         return GeneratedTable(moved.columns, named)
     description = _DESCRIPTIONS.get(schema, {}).get(table)
     if description is None:
-        if (schema, table) == (INFORMATION_SCHEMA, "files"):  # for programs that copy tables
+        if (schema, table) == (INFORMATION_SCHEMA, "files"):  # dump programs read this table
             raise holds_no_tables(f"SELECT from {schema}.{table}")
         if schema == INFORMATION_SCHEMA and table in _MOVED:
             raise MySQLError(1109, "42S02", f"Unknown table '{name[:64]}' in information_schema")

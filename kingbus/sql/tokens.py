@@ -1,7 +1,8 @@
-"""The tokenizer, and the reader that all parsers use.
+"""Splits SQL into tokens, and provides the token reader that all parsers use.
 
-Follows the manual's "Language Structure"; the content of conditional comments is read. The regular
-expressions do not backtrack, so that no statement takes long.
+The tokenizer follows the section "Language Structure" of the MySQL manual, and treats the content
+of conditional comments as SQL. The regular expressions do not backtrack, so that no statement takes
+long.
 """
 
 import re
@@ -13,16 +14,20 @@ from kingbus.mysql.errors import MySQLError, syntax_error, too_much_work
 from kingbus.mysql.resultset import Value
 
 STATEMENT_CHARS_MAX: Final = 4 << 20
-"""Two GTID sets of 100,000 intervals in text; parsing more would hold up the event loop."""
+"""The maximum length of a statement, which fits two GTID sets of 100,000 intervals. Parsing more
+would block the event loop.
+"""
 
 TOKENS_MAX: Final = 4096
-"""Connector/J's longest statement has about 200."""
+"""The maximum number of tokens in a statement. Connector/J's longest statement has about 200."""
 
 PIECES_MAX: Final = 4 * TOKENS_MAX
-"""For tokens, spaces and comments together."""
+"""The limit for the total number of tokens, spaces and comments in a statement."""
 
 ESCAPES_MAX: Final = 16_384
-"""Escapes in one string. Some drivers escape line ends, and a GTID set may have one per server."""
+"""The maximum number of escapes in one string. Some drivers escape line ends, and a GTID set may
+have one line per server.
+"""
 
 
 class Kind(Enum):
@@ -40,7 +45,9 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A token: its text (names and variables without quotes and @) and its position."""
+    """One token of a statement, with its start and end offsets. For names and variables, `text`
+    omits the quotes and the @.
+    """
 
     kind: Kind
     text: str
@@ -49,7 +56,9 @@ class Token:
     scope: str = ""
 
     def is_word(self, *words: str) -> bool:
-        """Whether it is one of these words, given in upper case; a quoted name never is."""
+        """Return whether the token is one of these upper-case keywords. A quoted name never
+        matches.
+        """
         return self.kind is Kind.WORD and self.text.upper() in words
 
 
@@ -86,7 +95,9 @@ def _unescape(match: re.Match[str]) -> str:
 
 
 def string_value(text: str) -> str:
-    """The value of a quoted string. Raises error 3170 if it has too many escapes."""
+    """Remove the quotes and escapes from a string literal. Raises error 3170 if it has too many
+    escapes.
+    """
     quote, inner = text[0], text[1:-1]
     escapes = inner.count("\\") + inner.count(quote)
     if not escapes:
@@ -97,9 +108,10 @@ def string_value(text: str) -> str:
 
 
 def _plain_string(sql: str, start: int) -> int:
-    """The end of a quoted string without escapes; 0 for any other token.
+    """Return the end offset of the quoted string at `start` if it has no escapes, and 0 for any
+    other token.
 
-    This is fast for a GTID set of a megabyte.
+    This shortcut is fast even for a GTID set of a megabyte.
     """
     quote = sql[start]
     if quote not in "'\"":
@@ -111,14 +123,18 @@ def _plain_string(sql: str, start: int) -> int:
 
 
 def number_value(text: str) -> Value:
-    """An integer; text if it is not one, or is longer than MySQL's longest."""
+    """Convert a numeric token to an int. Return the text unchanged if it is not an integer, or is
+    longer than MySQL's longest integer.
+    """
     if text[:2].lower() == "0x":
         return int(text, 16) if len(text) <= 18 else text
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else text
 
 
 def tokens_of(sql: str) -> list[Token]:
-    """All tokens, END last. Raises error 1064, and 3170 if the statement is too long."""
+    """Split a statement into tokens, ending with an END token. Raises error 1064 for invalid text,
+    and 3170 if the statement is too long.
+    """
     if len(sql) > STATEMENT_CHARS_MAX:
         raise too_much_work("characters in a statement", STATEMENT_CHARS_MAX)
     tokens: list[Token] = []
@@ -172,7 +188,7 @@ def _token(match: re.Match[str], start: int) -> Token:
 
 
 def near(sql: str, position: int) -> MySQLError:
-    """Error 1064 at this position of the statement."""
+    """Build the syntax error 1064, quoting the statement from this offset on."""
     return syntax_error(sql[position : position + 80], sql.count("\n", 0, position) + 1)
 
 
@@ -184,32 +200,36 @@ class TokenReader:
         self.tokens = tokens_of(sql)
         self.index = 0
         self.depth = 0
-        """How many expressions and queries the next token is inside of, counted by the parser."""
+        """The current nesting depth of expressions and subqueries, which the parser maintains."""
 
     @property
     def next(self) -> Token:
-        """The next token; END at the end."""
+        """The next token, without consuming it. At the end of the statement this is the END
+        token.
+        """
         return self.tokens[self.index]
 
     def error(self) -> MySQLError:
-        """Error 1064 at the next token."""
+        """Build the syntax error 1064 for the next token."""
         return near(self.sql, self.next.start)
 
     def take(self) -> Token:
-        """Take the next token."""
+        """Consume and return the next token."""
         token = self.next
         if token.kind is not Kind.END:
             self.index += 1
         return token
 
     def word(self, *words: str) -> str:
-        """Take one of these words if it is next; "" if not."""
+        """Consume the next token if it is one of these keywords, and return it in upper case.
+        Otherwise return "".
+        """
         if self.next.is_word(*words):
             return self.take().text.upper()
         return ""
 
     def words(self, *words: str) -> bool:
-        """Take these words if all of them are next, in order."""
+        """Consume this sequence of keywords if it comes next, and return whether it did."""
         end = self.index + len(words)
         ahead = self.tokens[self.index : end]
         if len(ahead) == len(words) and all(
@@ -220,30 +240,32 @@ class TokenReader:
         return False
 
     def operator(self, *operators: str) -> str:
-        """Take one of these operators if it is next; "" if not."""
+        """Consume and return the next token if it is one of these operators. Otherwise return
+        "".
+        """
         if self.next.kind is Kind.OPERATOR and self.next.text in operators:
             return self.take().text
         return ""
 
     def expect_word(self, *words: str) -> str:
-        """Take one of these words, which must be next."""
+        """Consume and return one of these keywords, or raise a syntax error."""
         found = self.word(*words)
         if not found:
             raise self.error()
         return found
 
     def expect_words(self, *words: str) -> None:
-        """Take these words, which must be next, in order."""
+        """Consume this sequence of keywords, or raise a syntax error."""
         for word in words:
             self.expect_word(word)
 
     def expect_operator(self, operator: str) -> None:
-        """Take this operator, which must be next."""
+        """Consume this operator, or raise a syntax error."""
         if not self.operator(operator):
             raise self.error()
 
     def integer(self) -> int:
-        """Take an integer."""
+        """Consume and return an integer, or raise a syntax error."""
         value = number_value(self.next.text) if self.next.kind is Kind.NUMBER else None
         if not isinstance(value, int):
             raise self.error()
@@ -251,7 +273,9 @@ class TokenReader:
         return value
 
     def text(self) -> str:
-        """A string, or a name in its place."""
+        """Consume a string literal or an identifier and return its text, or raise a syntax
+        error.
+        """
         token = self.next
         if token.kind is Kind.STRING:
             return string_value(self.take().text)
@@ -260,13 +284,15 @@ class TokenReader:
         raise self.error()
 
     def string(self) -> str:
-        """Take a quoted string, not a name."""
+        """Consume a string literal and return its value. Anything else, including an identifier, is
+        a syntax error.
+        """
         if self.next.kind is not Kind.STRING:
             raise self.error()
         return self.text()
 
     def end(self) -> None:
-        """Expect the end; only semicolons may be left."""
+        """Raise a syntax error unless only semicolons remain."""
         while self.operator(";"):
             pass
         if self.next.kind is not Kind.END:

@@ -1,5 +1,5 @@
-"""The data about users in mysql.user, information_schema.user_privileges, SHOW GRANTS and SHOW
-CREATE USER, in MySQL's own form and without stored passwords.
+"""Presents the users in mysql.user, information_schema.user_privileges, SHOW GRANTS and SHOW CREATE
+USER. The output has MySQL's format, but omits stored passwords.
 """
 
 from collections.abc import Collection, Sequence
@@ -24,7 +24,7 @@ USER_TABLE: Final = """
     password_lifetime:iu account_locked:e4! Create_role_priv:e4! Drop_role_priv:e4!
     Password_reuse_history:iu Password_reuse_time:iu Password_require_current:e4 User_attributes:j
 """
-"""The columns of MySQL 8 and 9."""
+"""The columns of mysql.user in MySQL 8 and 9, in the notation of `table_columns`."""
 
 _PRIVILEGES: Final = {
     "Process_priv": "PROCESS",
@@ -41,7 +41,7 @@ _DEFAULTS: Final = (
 
 
 def users_seen(session: Session) -> Sequence[ServerUser]:
-    """The users that the session's user may see."""
+    """Return the users that the session's user may see. Only an administrator sees any."""
     if not allows(session.rights, ADMIN):
         return []
     users = session.properties.administration.users()
@@ -49,7 +49,9 @@ def users_seen(session: Session) -> Sequence[ServerUser]:
 
 
 def user_rows(session: Session, columns: Sequence[Column]) -> list[list[Value]]:
-    """The rows of mysql.user. Raises 1142 for a user that may not administer users."""
+    """Return the rows of mysql.user. Raises error 1142 unless the session's user may administer
+    users.
+    """
     if not allows(session.rights, ADMIN):
         raise select_denied(session.user, session.host, "user")
     return [_row(user, columns) for user in users_seen(session)]
@@ -78,9 +80,9 @@ def _row(user: ServerUser, columns: Sequence[Column]) -> list[Value]:
 
 
 def privilege_rows(session: Session) -> list[list[Value]]:
-    """The rows of information_schema.user_privileges.
+    """Return the rows of information_schema.user_privileges.
 
-    Users that may not administer others see only their own.
+    A user who is not an administrator sees only their own privileges.
     """
     seen = [(str_of(user.name, user.host.text), user.rights) for user in users_seen(session)]
     own: list[tuple[str, Collection[str]]] = [
@@ -94,7 +96,7 @@ def privilege_rows(session: Session) -> list[list[Value]]:
 
 
 def str_of(name: str, host: str) -> str:
-    """An account as MySQL's messages name it."""
+    """Format an account as 'name'@'host', as MySQL's messages do."""
     return f"'{name}'@'{host}'"
 
 
@@ -109,7 +111,9 @@ def _find(session: Session, name: str, host: str) -> ServerUser | None:
 
 
 def grants(session: Session, name: str | None, host: str) -> ResultSet:
-    """SHOW GRANTS. Raises 1227 and 1141."""
+    """Answer SHOW GRANTS. Raises error 1227 without the right to see another account, and 1141 if
+    the account does not exist.
+    """
     if session.is_own(name, host):
         name, host, rights = session.user, session.account_host, session.rights
     else:
@@ -127,7 +131,9 @@ def grants(session: Session, name: str | None, host: str) -> ResultSet:
 
 
 def create_user(session: Session, name: str | None, host: str) -> ResultSet:
-    """SHOW CREATE USER. Raises 1227 and 1396."""
+    """Answer SHOW CREATE USER. Raises error 1227 without the right to see another account, and 1396
+    if the account does not exist.
+    """
     if session.is_own(name, host):
         name, host, requirement = session.user, session.account_host, session.requirement
     else:

@@ -1,7 +1,9 @@
-"""The user variables of a connection, and what replicas announce with them.
+"""Stores the user variables of a connection, and interprets the variables that replicas set before
+a dump.
 
 Replicas announce their checksum support, heartbeat period, UUID and MariaDB capability in user
-variables. Newer replicas set the old and the new name of each, older ones only the old.
+variables. Newer replicas set both the old and the new name of each variable; older replicas set
+only the old name.
 """
 
 from typing import Literal
@@ -19,26 +21,34 @@ _CANONICAL = {
 }
 
 VARIABLES_MAX = 256
-"""Clients set about five; connection pools some dozens."""
+"""The maximum number of user variables per connection. Clients set about five, and connection pools
+a few dozen.
+"""
 
 NAME_CHARS_MAX = 64
-"""MySQL's limit. The tokenizer cannot check it, because an account's host is the same token."""
+"""MySQL's limit for the name of a user variable. The tokenizer cannot check it, because the @host
+of an account is the same kind of token.
+"""
 
 VALUE_BYTES_MAX = 1 << 20
-"""The longest value of real clients is a MariaDB GTID position."""
+"""The maximum size of one variable's value. The longest value that real clients set is a MariaDB
+GTID position.
+"""
 
 ALL_BYTES_MAX = 4 << 20
-"""For all values of one connection together, so that a thousand connections cannot fill memory."""
+"""The limit for the total size of one connection's variables, so that a thousand connections cannot
+fill the memory.
+"""
 
 _HEARTBEAT_SECONDS_MIN = 0.001
 """The shortest period that a replica accepts in SOURCE_HEARTBEAT_PERIOD."""
 
 _HEARTBEAT_SECONDS_MAX = 4294967.0
-"""The longest one."""
+"""The longest period that a replica accepts in SOURCE_HEARTBEAT_PERIOD."""
 
 
 class TooManyVariablesError(ValueError):
-    """A connection sets too many user variables, or too long ones."""
+    """A connection has set too many user variables, or values that are too long."""
 
 
 class UserVariables:
@@ -52,8 +62,8 @@ class UserVariables:
         self._share = Share()
 
     def get(self, name: str) -> Value:
-        """The value, or None for a variable that was never set."""
-        if len(name) > NAME_CHARS_MAX:  # folding its case for each row would be uncounted work
+        """Return a variable's value, or None if the variable was never set."""
+        if len(name) > NAME_CHARS_MAX:  # lower-casing a huge name per row would evade the budget
             return None
         return self._values.get(_key(name))
 
@@ -87,10 +97,12 @@ class UserVariables:
 
     @property
     def checksum(self) -> Literal["CRC32", "NONE"] | None:
-        """The checksum that the client accepts: "CRC32", "NONE", or None if it knows no checksums.
+        """The checksum algorithm that the client announced: "CRC32", "NONE", or None if the client
+        does not support checksums.
 
-        For a source any value but NULL means that the client knows them. With "CRC32" even the
-        first ROTATE has one, with other values only events after the first FORMAT_DESCRIPTION.
+        To a source, any value other than NULL means that the client supports checksums. With
+        "CRC32" even the first ROTATE event has a checksum; with other values, only events after the
+        first FORMAT_DESCRIPTION do.
         """
         value = self.get("source_binlog_checksum")
         if value is None:
@@ -130,7 +142,9 @@ class UserVariables:
 
     @property
     def mariadb_capability(self) -> int:
-        """The MariaDB events that the client knows, 0 to 4; see `mariadb_compat`."""
+        """The client's level of support for MariaDB's event types, from 0 to 4; see
+        `mariadb_compat`.
+        """
         try:
             return max(0, int(str(self.get("mariadb_slave_capability") or 0)))
         except ValueError:
