@@ -56,22 +56,24 @@ from kingbus.storage.zeros_ahead import ZerosAhead
 __all__ = ["Appender", "Change", "pack_head"]
 
 COPY_BYTES_MAX = 4096
-"""Smaller bodies are copied next to their headers: one buffer for many records costs the kernel
-less than two for each.
+"""Entry bodies up to this size are copied into the buffer that holds their headers. One buffer for
+many records costs the kernel less than two buffers for each record.
 """
 FOOTER_ROOM_PART = 128
-"""This fraction of a segment must be free before it is closed, for the index after its records: 16
-bytes for every 128 entries or more."""
+"""Before a segment is closed, the disk must have the segment's size divided by this number free.
+The space is for the segment's footer, an index that takes 16 bytes for every 128 or more entries.
+"""
 _AROUND_BYTES_MAX = SYNCED_BYTES + HEADER_BYTES + FORM_BYTES_MAX + HARD_STATE_BYTES
-"""The most that a write of one entry takes besides the entry's data."""
+"""The maximum number of bytes that writing one entry adds to the entry's own data."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Change:
-    """What a write has changed; `LogStore.publish` shows it to the readers.
+    """The effects of one write to the log, which `LogStore.publish` makes visible to readers.
 
-    `segments` is the new list if it changed. `indexes` are whole indexes of segments that were
-    closed or begun, `tail` is what the index of the active segment gains.
+    `segments` is the new list of segments if the list changed. `indexes` are the complete indexes
+    of segments that the write closed or began. `tail` holds the additions to the active segment's
+    index.
     """
 
     last_index: int
@@ -89,9 +91,9 @@ class Appender:
     """Writes records at the end of the active segment.
 
     `load_index` returns the index of a closed segment, from disk if necessary. `may_preallocate`
-    says whether one more segment may be reserved besides this many bytes of closed ones. `at_rest`
-    is the form in which entries are written, and `keys` contains its key. A segment that was begun
-    in another form is not continued.
+    takes the total size of the closed segments and says whether one more segment may be
+    preallocated. `at_rest` gives the compression and encryption of new entries, and `keys` contains
+    the encryption key. A segment that was begun with other such settings is not continued.
     """
 
     def __init__(
@@ -130,22 +132,25 @@ class Appender:
         self._fd = -1
         self._offset = 0
         self._previous = 0
-        self._synced = 0  # durable up to this offset
-        self._marked = 0  # end of the newest mark, or of the head
-        self._fresh_end = 0  # a record that does not fit after this one begins a new segment
-        self._is_of_form = True  # whether the active segment may have records in this form
+        self._synced = 0  # The active segment is durable up to this offset.
+        self._marked = 0  # The end of the newest sync mark, or of the segment's head.
+        # The records of an empty segment begin here. Only a later record that does not fit starts a
+        # new segment.
+        self._fresh_end = 0
+        self._is_of_form = True  # Whether the active segment has the current `at_rest` settings.
         self._next_ready = False
         self._taking_next = Lock()
         self._mark_fd = -1
-        self._index = SegmentIndex(1)  # of the active segment, or its tail; see `_indexed_whole`
+        # The active segment's whole index if `_indexed_whole`, else its tail.
+        self._index = SegmentIndex(1)
         self._indexed_whole = True
         self._buffers: list[Buffer] = []
         self._small = bytearray()
-        self._start = 0  # offset of the first buffer
+        self._start = 0  # The file offset of the first buffer.
         self._change: Change | None = None
-        self._rolled = False  # whether this write has begun a new segment, perhaps incompletely
+        self._rolled = False  # Whether the current write has begun a new segment, even partly.
 
-    # Beginning
+    # Creating or resuming the log
 
     def create(self) -> None:
         """Create the first segment of a log."""
@@ -162,7 +167,9 @@ class Appender:
     def resume(
         self, *, fd: int, offset: int, previous: int, last_index: int, head_end: int
     ) -> None:
-        """Continue after the last good record of the last segment, which is durable."""
+        """Continue writing after the last valid record of the last segment, which must be
+        durable.
+        """
         self._open_mark()
         self._fd = fd
         self._offset = self._start = self._synced = offset
@@ -204,11 +211,12 @@ class Appender:
         restart: bool = False,
         sync: bool = True,
     ) -> Change:
-        """Make one gathered write and, with `sync`, one sync.
+        """Write entries, hard state and log start in one gathered write, and sync once if `sync` is
+        set.
 
-        An entry whose index is not above the last one replaces that entry and all after it, also
-        within `entries`. With `restart` all entries are dropped first, and the log begins again
-        after `log_start`, which counts as committed.
+        An entry whose index is not above the last index replaces the stored entry with that index
+        and all later entries, also within `entries`. With `restart`, all entries are dropped first,
+        and the log begins again after `log_start`, which counts as committed.
         """
         self._make_room(entries, log_start, restart=restart)
         mark = self._mark()
@@ -228,10 +236,11 @@ class Appender:
         return self._finish_change(change)
 
     def append_steady(self, entry: Entry, hard_state: HardState) -> tuple[int, int] | None:
-        """Like `append` for one entry that continues the log and fits into the active segment.
+        """Append and sync one entry that continues the log and fits into the active segment.
 
-        Returns the offset of the entry's record and the new end, or None, with nothing changed, in
-        any other case. The caller adds the entry to the segment's index.
+        This is the fast path of `append`. Returns the offset of the entry's record and the new end
+        of the segment; the caller adds the entry to the segment's index. Returns None, with nothing
+        changed, if the write needs `append`.
         """
         data, checksum, start, known = entry.data, entry.checksum, self._offset, self.hard_state
         length = len(data)
@@ -301,7 +310,8 @@ class Appender:
         if restart:
             assert log_start is not None
             state = hard_state or self.hard_state
-            # The head is durable before the entries are, so it must not count them as committed.
+            # The segment's head becomes durable before the entries do, so the hard state in the
+            # head must not count those entries as committed.
             self._restart(change, log_start, HardState(state.term, state.vote, log_start.index))
             hard_state = state if state.commit > log_start.index else None
             log_start = None
@@ -315,18 +325,22 @@ class Appender:
             if hard_state is not None:
                 assert hard_state.term >= self.hard_state.term, (hard_state, self.hard_state)
                 self.hard_state = hard_state
-                # Last, so that the commit index never refers to entries that are missing.
+                # The hard state is written last, so that the commit index never refers to missing
+                # entries.
                 self._put_record(RecordKind.HARD_STATE, pack_hard_state(hard_state))
             self._flush()
         return change
 
-    # No space
+    # Handling a full disk
 
     def _make_room(
         self, entries: Sequence[Entry], log_start: LogStart | None, *, restart: bool
     ) -> None:
-        """Raise NoRoomError, with nothing changed, if segments are needed and there is no space."""
-        # How much compression will save is unknown, so count what a form can add at most.
+        """Check that the disk has space for the new segments that a write needs.
+
+        Raises NoRoomError, with the log unchanged, if it does not.
+        """
+        # The savings of compression are unknown, so assume the largest overhead for each entry.
         around = HEADER_BYTES + (FORM_BYTES_MAX if self.packer is not None else 0)
         needed = SYNCED_BYTES + HARD_STATE_BYTES
         needed += sum(around + len(entry.data) for entry in entries)
@@ -379,10 +393,10 @@ class Appender:
         self._change = None
 
     def _restart(self, change: Change, log_start: LogStart, hard_state: HardState) -> None:
-        """Begin again with an empty log, in one step: when the new segment gets its name.
+        """Replace the log with an empty log that begins after `log_start`.
 
-        Before that the old log is complete; after it start, configuration and hard state are the
-        new ones.
+        The change is atomic: it takes effect when the new segment's file is renamed. Until then the
+        old log is complete; afterwards the new log start, configuration and hard state apply.
         """
         self.hard_state = hard_state
         self.log_start = log_start
@@ -399,7 +413,10 @@ class Appender:
         self.last_index = log_start.index
 
     def end_segment(self) -> Change:
-        """Continue in a new segment, which repeats the hard state. Raises like `append`."""
+        """Close the active segment and begin a new segment, which repeats the hard state.
+
+        Raises the same errors as `append`.
+        """
         before, self._is_of_form = self._is_of_form, False
         try:
             return self.append(log_start=self.log_start)
@@ -408,12 +425,12 @@ class Appender:
             raise
 
     def note_idle(self) -> bool:
-        """Mark the whole log as durable; False if it is already marked.
+        """Record on disk that the whole log is durable, and return whether a new mark was written.
 
-        There is a mark after the last record and another one in a file of its own. So damage to the
-        newest records is recognized even if it includes the mark after them.
+        One sync mark follows the last record, and another is kept in a separate file. Damage to the
+        newest records is therefore recognized even if it also destroys the mark that follows them.
         """
-        self._preallocate_next()  # there may be space again
+        self._preallocate_next()  # The disk may have free space again.
         if self._next_ready:
             self.space_exhausted = False
         if self._marked == self._offset:
@@ -457,7 +474,7 @@ class Appender:
         dropped, self.segments = self.segments[:keep], self.segments[keep:]
         return dropped
 
-    # One change
+    # Collecting the `Change` of one write
 
     def _begin_change(self) -> Change:
         assert self._fd >= 0, "the log is closed"
@@ -489,10 +506,12 @@ class Appender:
         self._change = None
         return change
 
-    # Records into buffers
+    # Buffering records
 
     def _begin_piece(self) -> None:
-        """Every piece that is written to one segment begins with a mark."""
+        """Buffer the sync mark that begins every write, starting a new segment first if
+        necessary.
+        """
         room = SYNCED_BYTES + HARD_STATE_BYTES
         is_full = self._offset + room > self._segment_bytes and self._offset > self._fresh_end
         if is_full or not self._is_of_form:
@@ -562,7 +581,10 @@ class Appender:
 
     @staticmethod
     def _packed(packer: Packer, entry: Entry) -> Packed | None:
-        """The data of commands, including batches, is transformed; configurations are stored
+        """Prepare a command's data for compression and encryption, or return None to store it
+        unchanged.
+
+        Batches are commands too. Configuration changes and empty entries are always stored
         unchanged.
         """
         if entry.type is not EntryType.NORMAL or not entry.data:
@@ -572,7 +594,7 @@ class Appender:
         return packer.pack(entry.data, entry.checksum)
 
     def _flush(self) -> None:
-        """Write everything gathered to the file."""
+        """Write all buffered records to the active segment's file."""
         self._buffers.append(self._small)
         self._small = bytearray()
         end = write_all(self._files, self._fd, self._buffers, self._start)
@@ -590,13 +612,13 @@ class Appender:
         self.last_sync_seconds = time.perf_counter() - began
         self._synced = self._start
 
-    # From one segment to the next
+    # Closing a segment and beginning the next
 
     def _roll(self, first_index: int) -> None:
-        """Continue in a new segment, whose first entry will be `first_index`.
+        """Continue in a new segment, whose first entry will have the index `first_index`.
 
-        If entries before the active segment are replaced, that segment is obsolete, and so is any
-        before it that begins at or after the first index of the new one.
+        Every segment that begins at or after that index becomes obsolete, including the active
+        segment, because all its entries are being replaced.
         """
         assert not self._small and not self._buffers, "flush first"
         self._rolled = True
@@ -638,11 +660,13 @@ class Appender:
         for closed, _, end, _ in self._closing():
             if closed is segment:
                 return end
-        self._load_index(segment)  # it is needed to find the end
+        self._load_index(segment)  # Loading the index also sets `segment.end`.
         return segment.end
 
     def _close_active(self, change: Change) -> None:
-        """Write the index after the records, cut off the rest, and make everything durable."""
+        """Close the active segment: write its index after the records, truncate the file and sync
+        it.
+        """
         segment = self.active
         if self._indexed_whole:
             whole = self._index
@@ -701,7 +725,10 @@ class Appender:
         self._preallocate_next()
 
     def _preallocate_next(self) -> None:
-        """Reserve space for one more segment. Without it the log is full but usable."""
+        """Preallocate the next segment's file if the reserve allows it.
+
+        Without that file the log counts as full, but remains usable.
+        """
         if self._next_ready:
             return
         closing = {segment: size for segment, _, _, size in self._closing()}
@@ -714,7 +741,9 @@ class Appender:
             self.space_exhausted = free < self._segment_bytes
 
     def release_next(self) -> None:
-        """Give up the space that is reserved for the next segment. Safe beside a write."""
+        """Delete the preallocated file of the next segment. This is safe during a concurrent
+        write.
+        """
         with self._taking_next:
             if self._next_ready:
                 self._files.unlink(self._directory / NEXT_NAME)
@@ -744,7 +773,7 @@ class Appender:
 def pack_head(
     header: SegmentHeader, log_start: LogStart, hard_state: HardState
 ) -> tuple[bytes, int]:
-    """The bytes of a segment without entries, and the crc of its last record."""
+    """Encode the head of a new segment, and return it with the CRC of its last record."""
     head, crc = header.pack()
     start, crc = pack_record(RecordKind.LOG_START, log_start.pack(), crc)
     state, crc = pack_record(RecordKind.HARD_STATE, pack_hard_state(hard_state), crc)
@@ -759,9 +788,9 @@ def _too_large(index: int, length: int) -> StorageError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Mark:
-    """The writer's state before a write that may have to be undone.
+    """The appender's state before a write, saved so that a failed write can be rolled back.
 
-    `packed` are the bytes that the packer had counted, before and after transformation.
+    `packed` holds the packer's byte counters, before and after compression and encryption.
     """
 
     offset: int

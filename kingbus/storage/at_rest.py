@@ -1,4 +1,4 @@
-"""How an entry's data is stored on this node's disk: unchanged, compressed, sealed, or both.
+"""Compresses and encrypts (seals) an entry's data for this node's disk, and decodes it again.
 
 Owns this local form, the conversion in both directions, and the keys. Must not know files, the
 order of segments, or what the data means. The form only concerns this disk: peers and readers get
@@ -61,17 +61,25 @@ __all__ = [
 COMPRESSED: Final = 1
 SEALED: Final = 2
 FORMS: Final = COMPRESSED | SEALED
-"""All flags that this version knows."""
+"""All the record flags for compression and encryption that this version knows."""
 
 COMPRESS_BYTES_MIN: Final = 512
-"""Smaller bodies are small single transactions, for which a frame saves only a few dozen bytes."""
+"""Smaller entries are not compressed. They hold single small transactions, for which zstd saves
+only a few dozen bytes.
+"""
 SAVED_PART_MIN: Final = 16
-"""A frame must save at least a sixteenth: less is not worth decompressing it for each reader."""
+"""Data is stored compressed only if that saves at least a sixteenth of its size. A smaller saving
+is not worth decompressing the data for each reader.
+"""
 CIPHERS_MAX: Final = 64
-"""The number of derived keys in memory. Readers use fewer segments at a time."""
+"""The maximum number of per-segment ciphers that are cached. Readers use fewer segments at a
+time.
+"""
 
 FORM_BYTES_MAX: Final = 36
-"""The most that a form adds to an entry's data: length, nonce, checksum and tag."""
+"""The maximum number of bytes that compression and encryption add to an entry's data: length,
+nonce, checksum and tag.
+"""
 
 _LENGTH = struct.Struct("<I")
 _CRC = struct.Struct("<I")
@@ -85,22 +93,27 @@ Bytes = bytes | bytearray | memoryview
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestKey:
-    """The key derived from a cluster key for sealing logs. `key_id` is that of the cluster key."""
+    """The key that encrypts the log, derived from the cluster key with the id `key_id`."""
 
     key_id: str
     key: bytes = field(repr=False)
 
     @classmethod
     def of(cls, secret: ClusterSecret) -> Self:
-        """Equal for the same secret on every node. The secret cannot be computed from it."""
+        """Derive the log's key from a cluster secret.
+
+        Every node derives the same key from the same secret. The secret cannot be computed from the
+        key.
+        """
         return cls(key_id=secret.key_id, key=_derived(secret.key, b""))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AtRest:
-    """How new entries are written. By default they are stored unchanged.
+    """The compression and encryption settings for new entries, which by default are stored
+    unchanged.
 
-    `level` is that of zstd, 0 for no compression; `key` seals entries if there is one.
+    `level` is the zstd level, or 0 for no compression. Entries are encrypted if `key` is set.
     """
 
     level: int = 0
@@ -108,27 +121,27 @@ class AtRest:
 
     @property
     def transforms(self) -> bool:
-        """Whether entries may be stored in another form than their own."""
+        """Whether compression or encryption is enabled."""
         return bool(self.level) or self.key is not None
 
     @property
     def key_id(self) -> str:
-        """The id of the sealing key, "" if there is none."""
+        """The id of the encryption key, or "" if entries are not encrypted."""
         return self.key.key_id if self.key is not None else ""
 
 
 AS_THEY_ARE: Final = AtRest()
-"""The form of new entries by default."""
+"""The default settings, with which entries are neither compressed nor encrypted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AtRestStatus:
-    """How a log is written, what that has saved and cost since the start, and what the log
-    contains.
+    """A log's compression and encryption settings, with statistics since the process started.
 
-    `data_bytes` are the bytes of entries before the transformation, `stored_bytes` those after it,
-    and `seconds` its processor time; all are 0 if nothing is transformed. `transformed_segments`
-    may contain compressed or sealed entries, `sealed_segments` sealed ones.
+    `data_bytes` is the size of the written entries before compression and encryption,
+    `stored_bytes` their size afterwards, and `seconds` the processor time spent; all three are 0 if
+    both features are off. `transformed_segments` counts the segments that may contain compressed or
+    encrypted entries, and `sealed_segments` those that may contain encrypted entries.
     """
 
     level: int
@@ -142,7 +155,9 @@ class AtRestStatus:
 
 
 class Keyring:
-    """The keys by their ids, and the ciphers made from them for segments. Safe in any thread."""
+    """The log's encryption keys by id, with a cache of per-segment ciphers. This class is
+    thread-safe.
+    """
 
     def __init__(self, keys: Iterable[RestKey] = ()) -> None:
         self._keys = {key.key_id: key for key in keys}
@@ -156,11 +171,13 @@ class Keyring:
         return key_id in self._keys
 
     def only(self, key_ids: Iterable[str]) -> "Keyring":
-        """A keyring with only these keys, as far as they are known."""
+        """Return a keyring with only the keys in `key_ids`, skipping unknown ids."""
         return Keyring(self._keys[key_id] for key_id in set(key_ids) if key_id in self._keys)
 
     def require(self, key_id: str, what: object) -> None:
-        """Raise SealedLogError if this key is unknown; `what` names what is sealed."""
+        """Raise SealedLogError if the key `key_id` is unknown. `what` names the encrypted file or
+        data.
+        """
         if key_id in self._keys:
             return
         held = ", ".join(sorted(self._keys)) or "none"
@@ -169,7 +186,7 @@ class Keyring:
         )
 
     def cipher(self, key_id: str, segment_id: bytes) -> AESGCM:
-        """The cipher for the records of one segment; KeyError if its key is unknown."""
+        """Return the cipher for one segment's records. Raises KeyError if the key is unknown."""
         name = (key_id, segment_id)
         with self._lock:
             cipher = self._ciphers.get(name)
@@ -194,9 +211,10 @@ def _bound(flags: int, length: int, *, index: int, term: int, entry_type: int) -
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """An entry's data before it is written. If `flags` say so, it is sealed in the second step.
+    """An entry's data after compression and before encryption, which `Packer.finish` adds if
+    `flags` has SEALED.
 
-    `length` and `crc` are those of the data; `body` is the data or its frame.
+    `length` and `crc` describe the original data. `body` is that data or its zstd frame.
     """
 
     flags: int
@@ -206,16 +224,16 @@ class Packed:
 
     @property
     def size(self) -> int:
-        """Bytes that will be stored."""
+        """The number of bytes that the record's body will take on disk."""
         size = LENGTH_BYTES + _CRC.size + len(self.body)
         return size + NONCE_BYTES + _TAG_BYTES if self.flags & SEALED else size
 
 
 class Packer:
-    """Converts entries into the form in which they are stored. One thread at a time.
+    """Compresses and encrypts entries for storage. Only one thread may use a packer at a time.
 
-    There are two steps, because a record's size determines its segment, and the segment determines
-    the key. `random` returns that many unpredictable bytes.
+    There are two steps, `pack` and `finish`, because a record's size determines its segment, and
+    the segment determines the key. `random` returns the given number of unpredictable bytes.
     """
 
     def __init__(self, at_rest: AtRest, keys: Keyring, random: Callable[[int], bytes]) -> None:
@@ -228,7 +246,11 @@ class Packer:
         self.seconds = 0.0
 
     def pack(self, data: Bytes, checksum: int | None) -> Packed | None:
-        """The first step; None if the data is stored unchanged. `checksum` is its CRC32."""
+        """Compress an entry's data if that is worthwhile, and choose the flags of its record.
+
+        Returns None if the data is to be stored unchanged. `checksum` is the data's CRC32, if
+        known.
+        """
         began = time.thread_time()
         length = len(data)
         body, flags = data, 0
@@ -249,7 +271,9 @@ class Packer:
     def finish(
         self, packed: Packed, segment_id: bytes, *, index: int, term: int, entry_type: int
     ) -> tuple[bytes, int]:
-        """The second step, for an entry of this segment: what is stored, and its CRC32."""
+        """Encrypt the result of `pack` if required, and return the bytes to store with their
+        CRC32.
+        """
         began = time.thread_time()
         flags, length = packed.flags, packed.length
         head = _LENGTH.pack(length)
@@ -266,7 +290,10 @@ class Packer:
 
 
 def data_length(stored: Bytes) -> int:
-    """The length of the data, from the first LENGTH_BYTES of what is stored; else ValueError."""
+    """Return an entry's original length from the first LENGTH_BYTES of its stored body.
+
+    Raises ValueError if the body is too short.
+    """
     if len(stored) < LENGTH_BYTES:
         raise ValueError("too short for its format")
     return int(_LENGTH.unpack_from(stored)[0])
@@ -281,10 +308,10 @@ def open_body(
     term: int,
     entry_type: int,
 ) -> tuple[bytes, int]:
-    """The data that was stored, and its CRC32, which has been verified.
+    """Decrypt, decompress and verify a record's body, and return the entry's data and its CRC32.
 
-    `cipher` is that of the segment, and needed if `flags` say that the data is sealed. ValueError
-    says why this is not what was written.
+    `cipher` is the segment's cipher, which is required if `flags` has SEALED. Raises ValueError
+    with the reason if the body is not what was written.
     """
     length = data_length(stored)
     if flags & ~FORMS:
@@ -307,7 +334,11 @@ def open_body(
 
 
 def decompressed(frame: memoryview, length: int) -> bytes:
-    """Raise ValueError unless the frame has that many bytes. Call it before memory is allocated."""
+    """Decompress a zstd frame that must contain exactly `length` bytes, or raise ValueError.
+
+    The frame's declared size is checked first, so that a damaged frame cannot cause a huge
+    allocation.
+    """
     try:
         if zstandard.frame_content_size(frame) != length:
             raise ValueError("its zstd frame has another length than recorded")

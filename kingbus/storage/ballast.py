@@ -1,8 +1,9 @@
-"""Reserves disk space in a file that is deleted when the disk is full.
+"""Reserves disk space in a ballast file, which is deleted when the disk is full.
 
-The database must be able to write a little, or nothing can be served: it writes when it is opened,
-and when it cleans up. It may write while the ballast exists. Once the ballast is released, nothing
-more is applied until there is space for it again. Must not know what fills the disk.
+RocksDB writes when it is opened and when it compacts, so without a little free space the node could
+serve nothing. Entries are applied only while the ballast exists: once it is released, applying
+pauses until there is space for the ballast again. This module must not depend on what fills the
+disk.
 """
 
 from pathlib import Path
@@ -13,28 +14,35 @@ from kingbus.storage.files import FileSystem, LocalFileSystem, is_no_room
 __all__ = ["Ballast", "ballast_bytes"]
 
 BYTES_MAX = 64 << 20
-"""Eight write buffers of the database: what it may hold in memory and merge at a time."""
+"""The ballast's maximum size. It equals eight RocksDB write buffers, the most that the database
+holds in memory and merges at a time.
+"""
 BYTES_MIN = 8 << 20
 SEGMENT_PART = 4
 
 
 def ballast_bytes(segment_bytes: int) -> int:
-    """The size of the ballast for a log with segments of this size."""
+    """Return the size of the ballast file for a log with segments of the given size."""
     return min(BYTES_MAX, max(BYTES_MIN, segment_bytes // SEGMENT_PART))
 
 
 class Ballast:
-    """The file. All methods block; use one thread at a time."""
+    """The file that reserves space for a full disk. All methods block; use one thread at a time."""
 
     def __init__(self, path: Path, size: int, *, files: FileSystem | None = None) -> None:
         self._path = path
         self._size = size
         self._files = files or LocalFileSystem()
         self.is_held = False
-        """False if it was released, or if there was never space for it."""
+        """Whether the space is reserved. False after a release, or if the file never fitted on the
+        disk.
+        """
 
     def hold(self) -> bool:
-        """Reserve the space if that and a little more is free; returns whether it is held."""
+        """Create the ballast file if the disk has space for it and a quarter more.
+
+        Returns whether the space is now reserved.
+        """
         if self.is_held:
             return True
         files = self._files
@@ -60,7 +68,7 @@ class Ballast:
         return True
 
     def release(self) -> bool:
-        """Release the space; False if none was reserved."""
+        """Delete the ballast file to free its space. Returns False if there was no file."""
         self.is_held = False
         try:
             self._files.unlink(self._path)

@@ -36,7 +36,9 @@ from kingbus.storage.tails import Numbers, joined
 __all__ = ["Block", "BlockPlace", "HeadBytes", "count_of", "open_block", "pack_block", "tails_at"]
 
 HeadBytes = Callable[[bytes], int]
-"""Returns how many bytes at the start of a normal entry's data are its head."""
+"""A function that takes a normal entry's data and returns the length of its head, the leading part
+that a block stores apart from the rest (the tail).
+"""
 
 HEADS_LEVEL: Final = 1
 
@@ -49,7 +51,9 @@ FIXED_BYTES: Final = _COUNT.size + _SIZES.size
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockPlace:
-    """Which entries a block holds. A sealed block opens only at the place that it was made for."""
+    """Identifies the entries in a block. An encrypted block can only be decrypted with the same
+    values.
+    """
 
     first: int
     count: int
@@ -57,7 +61,9 @@ class BlockPlace:
     entry_type: EntryType
 
     def bound(self, flags: int) -> bytes:
-        """The associated data; it is never that of a single entry."""
+        """Return the block's associated data for AES-GCM, which never equals that of a single
+        entry.
+        """
         return _BOUND.pack(b"block", flags, self.entry_type, self.count, self.first, self.term)
 
 
@@ -69,7 +75,10 @@ def pack_block(
     cipher: AESGCM | None,
     nonce: bytes,
 ) -> tuple[BlockPlace, bytes, int]:
-    """The place, the body and the record's flags. `level` 0 leaves the tails uncompressed."""
+    """Encode consecutive entries as one block, and return its `BlockPlace`, body and record flags.
+
+    A `level` of 0 leaves the entries' tails uncompressed.
+    """
     one = entries[0]
     place = BlockPlace(first=one.index, count=len(entries), term=one.term, entry_type=one.type)
     data = [entry.data for entry in entries]
@@ -96,7 +105,11 @@ def pack_block(
 def _packed_heads(
     heads: Sequence[bytes], lengths: Numbers, compress: Callable[[bytes], bytes]
 ) -> tuple[bytes, int]:
-    """The smaller of the two frames, and the width of its table."""
+    """Compress the entries' heads both concatenated and column by column, and keep the smaller
+    result.
+
+    Returns the zstd frame and the width of the table, which is 0 for concatenated heads.
+    """
     frame, width = compress(b"".join(heads)), int(lengths.max())
     if not _suits(width, lengths):
         return frame, 0
@@ -106,12 +119,17 @@ def _packed_heads(
 
 
 def _suits(width: int, lengths: Numbers) -> bool:
-    """Whether heads of these lengths fit a table of that width, and fill at least half of it."""
+    """Return whether the longest head is `width` bytes long and the heads fill at least half the
+    table.
+    """
     return bool(0 < width == lengths.max() and width * len(lengths) <= 2 * lengths.sum())
 
 
 def count_of(body: Bytes) -> int:
-    """The number of entries, which needs no key; ValueError if there are none."""
+    """Return the number of entries in a block's body, which can be read without a key.
+
+    Raises ValueError if the number is zero or impossibly large.
+    """
     count = int.from_bytes(body[: _COUNT.size], "little")
     if not 0 < count <= BODY_BYTES_MAX // (2 * _LENGTH.itemsize):
         raise ValueError(f"it cannot have {count} entries")
@@ -119,13 +137,18 @@ def count_of(body: Bytes) -> int:
 
 
 def tails_at(body: Bytes) -> int:
-    """Where the tails begin in a body that is not sealed, by its first FIXED_BYTES."""
+    """Return the offset of the entries' tails in an unencrypted block, given its first
+    FIXED_BYTES.
+    """
     of_lengths, of_heads, _ = _SIZES.unpack_from(body, _COUNT.size)
     return int(FIXED_BYTES + of_lengths + of_heads)
 
 
 def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockPlace) -> "Block":
-    """The block in a body whose checksum is right; ValueError says why it is none."""
+    """Decrypt and parse a block's body, whose checksum the caller has verified.
+
+    Raises ValueError with the reason if the body is not a valid block.
+    """
     if flags & ~FORMS or bool(flags & SEALED) != (cipher is not None):
         raise ValueError(f"its format is not that of its segment ({flags:#x})")
     rest = memoryview(body)[_COUNT.size :]
@@ -154,7 +177,7 @@ def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockPlace
 
 
 class Block:
-    """An opened block. Safe in any thread."""
+    """A decrypted and parsed block of consecutive entries. This class is thread-safe."""
 
     def __init__(
         self, place: BlockPlace, lengths: Numbers, heads: memoryview, width: int, tails: memoryview
@@ -169,7 +192,7 @@ class Block:
 
     @cached_property
     def _heads(self) -> tuple[bytes, Numbers]:
-        """All heads, and where each begins."""
+        """The decompressed heads of all entries, and the offset at which each head begins."""
         lengths, width, count = self._head_lengths, self._width, self.place.count
         if not width:
             return decompressed(self._frame, int(lengths.sum())), lengths.cumsum() - lengths
@@ -179,7 +202,10 @@ class Block:
         return columns.reshape(width, count).T.tobytes(), starts
 
     def data(self, lo: int, hi: int) -> Iterator[bytes]:
-        """The data of entries lo to hi-1; ValueError at once if the heads cannot be opened."""
+        """Return an iterator over the data of entries `lo` to `hi` - 1.
+
+        Raises ValueError before iteration begins if the heads cannot be decompressed.
+        """
         (heads, starts), tails = self._heads, self._tails
         part = slice(lo - self.place.first, hi - self.place.first)
         numbers = (starts, self._head_lengths, self._tail_ends, self._tail_lengths)
@@ -191,7 +217,10 @@ class Block:
         )
 
     def tails(self, indexes: Numbers, lengths: Numbers) -> Bytes | None:
-        """The last `lengths` bytes of these entries, joined; None if a tail is shorter."""
+        """Return the last `lengths` bytes of each entry in `indexes`, concatenated.
+
+        Returns None if an entry's tail is shorter than the requested length.
+        """
         at = indexes - self.place.first
         if (lengths > self._tail_lengths[at]).any():
             return None

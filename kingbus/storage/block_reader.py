@@ -1,7 +1,7 @@
-"""Reads the blocks of packed segments, and keeps the last ones that it opened.
+"""Reads the blocks of packed segments, and caches the most recently decoded blocks.
 
-A block is read and verified at every use, so that a scrub sees the disk. Only decrypting and
-decompressing it is saved. Must not know the order of segments.
+A block is read and verified at every use, so that a scrub checks the disk and not the cache. The
+cache only saves decryption and decompression. This module must not depend on the order of segments.
 """
 
 from collections import OrderedDict
@@ -28,13 +28,19 @@ __all__ = ["BlockReader", "read_block", "read_plain_tails"]
 
 BLOCKS_MAX: Final = 8
 KEPT_BYTES_MAX: Final = 512 << 10
-"""A larger block is one large entry, which no reader asks for twice."""
+"""Larger blocks are not cached. Such a block holds one large entry, which no reader asks for
+twice.
+"""
 
 
 def read_block(
     files: FileSystem, fd: int, path: Path, run: Location
 ) -> tuple[BlockPlace, bytes, int, int]:
-    """Place, body, flags and checksum of the record of a run; CorruptRecordError if it differs."""
+    """Read and verify the BLOCK record at `run`, and return its `BlockPlace`, body, flags and
+    checksum.
+
+    Raises CorruptRecordError if the record is damaged or holds other entries than `run` says.
+    """
     head = files.pread(fd, HEADER_BYTES, run.offset)
     if len(head) < HEADER_BYTES:
         raise CorruptRecordError(path, run.offset, f"the file ends before entry {run.first}")
@@ -58,9 +64,11 @@ def read_block(
 
 
 def read_plain_tails(files: FileSystem, fd: int, run: Location, size: int, *, last: bool) -> bytes:
-    """The first or the `last` bytes of the tails of a block that is neither sealed nor compressed.
+    """Read the first `size` bytes of a block's entry tails, or the last `size` bytes if `last` is
+    set.
 
-    Nothing is verified, so these may be other bytes, or fewer.
+    The block must be neither encrypted nor compressed. Nothing is verified, so the result may be
+    wrong or too short.
     """
     head = files.pread(fd, HEADER_BYTES + FIXED_BYTES, run.offset)
     if len(head) < HEADER_BYTES + FIXED_BYTES:
@@ -70,7 +78,9 @@ def read_plain_tails(files: FileSystem, fd: int, run: Location, size: int, *, la
 
 
 class BlockReader:
-    """Safe in any thread."""
+    """Reads blocks from packed segments and caches the decoded results. This class is
+    thread-safe.
+    """
 
     def __init__(self, files: FileSystem) -> None:
         self._files = files
@@ -80,7 +90,10 @@ class BlockReader:
     def read(
         self, fd: int, path: Path, header: SegmentHeader, run: Location, keys: Keyring
     ) -> Block:
-        """The block of a run. Blocks. Raises CorruptRecordError and SealedLogError."""
+        """Read, verify and decode the block at `run`.
+
+        This call blocks. Raises CorruptRecordError or SealedLogError.
+        """
         place, body, flags, crc = read_block(self._files, fd, path, run)
         name = header.segment_id, run.first, crc
         with self._lock:

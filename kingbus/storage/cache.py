@@ -7,15 +7,23 @@ from kingbus.raft.types import Entry, entry_size
 __all__ = ["EntryCache"]
 
 ENTRY_BYTES = 300
-"""What an entry costs besides its data: object, numbers and dictionary slot."""
+"""The memory that a cached entry takes besides its data: the object, its numbers and a dictionary
+slot.
+"""
 ENTRIES_MAX = 8192
-"""The garbage collector visits each entry: 2 ms for these, 35 ms for 64 MiB of small ones."""
+"""The maximum number of cached entries. The garbage collector visits each entry, which takes 2 ms
+for this many, and would take 35 ms for 64 MiB of small entries.
+"""
 APPLIED_BYTES_MAX = 36 << 20
-"""A little more than a follower may lack while it counts as caught up."""
+"""The cache keeps at most this many bytes of applied entries, a little more than a follower may lag
+behind while it counts as caught up.
+"""
 
 
 class EntryCache:
-    """The last consecutive entries that fit into `bytes_max` and ENTRIES_MAX. One thread only."""
+    """Caches the newest consecutive entries, up to `bytes_max` and ENTRIES_MAX. It is not
+    thread-safe.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -25,7 +33,9 @@ class EntryCache:
         self.bytes = 0
 
     def add(self, entries: Sequence[Entry]) -> None:
-        """Add newer entries. One whose index is held replaces that entry and all after it."""
+        """Add entries to the cache. An entry with a cached index replaces that entry and all later
+        entries.
+        """
         held = self._entries
         for entry in entries:
             index = entry.index
@@ -41,7 +51,9 @@ class EntryCache:
             self._first += 1
 
     def add_steady(self, entry: Entry) -> None:
-        """Like `add`, for the entry after the log's last one."""
+        """Add the entry that directly follows the log's last entry. This is the fast path of
+        `add`.
+        """
         held, index = self._entries, entry.index
         if not held:
             self._first = index
@@ -54,7 +66,10 @@ class EntryCache:
             self._first += 1
 
     def trim(self, applied: int) -> None:
-        """Drop old applied entries. The full size is needed only while commits lag."""
+        """Evict the oldest applied entries beyond APPLIED_BYTES_MAX.
+
+        The cache needs its full size only while commits lag behind.
+        """
         excess, held = self.bytes - APPLIED_BYTES_MAX, self._entries
         index = self._last
         while excess > 0 and index > applied:
@@ -66,7 +81,10 @@ class EntryCache:
             self._first += 1
 
     def get(self, lo: int, hi: int, max_size: int) -> list[Entry] | None:
-        """Entries lo to hi-1, cut as in `raft.storage.Storage.entries`; None if any is missing."""
+        """Return entries `lo` to `hi` - 1, or None unless all of them are cached.
+
+        `max_size` limits the result as in `raft.storage.Storage.entries`.
+        """
         held = self._entries
         if not held or not self._first <= lo < hi <= self._last + 1:
             return None
@@ -80,7 +98,6 @@ class EntryCache:
         return found
 
     def clear(self) -> None:
-        """Remove everything."""
         self._entries.clear()
         self.bytes = 0
 

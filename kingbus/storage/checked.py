@@ -1,7 +1,8 @@
-"""Which entries need no more checking, because this process wrote them or has verified them.
+"""Tracks the entries whose checksums need no verification, because this process wrote or verified
+them.
 
-Owns a bounded number of merged index ranges. Must not know files: callers report which entries they
-wrote, verified or dropped. Not thread-safe.
+The entries are kept as a bounded number of merged index ranges. This module must not depend on
+files: callers report which entries they wrote, verified or dropped. It is not thread-safe.
 """
 
 from bisect import bisect_left, bisect_right
@@ -10,12 +11,15 @@ from typing import Final
 __all__ = ["CheckedEntries"]
 
 RANGES_MAX: Final = 1024
-"""Each reader moves forward and extends one range. Entries of a forgotten range are checked
-again."""
+"""The maximum number of index ranges. Each reader moves forward and extends one range. The entries
+of an evicted range are simply verified again.
+"""
 
 
 class CheckedEntries:
-    """A set of indexes. With too many ranges it forgets the shortest one."""
+    """The indexes of verified entries, as ranges. The shortest range is evicted if there are too
+    many.
+    """
 
     def __init__(self, ranges_max: int = RANGES_MAX) -> None:
         self._ranges_max = ranges_max
@@ -27,13 +31,13 @@ class CheckedEntries:
         return at >= 0 and index < self._stops[at]
 
     def __len__(self) -> int:
-        """The number of ranges."""
+        """Return the number of index ranges."""
         return len(self._firsts)
 
     def add(self, first: int, stop: int) -> None:
         """Add entries `first` to `stop` - 1."""
         assert first < stop, (first, stop)
-        if self._stops and self._stops[-1] == first:  # the log grows
+        if self._stops and self._stops[-1] == first:  # The usual case: entries were appended.
             self._stops[-1] = stop
             return
         begin = bisect_left(self._stops, first)
@@ -49,13 +53,12 @@ class CheckedEntries:
             del self._firsts[at], self._stops[at]
 
     def forget_before(self, index: int) -> None:
-        """Remove everything below `index`."""
+        """Remove all indexes below `index`."""
         gone = bisect_right(self._stops, index)
         del self._firsts[:gone], self._stops[:gone]
         if self._firsts and self._firsts[0] < index:
             self._firsts[0] = index
 
     def clear(self) -> None:
-        """Remove everything."""
         self._firsts.clear()
         self._stops.clear()

@@ -1,8 +1,9 @@
-"""Finds the log in the files of a directory, at every start and for tools.
+"""Finds the segments of the log in a directory, at every start and for offline tools.
 
-Each segment names the one before it. Starting from the newest, this chain is the log. A file
-outside it was replaced by a truncation, a purge or a snapshot and only waits to be removed. All
-records of the newest segment are read, of the others only the header.
+Each segment names its predecessor, and the chain that starts at the newest segment is the log. A
+segment outside the chain was made obsolete by a truncation, a purge or a snapshot, and only waits
+to be removed. All records of the newest segment are read, but only the headers of the other
+segments.
 """
 
 from collections.abc import Collection
@@ -32,7 +33,9 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TornTail:
-    """An unsynced tail: its size and position, and why it is not part of the log."""
+    """Unsynced bytes that a crash left after the last valid record, with the reason why they are
+    invalid.
+    """
 
     path: Path
     offset: int
@@ -50,7 +53,10 @@ class FoundLog:
 
 
 def find_last(files: FileSystem, directory: Path) -> tuple[Segment, Replay] | None:
-    """The newest segment and its scan; None if there is no segment. Changes nothing."""
+    """Return the newest segment and the scan of its records, or None if there is no segment.
+
+    No file is changed.
+    """
     names = {sequence_of(name) or 0: name for name in files.names(directory)}
     newest = max(names, default=0)
     if not newest:
@@ -60,7 +66,7 @@ def find_last(files: FileSystem, directory: Path) -> tuple[Segment, Replay] | No
         raise CorruptRecordError(
             segment.path, 0, "it is packed, so the segment after it is missing"
         )
-    if segment.header.chain_start is not None:  # its hard states are the donor's
+    if segment.header.chain_start is not None:  # The hard states in a copy are the donor's.
         raise CorruptRecordError(
             segment.path, 0, "it was copied, so the segment after it is missing"
         )
@@ -72,10 +78,10 @@ def find_last(files: FileSystem, directory: Path) -> tuple[Segment, Replay] | No
 
 
 def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
-    """The log in a directory; None if there is no segment. Changes nothing.
+    """Find the chain of segments in a directory, or return None if there is no segment.
 
-    Raises CorruptRecordError if a segment is missing or its header is damaged, and
-    NewerFormatError. `check_tail` says whether the last segment ends as it should.
+    No file is changed. Raises CorruptRecordError if a segment is missing or its header is damaged,
+    and NewerFormatError. Use `check_tail` to check that the last segment ends correctly.
     """
     last = find_last(files, directory)
     if last is None:
@@ -91,7 +97,8 @@ def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
     while segment.first_index > first_needed:
         sequence = segment.header.previous_sequence
         if sequence not in paths:
-            # The last segment says what was purged, perhaps after a damaged place.
+            # The segment may have been purged, and damage in the last segment may hide the record
+            # of that purge.
             _check_last(files, *last)
             if replay.fault:
                 raise CorruptRecordError(
@@ -126,12 +133,13 @@ def _segment(files: FileSystem, path: Path) -> Segment:
 
 
 def check_tail(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> TornTail | None:
-    """Examine what follows the last good record of the last segment; None if nothing does.
+    """Examine the bytes after the last valid record of the last segment, or return None if there
+    are none.
 
-    After the newest "synced up to" mark it is an unsynced tail, which was never acknowledged.
-    Before that, data was lost: CorruptRecordError.
+    Invalid bytes after the newest sync mark are a torn tail, which was never acknowledged. Invalid
+    bytes before that mark mean that durable data was lost, and raise CorruptRecordError.
     """
-    # An index closes a segment: a new one was about to begin, and there is no tail.
+    # A segment that ends with a footer has no torn tail: the next segment was about to begin.
     tail = examine_tail(files, fd, segment.header, replay.end)
     reason = replay.fault or "zeros where a record should be"
     idle = read_idle_mark(files, segment.path.parent / SYNCED_NAME)
@@ -160,20 +168,23 @@ def check_tail(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> 
 
 
 def synced_when_idle(segment: Segment, idle: SyncedMark | None) -> int:
-    """Up to where this segment was durable when the log was last idle; 0 if it was another one."""
+    """Return the offset up to which the idle mark says that `segment` is durable.
+
+    Returns 0 if there is no mark, or if the mark is about another segment.
+    """
     if idle is None or idle.segment_id != segment.header.segment_id:
         return 0
     return idle.synced
 
 
 def write_again(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> None:
-    """Write again what may only be in memory of the last segment. A sync must follow. Blocks.
+    """Rewrite the part of the last segment that may exist only in the page cache.
 
-    Linux reports a failed sync once and then treats the pages as written: they can be read until
-    they are dropped, and no later sync writes them. So anything that the previous process did not
-    see durable cannot be trusted. A mark before each write says how far that is; after a clean end,
-    the one next to the segments covers everything. The bytes stay the same, so a crash does no
-    harm.
+    This call blocks, and the caller must sync afterwards. Linux reports a failed sync once and then
+    treats the pages as written: they can be read until they are evicted, but no later sync writes
+    them. So only data that the previous process saw become durable can be trusted. The sync mark
+    before each write records that offset, and after a clean shutdown the separate mark file covers
+    everything. The bytes stay the same, so a crash during the rewrite does no harm.
     """
     idle = read_idle_mark(files, segment.path.parent / SYNCED_NAME)
     synced = max(replay.synced, replay.head_end, synced_when_idle(segment, idle))
@@ -185,9 +196,10 @@ def write_again(files: FileSystem, fd: int, segment: Segment, replay: Replay) ->
 def check_ids(
     segment: Segment, *, cluster_id: int, member_id: int, former_ids: Collection[int] = ()
 ) -> None:
-    """Raise WrongIdentityError if a segment is of another cluster or member; 0 means unknown.
+    """Raise WrongIdentityError if a segment belongs to another cluster or member.
 
-    `former_ids` are clusters whose log this one continues.
+    An id of 0 means unknown, and matches any id. `former_ids` are the clusters whose log this log
+    continues.
     """
     for what, mine, found in (
         ("cluster", cluster_id, segment.header.cluster_id),
@@ -200,12 +212,13 @@ def check_ids(
 
 
 def log_holds_anything(directory: Path, files: FileSystem | None = None) -> bool:
-    """Whether a log directory contains a hard state or a snapshot, so that a member was started
-    here.
+    """Return whether a member was ever started here, that is, whether the log has a hard state or
+    snapshot.
 
-    The hard state is the last record of a member's first write. Entries without one are left from a
-    write that a crash interrupted before it was acknowledged. If the log is long, no file is read.
-    Raises CorruptRecordError if the deciding place is damaged.
+    The hard state is the last record of a member's first write. Entries without a hard state are
+    left from a write that a crash interrupted before it was acknowledged. No file is read if there
+    are several segments. Raises CorruptRecordError if the records that decide the question are
+    damaged.
     """
     found = _found_short(directory, files or LocalFileSystem())
     if found is None or isinstance(found, bool):
@@ -214,7 +227,7 @@ def log_holds_anything(directory: Path, files: FileSystem | None = None) -> bool
 
 
 def log_is_torn(directory: Path, files: FileSystem | None = None) -> bool:
-    """Whether there are entries, but nothing that says that their write was completed."""
+    """Return whether the log holds only entries of a first write that was never completed."""
     found = _found_short(directory, files or LocalFileSystem())
     if found is None or isinstance(found, bool):
         return False
@@ -224,7 +237,7 @@ def log_is_torn(directory: Path, files: FileSystem | None = None) -> bool:
 def discard_torn(directory: Path, files: FileSystem | None = None) -> bool:
     """Remove the entries of an incomplete first write, so that the member starts with an empty log.
 
-    Returns whether there were any. Blocks.
+    Returns whether there were such entries. This call blocks.
     """
     files = files or LocalFileSystem()
     if not log_is_torn(directory, files):
@@ -237,7 +250,9 @@ def discard_torn(directory: Path, files: FileSystem | None = None) -> bool:
 
 
 def _found_short(directory: Path, files: FileSystem) -> Replay | bool | None:
-    """The scan of the only segment; True if there are more, None if there is none."""
+    """Scan the log if it has exactly one segment. Return True for several segments, and None for
+    none.
+    """
     try:
         names = files.names(directory)
     except FileNotFoundError:
@@ -252,6 +267,6 @@ def _found_short(directory: Path, files: FileSystem) -> Replay | bool | None:
             raise CorruptRecordError(directory / SYNCED_NAME, 0, gone)
         return None
     if found.replay.hard_state.is_empty:
-        # Was it never written, or was it damaged?
+        # Check whether the hard state was never written or was lost to damage.
         _check_last(files, found.segments[-1], found.replay)
     return found.replay

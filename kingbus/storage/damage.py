@@ -1,4 +1,6 @@
-"""The damage that readers have met in an open log, until it is repaired or purged."""
+"""Tracks the damaged segments that readers have found in an open log, until they are repaired or
+purged.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -10,14 +12,18 @@ from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.segment import Segment
 
 REPAIR_SECONDS: Final = 60.0
-"""How long a reader waits for the first attempt at a repair."""
+"""How long a reader of a damaged segment waits for the first repair attempt."""
 MOVE_SECONDS: Final = 10.0
-"""How long it waits if that has failed. Replicas that follow the cluster leave within this time."""
+"""How long a reader of a damaged segment waits once a repair has failed. Replicas that follow the
+cluster move to another node within this time.
+"""
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Damage:
-    """What is wrong with a segment. `text` is empty while it is only suspected."""
+    """The damage found in one segment. `text` describes it, and is empty while damage is only
+    suspected.
+    """
 
     segment: Segment
     text: str = ""
@@ -26,17 +32,23 @@ class Damage:
 
 
 class Damages:
-    """One record for each damaged segment among `segments`. Safe in any thread."""
+    """Keeps one `Damage` for each damaged segment among `segments`. This class is thread-safe."""
 
     def __init__(self, segments: Callable[[], Sequence[Segment]]) -> None:
         self._segments = segments
         self._found: dict[Segment, Damage] = {}
         self.wake: Callable[[], None] | None = None
-        """Set by whoever repairs the log; called for each new record."""
+        """The callback that wakes the repair task for each newly damaged segment, if there is such
+        a task.
+        """
         self._failed_reads: dict[int | Segment, tuple[Path, int, str]] = {}
 
     def note(self, segment: Segment, error: CorruptRecordError | None = None) -> None:
-        """Record an error or a suspicion, and tell the error's reader how long to wait."""
+        """Record that a segment is damaged, or only suspected of damage if there is no `error`.
+
+        If a repair task exists, `error.wait_seconds` is set to tell the reader how long to wait for
+        the repair.
+        """
         new, wake = Damage(segment=segment), self.wake
         damage = self._found.setdefault(segment, new)
         if error is not None:
@@ -47,19 +59,20 @@ class Damages:
             wake()
 
     def forget(self, segment: Segment) -> None:
-        """Drop the record of a segment that is sound again, or no longer in the log."""
+        """Forget the damage of a segment that was repaired or is no longer in the log."""
         self._found.pop(segment, None)
         self.allow_reads()
 
     def allow_reads(self) -> None:
-        """Let `failing_fast` try everything again."""
+        """Forget the failed reads, so that `failing_fast` lets them be tried again."""
         self._failed_reads = {}
 
     @contextmanager
     def failing_fast(self, read: int | Segment) -> Iterator[None]:
-        """Remember if a costly read meets damage, and raise that at once until the next repair.
+        """Run a costly read, or raise its earlier CorruptRecordError at once if no repair has
+        happened since.
 
-        `read` is its first entry, or the segment that it scans.
+        `read` identifies the read by its first entry, or by the segment that it scans.
         """
         failed = self._failed_reads
         if read in failed:
@@ -72,7 +85,9 @@ class Damages:
             raise
 
     def all(self) -> list[Damage]:
-        """The records, oldest first."""
+        """Return the damage of all segments that are still in the log, in the order of
+        discovery.
+        """
         for segment in list(self._found):
             if segment not in self._segments():
                 self.forget(segment)
@@ -82,5 +97,5 @@ class Damages:
         return segment in self._found
 
     def persist(self) -> bool:
-        """Whether there is damage that a repair has failed to remove."""
+        """Return whether there is damage that a repair has failed to remove."""
         return any(each.text and each.obstacle for each in self.all())

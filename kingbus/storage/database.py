@@ -1,16 +1,16 @@
-"""The part of RocksDB that kingbus needs. No other module imports rocksdict.
+"""Wraps the part of RocksDB that kingbus needs. No other module imports rocksdict.
 
-It is opened in raw mode: keys and values are bytes, nothing is pickled. The numbers below bound its
-memory. The binding keeps the interpreter lock while it writes, even in a thread, so batches must be
-small. It releases the lock while it syncs the write-ahead log. A synced write is therefore a write
-followed by that sync, and belongs in a thread.
+The database is opened in raw mode: keys and values are bytes, and nothing is pickled. The constants
+below bound its memory. The binding holds the interpreter lock while it writes, even in a thread, so
+batches must be small. It releases the lock while it syncs the write-ahead log. A synced write is
+therefore a write followed by that sync, and must run in a thread.
 
-After a write that fails because the disk is full, RocksDB refuses everything. If there is a
-ballast, the database is closed, the ballast is released, the database is reopened and the write is
+After a write fails because the disk is full, RocksDB refuses every operation. If there is a ballast
+file, the database is closed, the ballast is released, the database is reopened and the write is
 repeated. Reads in other threads wait meanwhile. Later writes wait until the ballast is restored.
 
-Unsynced writes survive a crash of the process, because each reaches the operating system. A crash
-of the machine may lose the newest ones, always from the end.
+Unsynced writes survive a crash of the process, because each write reaches the operating system. A
+crash of the machine may lose the newest writes, but never leaves a gap.
 """
 
 import time
@@ -47,22 +47,26 @@ _log = get_logger("storage")
 WRITE_BUFFER_BYTES = 8 << 20
 WRITE_BUFFER_BYTES_MIN = 256 << 10
 SHARE_OF_BUFFER = 8
-"""The database's share of the disk holds this many write buffers: three in its log, and the
-tables."""
+"""A write buffer takes at most the database's disk space divided by this number. Three buffers fit
+into the write-ahead log, and the rest is for table files.
+"""
 BLOCK_CACHE_BYTES = 8 << 20
 WAL_BYTES_MAX = 32 << 20
 OPEN_FILES_MAX = 64
 INFO_LOG_BYTES = 1 << 20
 VERIFY_KEYS = 4096
-"""How many keys are read without releasing the interpreter lock; takes about a millisecond."""
+"""The number of keys that `verify` reads without releasing the interpreter lock, which takes about
+a millisecond.
+"""
 REGAIN_SECONDS = 5.0
-"""How long a write waits for space if something else has taken the ballast's. Nothing can be read
-meanwhile, so the node ends after that."""
+"""How long a write waits for disk space if another writer has taken the space that the ballast
+freed. The database cannot be read meanwhile, so the node exits after this time.
+"""
 REGAIN_PAUSE_SECONDS = 0.1
 FLUSH_SECONDS_MAX = 2.0
 FLUSH_POLL_SECONDS = 0.005
 DAMAGED_NAME = "DAMAGED"
-"""A file next to RocksDB's own that describes the damage found."""
+"""The name of the file in RocksDB's directory in which kingbus records the damage that it found."""
 
 
 def _options(disk_bytes: int | None) -> Options:
@@ -103,11 +107,9 @@ class Batch:
         self._steps: list[tuple[Callable[..., None], tuple[bytes, ...]]] = []
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set a key."""
         self._steps.append((WriteBatch.put, (key, value)))
 
     def delete(self, key: bytes) -> None:
-        """Delete a key."""
         self._steps.append((WriteBatch.delete, (key,)))
 
     def delete_range(self, start: bytes, stop: bytes) -> None:
@@ -115,11 +117,13 @@ class Batch:
         self._steps.append((WriteBatch.delete_range, (start, stop)))
 
     def extend(self, other: "Batch") -> None:
-        """Add the changes of another batch after these."""
+        """Append the changes of another batch to this batch."""
         self._steps += other._steps  # noqa: SLF001 - of its own kind
 
     def made(self) -> WriteBatch:
-        """The changes as a new batch of RocksDB, which accepts each batch only once."""
+        """Build a new RocksDB `WriteBatch` from the changes, because RocksDB accepts each batch
+        only once.
+        """
         batch = WriteBatch(raw_mode=True)
         for function, arguments in self._steps:
             function(batch, *arguments)
@@ -127,9 +131,10 @@ class Batch:
 
 
 class Database:
-    """An open database. Any thread may read, one at a time may write.
+    """An open RocksDB database. Any thread may read, but only one thread at a time may write.
 
-    RocksDB's handle is used only inside `_use`, and an iterator belongs to the call that made it.
+    RocksDB's handle is used only inside `_use`, and an iterator never outlives the call that
+    created it.
     """
 
     def __init__(
@@ -140,11 +145,11 @@ class Database:
         ballast: Ballast | None = None,
         read_only: bool = False,
     ) -> None:
-        """Open or create a database. Raises DirectoryInUseError, NotEnoughSpaceError,
-        DamagedDatabaseError, CorruptRecordError, or StorageError with RocksDB's message.
+        """Open or create a database.
 
-        `disk_bytes` determines the size of its buffers, but is no limit. `ballast` is released if
-        the disk is full.
+        `disk_bytes` determines the size of the write buffers, but is not a limit. `ballast` is
+        released if the disk is full. Raises DirectoryInUseError, NotEnoughSpaceError,
+        DamagedDatabaseError, CorruptRecordError, or StorageError with RocksDB's message.
         """
         self.path = path
         self._disk_bytes = disk_bytes
@@ -154,7 +159,7 @@ class Database:
         self._gate = Condition()
         self._users = 0
         self._closed = False
-        self._lost = ""  # why it could not be reopened
+        self._lost = ""  # Why the database could not be reopened, if that happened.
         try:
             if not read_only:
                 make_directory(path)
@@ -196,7 +201,11 @@ class Database:
                 self._gate.notify_all()
 
     def _with_room(self, operation: str, change: Callable[[], None]) -> None:
-        """Make a change; on a full disk, reopen the database and repeat it. Blocks."""
+        """Run a write operation; if the disk is full, release the ballast, reopen the database and
+        retry.
+
+        This call blocks.
+        """
         try:
             change()
         except Exception as error:
@@ -205,18 +214,19 @@ class Database:
             _log.error("the disk is full: the reserved space was released for the database")
             with self._gate:
                 self._gate.wait_for(lambda: not self._users)
-                if self._closed:  # by another thread, so it must not be reopened
+                if self._closed:  # Another thread closed the database, so do not reopen it.
                     raise self._failure(operation, error) from error
                 self._regain(self._ballast, operation, change)
 
     def _regain(self, ballast: Ballast, operation: str, change: Callable[[], None]) -> None:
         deadline = time.monotonic() + REGAIN_SECONDS
         while not self._lost:
-            # Closed first: otherwise its own recovery takes the space that opening it needs.
-            with suppress(Exception):  # the error only repeats what is known
+            # Close the database first, or RocksDB's own error recovery would take the space that
+            # reopening needs.
+            with suppress(Exception):  # An error here only repeats that the disk is full.
                 self._db.close()
             try:
-                ballast.release()  # each time, because the node restores it when it sees space
+                ballast.release()  # The node may have restored the ballast since the last try.
                 self._db = self._open_at_all()
                 return change()
             except Exception as error:  # noqa: BLE001 - raised below
@@ -226,7 +236,7 @@ class Database:
         raise self._failure(operation, StorageError(self._lost))
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key."""
+        """Return the value of a key, or None if the key does not exist."""
         try:
             with self._use() as db:
                 value = db.get(key)
@@ -236,7 +246,7 @@ class Database:
         return value
 
     def scan(self, start: bytes, stop: bytes, *, limit: int) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` pairs with start <= key < stop, in order."""
+        """Return up to `limit` key-value pairs with `start` <= key < `stop`, in key order."""
         found: list[tuple[bytes, bytes]] = []
         for key, value in self._items(start, backwards=False):
             if len(found) >= limit or key >= stop:
@@ -245,7 +255,9 @@ class Database:
         return found
 
     def last(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
-        """The pair with the greatest key from `start` to `stop`, both included, or None."""
+        """Return the key-value pair with the greatest key from `start` to `stop` inclusive, or
+        None.
+        """
         for key, value in self._items(stop, backwards=True):
             return (key, value) if key >= start else None
         return None
@@ -266,7 +278,7 @@ class Database:
             raise self._failure("reading", error) from error
 
     def new_batch(self) -> Batch:
-        """An empty batch, for `write`."""
+        """Return an empty batch to fill and pass to `write`."""
         return Batch()
 
     def write(self, batch: Batch, *, sync: bool = False) -> None:
@@ -282,11 +294,14 @@ class Database:
         with self._use() as db:
             db.write(made)
             if sync:
-                # Not the write's own option `sync`: that stops all threads until the disk answers.
+                # RocksDB's write option `sync` is avoided, because the binding would hold the
+                # interpreter lock until the disk answers.
                 db.flush_wal(sync=True)
 
     def sync(self) -> None:
-        """Make everything durable that was written before. Blocks; may run beside other writes."""
+        """Make all earlier writes durable. This call blocks, and may run concurrently with
+        writes.
+        """
         self._with_room("syncing", self._sync)
 
     def _sync(self) -> None:
@@ -303,9 +318,10 @@ class Database:
 
     @contextmanager
     def checkpoint(self, path: Path) -> Iterator["Database"]:
-        """Make a consistent copy in a new directory, and open it for reading. Blocks.
+        """Create a RocksDB checkpoint in a new directory, and yield it opened for reading.
 
-        It has the same files without the cache, so damage found there is this database's.
+        This call blocks. The checkpoint shares this database's files but not its cache, so damage
+        found in the checkpoint is damage of this database.
         """
         try:
             self._flush_in_background()
@@ -315,7 +331,7 @@ class Database:
             failure = self._failure("copying", error)
             if isinstance(failure, DamagedDatabaseError):
                 raise failure from error
-            raise StorageError(str(failure)) from error  # the node can do without the copy
+            raise StorageError(str(failure)) from error  # A failed copy is not fatal.
         try:
             with closing(Database(path, read_only=True)) as copy:
                 yield copy
@@ -323,7 +339,10 @@ class Database:
             raise self._marked(DamagedDatabaseError(self.path, str(error))) from error
 
     def _flush_in_background(self) -> None:
-        """Leave little for a checkpoint to flush, which keeps the interpreter lock meanwhile."""
+        """Flush the write buffers in the background, and wait up to FLUSH_SECONDS_MAX for the end.
+
+        A checkpoint holds the interpreter lock while it flushes, so little should be left for it.
+        """
         with self._use() as db:
             db.flush(wait=False)
         deadline = time.monotonic() + FLUSH_SECONDS_MAX
@@ -342,14 +361,16 @@ class Database:
             raise self._failure("reading", error) from error
 
     def disk_bytes(self) -> int:
-        """The disk space that it takes, including its log and what it has preallocated. Blocks."""
+        """Return the database's disk space, including its write-ahead log and preallocation.
+        Blocks.
+        """
         return directory_bytes(self.path)
 
     def close(self) -> None:
-        """Close the database and release its lock; may be called twice. Blocks.
+        """Close the database and release its lock. This call blocks; calling it again is harmless.
 
-        Calls that other threads have begun end first, and later ones fail. Otherwise another
-        thread's iterator would keep the lock, and its sync would make the binding refuse to close.
+        Running calls of other threads finish first, and later calls fail. Otherwise another
+        thread's iterator would keep the lock, or its sync would make the binding refuse to close.
         """
         with self._gate:
             if self._closed:
@@ -359,7 +380,7 @@ class Database:
             try:
                 self._db.close()
             except Exception as error:
-                # What it could not flush is in its write-ahead log.
+                # Data that RocksDB could not flush is still in its write-ahead log.
                 if self._lost or says_no_room(error):
                     return
                 # Damage is recorded for the next start, which replaces the database.
@@ -370,7 +391,7 @@ class Database:
         return self._marked(using_failure(self.path, operation, error))
 
     def _marked(self, error: StorageError) -> StorageError:
-        """The error to raise. Damage is also recorded in the directory, for the next start."""
+        """Return `error`, after recording any damage in the DAMAGED file for the next start."""
         if isinstance(error, DamagedDatabaseError) and not self.is_read_only:
             self.damage = str(error)
             with suppress(OSError):
@@ -379,7 +400,9 @@ class Database:
 
 
 def directory_bytes(path: Path) -> int:
-    """The disk space of the files in a directory; 0 if it is missing. Blocks."""
+    """Return the disk space of the files in a directory, or 0 if the directory is missing.
+    Blocks.
+    """
     total = 0
     for each in path.glob("*"):
         with suppress(FileNotFoundError):  # a database may remove files at any time
@@ -397,10 +420,10 @@ def _last_readable(db: Rdict) -> bytes:
 
 
 def _check_end(db: Rdict, last: bytes, *, backwards: bool) -> None:
-    """Raise the error that ended an iteration, if one did.
+    """Raise the error that ended an iteration at the key `last`, if there was an error.
 
-    RocksDB's iterator ends at damage as it does at the end of the data, and the binding does not
-    check which it was.
+    RocksDB's iterator stops at damage just as it does at the end of the data, and the binding does
+    not distinguish the two.
     """
     iterator = db.iter()
     if backwards:
@@ -414,4 +437,4 @@ def _check_end(db: Rdict, last: bytes, *, backwards: bool) -> None:
     try:
         iterator.status()
     finally:
-        del iterator  # the error's traceback would keep it, and with it the database's lock
+        del iterator  # A traceback would keep the iterator, and so the database's lock.

@@ -31,12 +31,12 @@ _TOO_MANY: Final = "too many open files"
 
 
 def says_no_room(error: Exception) -> bool:
-    """Whether there is no space left, on the disk or within a quota."""
+    """Return whether a RocksDB error says that the disk is full or a quota is exceeded."""
     return any(words in str(error).lower() for words in _NO_ROOM)
 
 
 def opening_failure(path: Path, error: Exception) -> StorageError:
-    """The error to raise when the database cannot be opened."""
+    """Translate RocksDB's error from opening the database into the StorageError to raise."""
     text = str(error).lower()
     if says_no_room(error):
         return NotEnoughSpaceError(
@@ -50,7 +50,9 @@ def opening_failure(path: Path, error: Exception) -> StorageError:
 
 
 def using_failure(path: Path, operation: str, error: Exception) -> StorageError:
-    """The error to raise when an open database fails. The process then ends."""
+    """Translate RocksDB's error from an open database into the StorageError that ends the
+    process.
+    """
     return _known(path, error) or FatalStorageError(f"{operation} the database {path}: {error}")
 
 

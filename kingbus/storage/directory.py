@@ -1,7 +1,7 @@
-"""The data directory: who uses it, which format it has, and which member it belongs to.
+"""Manages the data directory: its lock, its format version, and the member that it belongs to.
 
-`layout` names its files. The identity is in a small file of its own, so that a restart, or a start
-in the wrong directory, is recognized before anything else is opened.
+`layout` defines the names of the files. The member's identity is in a small separate file, so that
+a restart, or a start in the wrong directory, is recognized before anything else is opened.
 """
 
 import json
@@ -44,11 +44,11 @@ _VERSION = re.compile(r"[1-9][0-9]{0,8}\n?")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """The member that a directory belongs to. `created` is only informative (RFC 3339).
+    """The member that a data directory belongs to. `created` is only informative (RFC 3339).
 
-    After `--force-new-cluster` there is a new cluster id, and the log continues:
-    `former_ids` are the clusters named by earlier segments, and `origin_id` is the one by which
-    replicas and source know the cluster (0: there was no other).
+    After `--force-new-cluster` the log continues under a new cluster id. `former_ids` are then the
+    cluster ids in earlier segments, and `origin_id` is the id by which replicas and source know the
+    cluster, or 0 if the id never changed.
     """
 
     name: str
@@ -64,7 +64,9 @@ class Identity:
         return self.origin_id or self.cluster_id
 
     def encode(self) -> bytes:
-        """JSON with a checksum; the ids are in hexadecimal, as they are shown everywhere."""
+        """Encode the identity as JSON with a checksum. Ids are hexadecimal, as in all other
+        output.
+        """
         fields: dict[str, object] = {
             "name": self.name,
             "member_id": f"{self.member_id:016x}",
@@ -103,7 +105,9 @@ def _sum(fields: dict[str, object]) -> str:
 
 
 class DataDirectory:
-    """A locked data directory, from `open_or_create` or `open_existing`; closed by `close`."""
+    """A locked data directory. Get it from `open_or_create` or `open_existing`, and `close` it
+    after use.
+    """
 
     def __init__(self, path: Path, lock: int) -> None:
         self.path = path
@@ -122,15 +126,18 @@ class DataDirectory:
 
     @classmethod
     def open_existing(cls, path: Path) -> Self:
-        """Lock an existing directory, for tools; StorageError if there is none."""
+        """Lock an existing data directory for an offline tool. Raises StorageError if there is
+        none.
+        """
         return cls._open(path, create=False)
 
     @classmethod
     def open_for_restore(cls, path: Path) -> Self:
-        """Lock an empty directory, or one with an interrupted restore, which is deleted. Blocks.
+        """Lock a directory for a restore, deleting the files of an interrupted restore if there are
+        any.
 
-        Other commands refuse the directory until `finish_restore`. Raises StorageError if it holds
-        anything else, and as `open_or_create`.
+        This call blocks. Other commands refuse the directory until `finish_restore`. Raises
+        StorageError if the directory contains anything else, and the errors of `open_or_create`.
         """
         check_free(path)
         return cls._open(path, create=True, restores=True)
@@ -163,7 +170,7 @@ class DataDirectory:
         return directory
 
     def close(self) -> None:
-        """Release the lock; may be called twice."""
+        """Release the directory's lock. Calling this method again is harmless."""
         if self._lock is not None:
             self._files.unlock(self._lock)
             self._lock = None
@@ -176,26 +183,30 @@ class DataDirectory:
 
     @property
     def log_path(self) -> Path:
-        """Where LogStore lives."""
+        """The directory of the log's segments, for `LogStore`."""
         return self.path / LOG_DIRECTORY
 
     @property
     def state_path(self) -> Path:
-        """Where StateStore lives."""
+        """The directory of the state database, for `StateStore`."""
         return self.path / STATE_DIRECTORY
 
     @property
     def has_log(self) -> bool:
-        """Whether a member has ever written a term, a vote or a snapshot here. Reads little."""
+        """Whether a member has ever written a term, a vote or a snapshot to this directory's
+        log.
+        """
         return log_holds_anything(self.log_path)
 
     @property
     def has_torn_log(self) -> bool:
-        """Whether there are entries of a first write that was never completed."""
+        """Whether the log holds only entries of a first write that was never completed."""
         return log_is_torn(self.log_path)
 
     def _finish_copy(self) -> None:
-        """Deal with what a crash has left, as a donor or as a recipient."""
+        """Clean up after a crash during a copy: remove a donor's checkpoint, and finish an
+        installation.
+        """
         shutil.rmtree(self.path / CHECKPOINT_DIRECTORY, ignore_errors=True)
         try:
             finish_switch(self._files, self.path)
@@ -220,7 +231,10 @@ class DataDirectory:
             raise StorageError(f"cannot empty {self.path}: {error}") from error
 
     def finish_restore(self, identity: Identity) -> None:
-        """Assign the directory to this member, once everything else in it is durable. Blocks."""
+        """Complete a restore by writing the member's identity and removing the `restoring` marker.
+
+        Everything else in the directory must already be durable. This call blocks.
+        """
         self.set_identity(identity)
         (self.path / RESTORING_FILE).unlink()
         self._files.sync_directory(self.path)
@@ -240,9 +254,10 @@ class DataDirectory:
         return self._identity
 
     def set_identity(self, identity: Identity) -> None:
-        """Write the identity durably. Blocks.
+        """Write the member's identity durably. This call blocks.
 
-        Raises WrongIdentityError if there already is a different one, because ids never change.
+        Raises WrongIdentityError if the directory already has a different identity, because ids
+        never change.
         """
         known = self._identity
         if known is not None:
@@ -265,8 +280,10 @@ class DataDirectory:
         member_id: int | None = None,
         cluster_id: int | None = None,
     ) -> None:
-        """Raise WrongIdentityError if the directory is not that of this member; None is not
-        compared.
+        """Raise WrongIdentityError if the directory belongs to a member with another name or other
+        ids.
+
+        Arguments that are None are not compared.
         """
         known = self._identity
         if known is None:
@@ -328,13 +345,19 @@ def check_free(path: Path) -> None:
 
 
 def remove_damaged_states(path: Path) -> None:
-    """Delete the databases that were put aside: the reserve has no room for two. Blocks."""
+    """Delete damaged databases that were moved aside, because the reserve only fits one database.
+    Blocks.
+    """
     for aside in path.glob(f"{DAMAGED_STATE_PREFIX}*"):
         shutil.rmtree(aside, ignore_errors=True)
 
 
 def identity_in(directory: Path) -> Identity | None:
-    """The identity in a directory, without locking it; CorruptRecordError if it cannot be read."""
+    """Read a data directory's identity without locking the directory, or return None if it has
+    none.
+
+    Raises CorruptRecordError if the identity file cannot be read.
+    """
     path = directory / IDENTITY_FILE
     try:
         return Identity.decode(path.read_bytes())

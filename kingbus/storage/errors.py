@@ -1,4 +1,4 @@
-"""The errors of a data directory: one for each thing that an operator can do about it."""
+"""The errors of a data directory, with one class for each remedy that an operator has."""
 
 from pathlib import Path
 
@@ -23,9 +23,9 @@ class StorageError(KingbusError):
 
 
 class CorruptRecordError(StorageError):
-    """Durable data has changed.
+    """Data on disk is damaged: it no longer matches what was durably written.
 
-    `path` and `offset` say where; nothing after that place is served.
+    `path` and `offset` locate the damage. Nothing after that offset is served.
     """
 
     hint = (
@@ -34,7 +34,7 @@ class CorruptRecordError(StorageError):
         f"{REPLACE_MEMBER}"
     )
     wait_seconds = 0.0
-    """For how long the read is worth repeating, because the node repairs its log."""
+    """How long a reader should keep retrying the read, because the node is repairing its log."""
 
     def __init__(self, path: Path, offset: int, what: str) -> None:
         super().__init__(f"{path}: corrupt at byte {offset}: {what}")
@@ -70,7 +70,7 @@ class NotEnoughSpaceError(StorageError):
 
 
 class NoRoomError(StorageError):
-    """The file system is full. Nothing was changed, and the same may be tried again later."""
+    """The file system is full. Nothing was changed, and the operation may be retried later."""
 
     hint = "free some space; this member then continues by itself"
 
@@ -82,7 +82,7 @@ class DirectoryInUseError(StorageError):
 
 
 class SealedLogError(StorageError):
-    """A part of the log is sealed with an unknown key and cannot be read."""
+    """A part of the log cannot be read, because it is encrypted with a key that this node lacks."""
 
     hint = (
         f"name the file with that key in cluster-key-file; if that file is lost, {REPLACE_MEMBER}"

@@ -1,7 +1,8 @@
 """The file operations that storage needs, as one small interface.
 
-The log uses nothing else, so a test can count what is read, let a write or a sync fail, or cut the
-power between any two operations. `LocalFileSystem` is the real one.
+The log does all its I/O through this interface, so a test can count reads, make a write or a sync
+fail, or simulate a power cut between any two operations. `LocalFileSystem` is the real
+implementation.
 """
 
 import errno
@@ -36,24 +37,28 @@ __all__ = [
 Buffer = bytes | bytearray | memoryview
 
 WRITE_BYTES_MAX = 1 << 30
-"""Bytes in one system call: Linux itself stops a little below 2 GiB."""
+"""The maximum number of bytes in one write system call. Linux itself stops a little below 2 GiB."""
 CLOSE_LATER_BYTES_MIN = 4 << 20
 """Removed files of this size or more are closed in the background.
 
 Freeing the pages and blocks of a removed file takes about 0.5 ms for each MiB.
 """
 CLOSE_LATER_FREE_TIMES = 4
-"""With less free space than this many times its size, a removed file's space is needed at once."""
+"""A removed file is closed at once, not in the background, if the free disk space is less than this
+many times the file's size.
+"""
 CLOSE_LATER_FILES_MAX = 128
 
 _closer = ThreadPoolExecutor(max_workers=1, thread_name_prefix="closer")
 _closer_places = BoundedSemaphore(CLOSE_LATER_FILES_MAX)
 _READ_AHEAD_BYTES = 128 << 10
-"""The kernel's default limit for one request to read ahead. It ignores the rest of a larger one."""
+"""The kernel's default limit for one read-ahead request. The rest of a larger request is
+ignored.
+"""
 
 
 def is_no_room(error: OSError) -> bool:
-    """Whether there is no space left, on the disk or within a quota."""
+    """Return whether the error says that the disk is full or a quota is exceeded."""
     return error.errno in {errno.ENOSPC, errno.EDQUOT}
 
 
@@ -62,7 +67,7 @@ class FileSystem(Protocol):
 
     @property
     def buffers_max(self) -> int:
-        """How many buffers one `pwritev` takes."""
+        """The maximum number of buffers in one `pwritev` call."""
         ...
 
     def open(self, path: Path, *, create: bool = False, write: bool = False) -> int:
@@ -72,7 +77,7 @@ class FileSystem(Protocol):
     def close(self, fd: int) -> None: ...
 
     def close_removed(self, fd: int) -> None:
-        """Close a removed file, perhaps later: the last close frees its space, which takes long."""
+        """Close a removed file, possibly in the background, because freeing its space is slow."""
         ...
 
     def pread(self, fd: int, length: int, offset: int) -> bytes:
@@ -84,7 +89,9 @@ class FileSystem(Protocol):
         ...
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
-        """Write, and return how many bytes were written, which may not be all."""
+        """Write the buffers at `offset`, and return the number of bytes written, which may be
+        short.
+        """
         ...
 
     def fdatasync(self, fd: int) -> None: ...
@@ -100,7 +107,9 @@ class FileSystem(Protocol):
     def size(self, fd: int) -> int: ...
 
     def next_data(self, fd: int, offset: int) -> int | None:
-        """The next offset from `offset` on where bytes may differ from zero, or None."""
+        """Return the first offset at or after `offset` that is not in a hole, or None if there is
+        none.
+        """
         ...
 
     def names(self, directory: Path) -> list[str]: ...
@@ -118,7 +127,9 @@ class FileSystem(Protocol):
     def sync_directory(self, path: Path) -> None: ...
 
     def free_bytes(self, path: Path) -> int:
-        """The space that an ordinary user may still fill on this file system."""
+        """Return the number of bytes that an unprivileged user can still write to this file
+        system.
+        """
         ...
 
     def overwrites_in_place(self, directory: Path) -> bool:
@@ -134,8 +145,8 @@ class FileSystem(Protocol):
         ...
 
     def lock(self, path: Path) -> int:
-        """Lock a file, and create it if necessary; DirectoryInUseError if another process has
-        locked it.
+        """Lock a file, creating it if necessary. Raises DirectoryInUseError if another process has
+        the lock.
         """
         ...
 
@@ -207,7 +218,7 @@ class LocalFileSystem:
         return os.fstat(fd).st_size
 
     def next_data(self, fd: int, offset: int) -> int | None:
-        """Preallocated space counts as a hole, so it is not read."""
+        """Find the next data with SEEK_DATA, which skips preallocated space as a hole."""
         if offset >= self.size(fd):
             return None
         try:
@@ -249,7 +260,7 @@ class LocalFileSystem:
                 os.posix_fadvise(fd, start, size, os.POSIX_FADV_WILLNEED)
 
     def lock(self, path: Path) -> int:
-        """The file contains the holder's process id, for error messages."""
+        """Lock the file with flock, and write this process's id into it for error messages."""
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -271,7 +282,9 @@ class LocalFileSystem:
         return fd
 
     def unlock(self, lock: int) -> None:
-        """The file stays, because after an unlink two processes could hold a lock."""
+        """Release the lock but keep the file, because after an unlink two processes could both lock
+        it.
+        """
         os.close(lock)
 
     def random_bytes(self, length: int) -> bytes:
@@ -305,7 +318,7 @@ def write_all(files: FileSystem, fd: int, buffers: Sequence[Buffer], offset: int
 def opened(
     files: FileSystem, path: Path, *, create: bool = False, write: bool = False
 ) -> Iterator[int]:
-    """A descriptor for the duration of the block."""
+    """Open a file, yield its descriptor, and close it after the `with` block."""
     fd = files.open(path, create=create, write=write)
     try:
         yield fd
@@ -314,7 +327,7 @@ def opened(
 
 
 def write_new(files: FileSystem, path: Path, data: bytes) -> None:
-    """Write and sync a file in place of any other. The caller syncs the directory."""
+    """Write and sync a new file, replacing anything at `path`. The caller syncs the directory."""
     remove_tree(files, path)
     with opened(files, path, create=True) as fd:
         write_all(files, fd, [data], 0)
@@ -332,29 +345,34 @@ def remove_tree(files: FileSystem, path: Path) -> None:
 
 
 class FormerFile:
-    """Keeps a file readable after another one took its name, for those who know places in it.
+    """Keeps a replaced segment file readable for readers that still hold offsets into the old file.
 
-    They refer to this object, and the file is closed when the last of them lets go.
+    Those readers keep a reference to this object, and the file is closed when the last reference is
+    dropped.
     """
 
     def __init__(self) -> None:
         self.fd: int | None = None
 
     def keep(self, files: FileSystem, path: Path) -> None:
-        """Open the file; call this before it loses its name."""
+        """Open the file at `path` and keep it open. Call this before another file is renamed over
+        it.
+        """
         fd = files.open(path)
         weakref.finalize(self, files.close_removed, fd).atexit = False
         self.fd = fd
 
     def instead_of(self, fd: int) -> int:
-        """The descriptor to use, given one that has already been opened by name."""
+        """Return the old file's descriptor if the file was replaced, and otherwise `fd`, opened by
+        name.
+        """
         return fd if self.fd is None else self.fd
 
 
 class DescriptorPool:
-    """Descriptors for reading, kept open for the next reader; at most `limit` of them are idle.
+    """A pool of read-only file descriptors, of which at most `limit` are kept open while idle.
 
-    Safe in any thread. A descriptor that is in use is never closed.
+    This class is thread-safe. A descriptor that is in use is never closed.
     """
 
     def __init__(self, files: FileSystem, *, limit: int = 32) -> None:
@@ -367,9 +385,9 @@ class DescriptorPool:
 
     @contextmanager
     def use(self, path: Path, *, may_open: bool = True) -> Iterator[int]:
-        """A descriptor of this file for the duration of the block.
+        """Lend a descriptor of the file for the duration of the `with` block.
 
-        BlockingIOError if the file would have to be opened and must not be.
+        Raises BlockingIOError if no descriptor is idle and `may_open` is false.
         """
         with self._lock:
             if not may_open and path not in self._idle:
@@ -387,7 +405,9 @@ class DescriptorPool:
             self._give_back(path, fd)
 
     def drop(self, path: Path) -> None:
-        """Close the descriptors of a removed file, those in use when they are returned."""
+        """Close the descriptors of a removed file. Descriptors in use are closed when they are
+        returned.
+        """
         with self._lock:
             if path in self._used:
                 self._gone.add(path)

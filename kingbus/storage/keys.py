@@ -50,44 +50,44 @@ _ROW = struct.Struct(">cIQ")
 
 
 def checkpoint_key(channel: int) -> bytes:
-    """The key of a channel's newest checkpoint."""
+    """Return the database key of a channel's newest checkpoint."""
     return _CHANNEL.pack(b"s", channel)
 
 
 def batch_key(channel: int, index: int) -> bytes:
-    """The key of the row for the batch in entry `index`."""
+    """Return the database key of the row for the batch in entry `index`."""
     return _ROW.pack(b"b", channel, index)
 
 
 def span_key(channel: int, index: int) -> bytes:
-    """The key of the note of the span that begins with entry `index`."""
+    """Return the database key of the note about the span that begins with entry `index`."""
     return _ROW.pack(b"n", channel, index)
 
 
 def layout_key(channel: int, index: int) -> bytes:
-    """The key of the layout of the span that ends with entry `index`."""
+    """Return the database key of the layout of the span that ends with entry `index`."""
     return _ROW.pack(b"l", channel, index)
 
 
 def file_key(channel: int, ordinal: int) -> bytes:
-    """The key of a file's row."""
+    """Return the database key of a binlog file's row."""
     return _ROW.pack(b"f", channel, ordinal)
 
 
 def start_key(channel: int, ordinal: int) -> bytes:
-    """The key of the state just before a file began."""
+    """Return the database key of the relay state just before a binlog file began."""
     return _ROW.pack(b"t", channel, ordinal)
 
 
 def channel_of(key: bytes) -> int:
-    """The channel in the key of a checkpoint."""
+    """Extract the channel number from a checkpoint's key."""
     _, channel = _CHANNEL.unpack(key)
     assert isinstance(channel, int)
     return channel
 
 
 def number_of(key: bytes) -> int:
-    """The index or ordinal in the key of a row."""
+    """Extract the entry index or file ordinal from a row's key."""
     _, _, number = _ROW.unpack(key)
     assert isinstance(number, int)
     return number

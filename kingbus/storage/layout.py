@@ -1,68 +1,90 @@
-"""The names of everything in a data directory. No other module spells them.
+"""The names of all files and folders in a data directory. No other module spells these names.
 
-What is inside `log/` and `state/` is named by `segment` and `database`.
+The modules `segment` and `database` name the files inside `log/` and `state/`.
 """
 
 from typing import Final
 
 FORMAT_FILE: Final = "FORMAT"
-"""The version of the layout, one number in text."""
+"""The file with the data directory's format version, as one number in text."""
 LOCK_FILE: Final = "LOCK"
-"""Held while a process uses the directory; contains its process id. `log/` has one of its own."""
+"""The lock file of the process that uses the directory, with its process id. `log/` has its own
+lock file.
+"""
 IDENTITY_FILE: Final = "identity.json"
-"""Name, member id and cluster id. Only rewritten when the member is forced into a new cluster."""
+"""The file with the member's name, member id and cluster id. It is only rewritten when the member
+is forced into a new cluster.
+"""
 
 LOG_DIRECTORY: Final = "log"
-"""The segments with entries and hard state: the only source of truth."""
+"""The folder of the segments, which hold entries and hard state and are the only source of
+truth.
+"""
 LOG_START_FILE: Final = "log-start"
-"""The relay state at the start of the log, if that is not the cluster's first entry."""
+"""The file with the relay state at the start of the log, once earlier entries have been purged."""
 STATE_DIRECTORY: Final = "state"
-"""The database, which can be rebuilt from the log."""
+"""The folder of the state database, which can be rebuilt from the log."""
 DAMAGED_STATE_PREFIX: Final = "state.damaged-"
-"""Followed by a number: a damaged database that was moved aside."""
+"""The name of a damaged database that was moved aside is this prefix followed by a number."""
 BALLAST_FILE: Final = "ballast"
-"""Space held back for the database, released when the disk is full."""
+"""The file that reserves disk space for the database. It is deleted when the disk is full."""
 COPY_DIRECTORY: Final = "copy"
-"""The files received from a donor, until they are installed."""
+"""The folder in which files copied from another member wait until they are installed."""
 SWITCH_FILE: Final = "installing"
-"""The changes that install a copy. Opening the directory completes them."""
+"""The file that lists the operations that install a copy. Opening the directory completes them."""
 CHECKPOINT_DIRECTORY: Final = "checkpoint"
-"""Links to the database's files, for the moment in which a donor opens them."""
+"""The folder of a temporary database checkpoint, which exists only while a donor opens its
+files.
+"""
 
-# No node starts in a directory that has one of these three.
+# A node refuses to start in a directory that contains any of the next three files.
 RESTORING_FILE: Final = "restoring"
-"""A restore from an archive is incomplete."""
+"""The marker file that exists while a restore from an archive is incomplete."""
 REMOVED_FILE: Final = "removed.json"
-"""The member was removed from the cluster."""
+"""The marker file that says that the member was removed from the cluster."""
 FORGOT_FILE: Final = "forgot.json"
-"""The member lost its log and had started an empty one."""
+"""The marker file that says that the member lost its log and then started with an empty log."""
 
 UNCONFIRMED_FILE: Final = "unconfirmed"
-"""The member started with an empty log, and has yet to check that it never had another one."""
+"""The marker file of a member that started with an empty log and has yet to confirm that it never
+had an earlier log.
+"""
 BEHIND_FILE: Final = "logins-from"
-"""The index that a member which is far behind must apply before it lets anybody log in."""
+"""The file with the log index that a member which is far behind must apply before it accepts
+logins.
+"""
 RESTORED_FILE: Final = "restored-from"
-"""The archive from which the directory was restored."""
+"""The file that names the archive from which the directory was restored."""
 JOINED_FILE: Final = "joined.members"
-"""The membership that a node joined. It is empty while the cluster may have added the node."""
+"""The file with the membership that a node received when it joined. The file is empty while it is
+unknown whether the cluster has added the node.
+"""
 PEER_URL_FILE: Final = "peer-url"
-"""Where the other members reach this node, if the configured URL is a wildcard."""
+"""The file with the URL at which other members reach this node, if the configured URL is a
+wildcard.
+"""
 STANDALONE_FILE: Final = "standalone-peer"
-"""The peer URL that identifies a node without a configuration file."""
+"""The file with the peer URL that identifies a node without a configuration file."""
 
 KEY_FILE: Final = "cluster.key"
-"""The cluster key, unless `cluster-key-file` is set."""
+"""The file with the cluster key, unless `cluster-key-file` is set."""
 PEER_TLS_FILE: Final = "peer-tls"
-"""The cluster requires certificates. After a join or a snapshot, the log may not say so yet."""
+"""The marker file that says that the cluster requires certificates between members. After a join or
+a snapshot, the log may not say so yet.
+"""
 AUTHORITY_FILE: Final = "authority"
-"""Key id and generation of the certificate authority, once it has changed."""
+"""The file with the key id and generation of the certificate authority, once the authority has
+changed.
+"""
 PASSWORDS_FILE: Final = "passwords-read"
-"""Digests of what the password files held when they were last read."""
+"""The file with digests of the password files' contents when they were last read."""
 REPLICAS_FILE: Final = "replicas-seen"
-"""Where replicas were last seen, for a restart of all members."""
+"""The file with the replicas' last known positions, which must survive a restart of all members."""
 
 CREATED_ON_OPEN: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
-"""What a start creates before the cluster has accepted the node, in the order of removal."""
+"""The files that a start creates before the cluster has accepted the node, in the order of
+removal.
+"""
 OF_A_MEMBER: Final = (
     COPY_DIRECTORY,
     LOG_DIRECTORY,
@@ -80,8 +102,12 @@ OF_A_MEMBER: Final = (
     IDENTITY_FILE,
     JOINED_FILE,
 )
-"""What an attempt to start as a member leaves, in an order of removal that can be interrupted."""
+"""The files that an attempt to start as a member leaves. Removing them in this order is safe even
+if the removal is interrupted.
+"""
 EMPTY_NAMES: Final = frozenset(
     {FORMAT_FILE, f"{FORMAT_FILE}.new", LOCK_FILE, "lost+found", f"{RESTORING_FILE}.new"}
 )
-"""What an unused directory may contain, also after a start or restore that was interrupted."""
+"""The names that an unused data directory may contain, even after an interrupted start or
+restore.
+"""

@@ -1,4 +1,4 @@
-"""Repairs a closed segment of an open log, beside its writer and readers."""
+"""Repairs a closed segment of an open log while the log's writer and readers keep running."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -18,10 +18,11 @@ def repair_segment(
     head_bytes: HeadBytes,
     pause: Callable[[], None] = lambda: None,
 ) -> Repaired | None:
-    """Repair the segment and clear its record of damage; None if it was sound. Blocks.
+    """Repair a closed segment and clear its recorded damage. Returns None if the segment was
+    intact.
 
-    `pause` is called between the steps of a scan. Raises StorageErrors, CompactedError if the
-    segment has left the log, and what `fetch` raises.
+    This call blocks, and calls `pause` between the steps of a scan. Raises StorageErrors,
+    CompactedError if the segment is no longer in the log, and the errors of `fetch`.
     """
     files = store.files
     source = RepairSource(
@@ -44,7 +45,8 @@ def repair_segment(
             repair = SegmentRepair(files, fd, seen, after, source)
             try:
                 if not repair.in_place(pause):
-                    # A full reserve is no reason to refuse: the damage may be what delays a purge.
+                    # Repair even if the reserve is full, because the damage may be delaying a
+                    # purge.
                     store.lend_room(seen.file_bytes, to="repair")
                     if files.free_bytes(store.directory) < 2 * seen.file_bytes:
                         raise NoRoomError("the disk has no room for a copy of the segment")

@@ -1,6 +1,6 @@
-"""The Raft log on disk: writing it, and what the core's `Storage` asks.
+"""Writes the Raft log to disk, and implements the Raft core's `Storage` interface.
 
-`opening.py` opens it, and `stored_entries.py` reads its entries.
+`open_log.py` opens the log, and `stored_entries.py` reads its entries.
 
 Threads: `write`, `note_idle`, `truncate_before` and `close` run in a thread, one at a time.
 `publish`, the methods of `raft.storage.Storage`, `cached` and the setters run on the event loop.
@@ -46,21 +46,24 @@ from kingbus.storage.stored_entries import StoredEntries
 __all__ = ["LogStore", "LogWrite", "TornTail"]
 
 CACHE_BYTES = 64 << 20
-"""Enough for uncommitted entries (48 MiB) and those being sent to a follower (16 MiB). With less, a
-leader under load reads from disk what it still has to send and apply."""
+"""The default size of the entry cache. It fits the uncommitted entries (48 MiB) and those being
+sent to a follower (16 MiB). With less, a loaded leader would read from disk the entries that it
+still has to send and apply.
+"""
 MARGIN_BYTES_MAX = 64 << 20
-"""Kept free for the core's own small entries when the log is full, and for unused space at the end
-of a segment."""
+"""The space that stays free when the log counts as full. It is for Raft's own small entries, and
+for unused space at the end of a segment.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogWrite:
-    """What one write makes durable.
+    """The entries, hard state and snapshot that one write to the log makes durable.
 
-    `entries` may be several appends in a row: an index that is not above the previous one replaces
-    that entry and all after it. `hard_state` is None if it is unchanged. A `snapshot` is applied
-    first and replaces the whole log by its start. Without `must_sync` a crash may lose the write,
-    with everything written after it and before the next sync.
+    `entries` may hold several appends in a row: an index that is not above the previous index
+    replaces that entry and all later entries. `hard_state` is None if it is unchanged. A `snapshot`
+    is applied first, and replaces the whole log with an empty log that starts after it. Without
+    `must_sync`, a crash may lose this write and all later writes up to the next sync.
     """
 
     entries: Sequence[Entry] = ()
@@ -91,13 +94,17 @@ class LogStore(StoredEntries):
         self._segment_bytes = segment_bytes
         self.reserve_bytes = reserve_bytes
         self.index_bytes = index_bytes
-        """The part of the reserve that is not for the log. The owner of the index sets it."""
+        """The part of the reserve that is set aside for the state database. The database's owner
+        sets it.
+        """
         self.packing_bytes = 0
         """The part of the reserve that the copy of a segment takes while it is being packed."""
         self._loans: dict[str, int] = {}
         self._lent_bytes = 0
         self.preallocates = True
-        """Whether the next segment is allocated ahead. If not, packing may use its space."""
+        """Whether the next segment's file is preallocated. If it is not, packing may use that
+        space.
+        """
         self._at_rest = at_rest
         self.problems: list[Problem] = []
         self.torn_tail: TornTail | None = None
@@ -106,11 +113,12 @@ class LogStore(StoredEntries):
         self._hard_state = HardState()
 
         self._snapshot_source: Callable[[], Snapshot] | None = None
-        self._conf = (0, ConfState())  # the newest; written to disk with the next write
+        self._conf = (0, ConfState())  # The newest configuration; saved with the next write.
 
         self._appender: Appender | None = None
         self._unpublished: tuple[LogWrite, Change] | None = None
-        self._steady: tuple[int, int] | None = None  # unpublished: the entry's offset, the end
+        # Offset and end of an unpublished steady write.
+        self._steady: tuple[int, int] | None = None
         self._obsolete: deque[Segment] = deque()
         self._failed: FatalStorageError | None = None
 
@@ -132,17 +140,18 @@ class LogStore(StoredEntries):
         at_rest: AtRest = AS_THEY_ARE,
         keys: Keyring | None = None,
     ) -> Self:
-        """Open the log of a directory, or create one. Blocks.
+        """Open the log in a directory, or create an empty log. This call blocks.
 
-        The ids are written into new segments and compared with those of old ones if both are known
-        (not 0); `former_ids` are clusters whose log this one continues. `index_bytes` of the
-        reserve are not for the log. `problems` and `torn_tail` of the store contain what should be
-        logged. `at_rest` is the form of new entries; old ones stay as they are. `keys`, and the key
-        of `at_rest`, open sealed entries; the store keeps those that are needed.
+        The cluster and member ids are written into new segments, and compared with the ids in
+        existing segments unless either is 0. `former_ids` are the clusters whose log this log
+        continues. `index_bytes` of the reserve are set aside for the database. `at_rest` gives the
+        compression and encryption of new entries; existing entries stay as they are. `keys` and the
+        key of `at_rest` decrypt entries, and the store keeps only the keys that it needs. The
+        caller should log the store's `problems` and `torn_tail`.
 
         Raises DirectoryInUseError, NotEnoughSpaceError, CorruptRecordError, NewerFormatError,
-        WrongIdentityError, SealedLogError if a segment is sealed with another key, and StorageError
-        if the directory cannot be used at all.
+        WrongIdentityError, SealedLogError if a segment is encrypted with an unknown key, and
+        StorageError if the directory cannot be used at all.
         """
         if reserve_bytes < 2 * segment_bytes:
             raise StorageError(
@@ -219,7 +228,7 @@ class LogStore(StoredEntries):
         return store
 
     def _take(self, opened: OpenLog) -> None:
-        """Show what was opened."""
+        """Initialize this store from the result of opening the log."""
         self.keys, self.torn_tail = opened.keys, opened.torn_tail
         self.problems += opened.problems
         self._appender = opened.appender
@@ -230,7 +239,9 @@ class LogStore(StoredEntries):
         self._set_segments(tuple(opened.segments))
 
     def close(self) -> None:
-        """Mark everything as durable and close the log; may be called twice. Blocks."""
+        """Mark the whole log as durable and close it. This call blocks; calling it again is
+        harmless.
+        """
         try:
             if self._failed is None and self._appender is not None:
                 self.note_idle()
@@ -238,7 +249,7 @@ class LogStore(StoredEntries):
             self.abandon()
 
     def abandon(self) -> None:
-        """Close files and lock without writing anything."""
+        """Close the files and release the lock without writing anything."""
         if self._appender is not None:
             self._appender.close()
             self._appender = None
@@ -282,9 +293,10 @@ class LogStore(StoredEntries):
         self._unpublished = (write, change)
 
     def write_steady(self, entry: Entry, hard_state: HardState) -> None:
-        """Like `write` for one entry, with the same bytes and errors but few calls. Blocks.
+        """Write and sync one entry on the steady path, with fewer calls than `write`.
 
-        Falls back to `write` by itself if anything is unusual. `publish_steady` must follow.
+        The bytes written and the errors are those of `write`, to which this method falls back in
+        any unusual case. This call blocks, and `publish_steady` must follow.
         """
         assert self._unpublished is None and self._steady is None, "publish the write before"
         appender = self._appender
@@ -299,11 +311,11 @@ class LogStore(StoredEntries):
             self.write(LogWrite(entries=(entry,), hard_state=hard_state))
 
     def note_idle(self) -> bool:
-        """Mark the whole log as durable, after a second without writes. Blocks.
+        """Record on disk that the whole log is durable. Call this after a second without writes.
 
         The mark helps to recognize later damage to the newest records. Returns False if there was
         nothing to mark. A damaged active segment is closed first, so that it can be repaired and no
-        vote depends on it.
+        vote depends on it. This call blocks.
         """
         appender = self._usable()
         try:
@@ -316,10 +328,10 @@ class LogStore(StoredEntries):
             raise self._fail("syncing the log", error) from error
 
     def truncate_before(self, index: int) -> None:
-        """Drop all entries below `index`; whole segments are removed from disk. Blocks.
+        """Drop all entries below `index`, and delete the segments that contain only such entries.
 
-        The caller has made durable, in the database, everything that followed from those entries.
-        Readers see the new start at once. Raises NoRoomError like `write`.
+        The caller must have made the results of applying those entries durable in the database.
+        Readers see the new start at once. This call blocks, and raises NoRoomError like `write`.
         """
         assert self._unpublished is None and self._steady is None, "publish the write before"
         assert index <= self._last_index + 1, (index, self._last_index)
@@ -363,13 +375,16 @@ class LogStore(StoredEntries):
         return LogStart(index=known.index, term=known.term, conf_index=index, conf_state=state)
 
     def _remove_obsolete(self) -> None:
-        """Remove the files that nothing refers to any more. After a crash, opening does it."""
+        """Delete the files of segments that have left the log. After a crash, opening the log
+        deletes them.
+        """
         removed = False
         while self._obsolete:
             segment = self._obsolete.popleft()
             with ExitStack() as holding:
-                # Unlinking a closed segment would free it at once, and writes would wait 0.1 s.
-                with suppress(OSError):  # no descriptor is left
+                # Hold the file open while unlinking it. Otherwise its space would be freed at once,
+                # which stalls writes for 0.1 s.
+                with suppress(OSError):  # The process may be out of file descriptors.
                     holding.callback(self._files.close_removed, self._files.open(segment.path))
                 with self._naming:
                     self._files.unlink(segment.path)
@@ -386,9 +401,10 @@ class LogStore(StoredEntries):
         return self.reserve_bytes - taken - 2 * self._segment_bytes
 
     def lend_room(self, size: int, *, to: str = "copy") -> None:
-        """Leave this much of the reserve to one task's files. Any thread; blocks unless it is 0.
+        """Set aside `size` bytes of the reserve for the temporary files of the task named `to`.
 
-        Packing and the space for the next segment give way to them, but writes do not.
+        Packing and the preallocation of the next segment yield to these files, but writes do not.
+        This method is thread-safe, and blocks unless `size` is 0.
         """
         with self._lock:
             self._loans[to] = size
@@ -396,10 +412,10 @@ class LogStore(StoredEntries):
         if size and self.spare_bytes < self.packing_bytes and (appender := self._appender):
             appender.release_next()
 
-    # On the loop
+    # Methods that run on the event loop
 
     def publish(self, write: LogWrite) -> None:
-        """Show a write that `write` has made durable to the readers."""
+        """Make the result of a completed `write` visible to readers."""
         assert self._unpublished is not None and self._unpublished[0] is write, "not written"
         change, self._unpublished = self._unpublished[1], None
         if write.snapshot is not None:
@@ -411,12 +427,13 @@ class LogStore(StoredEntries):
             if write.snapshot is not None:
                 self._checked.clear()
             if write.entries:
-                # Also for replaced entries: the new ones were written by this process, too.
+                # This process wrote the entries, including any replacements, so they need no
+                # verification.
                 indexes = [entry.index for entry in write.entries]
                 self._checked.add(min(indexes), max(indexes) + 1)
 
     def publish_steady(self, entry: Entry, hard_state: HardState) -> None:
-        """Show what `write_steady` has made durable to the readers."""
+        """Make the result of a completed `write_steady` visible to readers."""
         if self._steady is None:
             assert self._unpublished is not None, "not written"
             self.publish(self._unpublished[0])
@@ -449,13 +466,14 @@ class LogStore(StoredEntries):
         self._obsolete.extend(change.obsolete)
 
     def note_applied(self, index: int) -> None:
-        """Entries up to this one are applied, so fewer of them need to stay in memory."""
+        """Let the cache evict old entries up to `index`, which have been applied."""
         self._cache.trim(index)
 
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
-        """Note the configuration as of an applied index, unless a newer one is known.
+        """Record the Raft configuration as of an applied index, unless a newer configuration is
+        known.
 
-        It is written to disk with the next write.
+        The configuration is written to disk with the next write.
         """
         if index >= self._conf[0]:
             self._conf = (index, conf_state)
@@ -466,7 +484,7 @@ class LogStore(StoredEntries):
 
     @property
     def conf_index(self) -> int:
-        """The index of the known configuration."""
+        """The log index as of which the newest known Raft configuration applies."""
         return self._conf[0]
 
     @property
@@ -475,10 +493,11 @@ class LogStore(StoredEntries):
         return self._closed_bytes + self._active_bytes
 
     def has_room(self, pending_bytes: int) -> bool:
-        """Whether the log has space for more than what is being written.
+        """Return whether the reserve has space for more entries after `pending_bytes` being
+        written.
 
-        Disk space decides: a segment takes all of its space from the beginning. MARGIN_BYTES_MAX,
-        or half a segment, stays free.
+        Space is counted in whole segments, because a segment is allocated in full when it begins.
+        MARGIN_BYTES_MAX, or half a segment if that is less, stays free.
         """
         if self.is_out_of_room:
             return False
@@ -496,12 +515,14 @@ class LogStore(StoredEntries):
 
     @property
     def spare_bytes(self) -> int:
-        """What the reserve has left besides the index, the segments, and the next segment."""
+        """The bytes of the reserve that are left after the database, the segments and the next
+        segment.
+        """
         return self._spare_beside(self._closed_bytes)
 
     @property
     def directory(self) -> Path:
-        """Where the segments are."""
+        """The directory that contains the segment files."""
         return self._directory
 
     @property
@@ -511,26 +532,34 @@ class LogStore(StoredEntries):
 
     @property
     def at_rest(self) -> AtRest:
-        """The form of new entries."""
+        """The compression and encryption settings for new entries."""
         return self._at_rest
 
     def form(self) -> AtRest:
-        """The form of entries that can be added to the last segment."""
+        """Return the compression and encryption settings with which the last segment can be
+        continued.
+        """
         header = self._segments[-1].header
         key = next((key for key in self.keys if key.key_id == header.key_id), None)
         return AtRest(level=int(header.transforms and key is None), key=key)
 
     def seal_note(self, data: bytes) -> bytes:
-        """Seal derived data for the database if any entries are sealed. Any thread."""
+        """Encode a span's note for the database, encrypted if any entries are. This is
+        thread-safe.
+        """
         key_id = self._at_rest.key_id or next((key.key_id for key in self.keys), "")
         return seal_note(data, self.keys, key_id)
 
     def open_note(self, stored: bytes) -> bytes | None:
-        """The data that `seal_note` was given; None if it cannot be opened. Any thread."""
+        """Decode the result of `seal_note`, or return None if it cannot be decrypted. This is
+        thread-safe.
+        """
         return open_note(stored, self.keys)
 
     def at_rest_status(self) -> AtRestStatus:
-        """How entries are stored here; never blocks."""
+        """Report the compression and encryption settings and statistics of this log, without
+        blocking.
+        """
         packer = self._appender.packer if self._appender is not None else None
         headers = [segment.header for segment in self._segments]
         return AtRestStatus(
@@ -554,10 +583,12 @@ class LogStore(StoredEntries):
         """How long the last sync took."""
         return self._appender.last_sync_seconds if self._appender is not None else 0.0
 
-    # The core's Storage
+    # The Raft core's `Storage` interface
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The durable hard state, and the newest configuration known; see `conf_index`."""
+        """Return the durable hard state and the newest known configuration, which is as of
+        `conf_index`.
+        """
         return self._hard_state, self._conf[1]
 
     def snapshot(self) -> Snapshot:

@@ -1,8 +1,8 @@
-"""The keys with which parts of a node's log may be sealed.
+"""Finds the keys with which parts of a node's log may be encrypted.
 
-Searches the configuration or the file given to a tool, otherwise the directory itself. Missing keys
-are reported where they are needed: by `LogStore.open`, and by `KeyDistribution` for passwords.
-Must not know what is sealed.
+The keys come from the configuration or from the file given to a tool, and otherwise from the data
+directory. A missing key is reported where it is needed: by `LogStore.open`, and by
+`KeyDistribution` for passwords. This module must not depend on what is encrypted.
 """
 
 from pathlib import Path
@@ -15,7 +15,11 @@ __all__ = ["log_keys", "log_keys_of_file"]
 
 
 def log_keys(data_dir: Path, configured: ClusterSecret | None) -> Keyring:
-    """The keys for the log in a data directory. Blocks."""
+    """Derive the log's encryption keys from the configured secret, or else from the data
+    directory's.
+
+    The keyring is empty if there is no usable secret. This call blocks.
+    """
     try:
         secret = configured or ClusterSecret.load(data_dir / KEY_FILE)
     except SecretError:
@@ -24,5 +28,8 @@ def log_keys(data_dir: Path, configured: ClusterSecret | None) -> Keyring:
 
 
 def log_keys_of_file(data_dir: Path, key_file: Path | None) -> Keyring:
-    """The keys for a tool that may have been given a key file; SecretError if it is invalid."""
+    """Derive the log's encryption keys from `key_file`, or from the data directory if it is None.
+
+    Raises SecretError if `key_file` is invalid.
+    """
     return log_keys(data_dir, ClusterSecret.load(key_file) if key_file is not None else None)

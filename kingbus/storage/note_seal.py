@@ -1,4 +1,4 @@
-"""Seals what is noted about a sealed log outside its segments, such as the names of tables.
+"""Encrypts (seals) the database's notes about an encrypted log, such as the names of tables.
 
 key id  8   of the cluster key; zeros if the rest is not sealed
 nonce   12  if it is sealed
@@ -15,11 +15,13 @@ from kingbus.storage.at_rest import Keyring
 
 _CLEAR: Final = bytes(8)
 _SALT: Final = b"notes"
-"""Takes the place of a segment's id, so notes have a key of their own."""
+"""The salt that takes the place of a segment id in key derivation, so that notes have their own
+key.
+"""
 
 
 def seal_note(data: bytes, keys: Keyring, key_id: str) -> bytes:
-    """The stored form of a note. Without `key_id` it is not sealed."""
+    """Encode a note for storage, encrypted with the key `key_id` unless that id is empty."""
     if not key_id:
         return _CLEAR + data
     nonce = os.urandom(NONCE_BYTES)
@@ -27,7 +29,7 @@ def seal_note(data: bytes, keys: Keyring, key_id: str) -> bytes:
 
 
 def open_note(stored: bytes, keys: Keyring) -> bytes | None:
-    """The data of a note; None if its key is gone or it was changed."""
+    """Decode a stored note, or return None if its key is unknown or the note was modified."""
     key, rest = stored[: len(_CLEAR)], stored[len(_CLEAR) :]
     if key == _CLEAR:
         return rest

@@ -1,8 +1,8 @@
-"""Opens the log of a directory, to continue it or to read it.
+"""Opens the log in a directory, for writing or for reading only.
 
-Reads the headers of all segments, and all of the last one. What follows its last good record is cut
-off, unless a mark there says that it had been durable: then data was lost, and the log does not
-open.
+Opening reads the headers of all segments and every record of the last segment. Bytes after the last
+valid record are cut off, unless a sync mark says that they had been durable. In that case data was
+lost, and the log does not open.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -37,10 +37,10 @@ from kingbus.storage.segment import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenLog:
-    """What the log contained when it was opened.
+    """The state of a log as it was found on opening.
 
-    `keys` are those that its segments need. `torn_tail` describes what was cut off, and `problems`
-    should be logged. A log that is only read has no `appender`.
+    `keys` are the encryption keys that its segments need. `torn_tail` describes the bytes that were
+    cut off, and `problems` should be logged. A log that was opened for reading has no `appender`.
     """
 
     segments: Sequence[Segment]
@@ -55,9 +55,9 @@ class OpenLog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Opening:
-    """Opens the log of one directory to continue it, or creates it; see `LogStore.open`.
+    """Opens the log in a directory for writing, or creates it; see `LogStore.open`.
 
-    `may_preallocate` and `load_index` are for the appender.
+    `may_preallocate` and `load_index` are passed to the `Appender`.
     """
 
     files: FileSystem
@@ -73,11 +73,11 @@ class Opening:
     load_index: Callable[[Segment], SegmentIndex]
 
     def run(self) -> OpenLog:
-        """The directory is locked. Blocks."""
+        """Open or create the log. The caller must hold the directory's lock. This call blocks."""
         files, directory = self.files, self.directory
         names = files.names(directory)
         for name in (NEXT_NAME, REPAIR_NAME, PACKING_NAME):
-            if name in names:  # it may contain part of a segment that never got its name
+            if name in names:  # An interrupted run may have left an incomplete segment.
                 files.unlink(directory / name)
         problems = self._check_space()
         found = find_log(files, directory)
@@ -137,9 +137,9 @@ class Opening:
         fd = files.open(active.path, write=True)
         try:
             torn_tail = check_tail(files, fd, active, replay)
-            # What was read is now part of the log, so it has to be durable.
+            # The records that the scan accepted are now part of the log, so they must be durable.
             write_again(files, fd, active, replay)
-            # Nothing that was written earlier may remain after the end.
+            # Cut off any old bytes after the last valid record.
             files.truncate(fd, replay.end)
             try:
                 files.allocate(fd, max(self.segment_bytes, replay.end))
@@ -175,7 +175,7 @@ class Opening:
             )
             if not held:
                 raise NotEnoughSpaceError(problem)
-            # What is stored can be served; everything else can wait.
+            # Open the log anyway, so that the node can serve the stored entries.
             return [Problem(code=OTHER, text=problem, action="free space, and restart the member")]
         if held + free < self.reserve_bytes:
             problem = (
@@ -188,9 +188,9 @@ class Opening:
 
 
 def read_log(files: FileSystem, directory: Path, keys: Keyring) -> OpenLog:
-    """The log of a stopped node. Changes nothing, and blocks.
+    """Open the log of a stopped node for reading, without changing any file.
 
-    Raises StorageError if there is none, and otherwise as `LogStore.open`.
+    This call blocks. Raises StorageError if there is no log, and the errors of `LogStore.open`.
     """
     found = find_log(files, directory)
     if found is None:
@@ -215,7 +215,10 @@ def read_log(files: FileSystem, directory: Path, keys: Keyring) -> OpenLog:
 def needed_keys(
     keys: Keyring, segments: Iterable[Segment], more: dict[str, Path] | None = None
 ) -> Keyring:
-    """The keys of these segments, and `more` by their ids; SealedLogError if one is missing."""
+    """Return a keyring with only the keys that `segments` need and the key ids in `more`.
+
+    Raises SealedLogError if one of these keys is missing.
+    """
     needed = dict(more or {})
     for segment in segments:
         needed.setdefault(segment.header.key_id, segment.path)

@@ -22,17 +22,22 @@ from kingbus.storage.segment import SegmentHeader, SegmentIndex, pack_footer
 __all__ = ["BLOCK_BYTES", "PackedWriter"]
 
 BLOCK_BYTES: Final = 256 << 10
-"""Of the entries' data. Larger blocks hardly compress better, and one entry costs a whole block."""
+"""The target amount of entry data in one block. Larger blocks hardly compress better, and reading
+one entry means reading its whole block.
+"""
 BLOCK_ENTRIES_MAX: Final = 1024
 SYNC_BYTES: Final = 2 << 20
-"""The disk gets this much at a time, so that the sync of a commit never waits behind more."""
+"""The packed file is synced after this many bytes, so that a commit's sync never waits behind more
+data.
+"""
 
 
 class PackedWriter:
-    """Writes to `fd`, which the caller closes. All methods block, and raise OSError.
+    """Writes a packed segment to `fd`, which the caller closes. All methods block, and raise
+    OSError.
 
-    `header` says whether blocks are sealed, and `keys` has that key. `level` is that of zstd for
-    the tails, 0 for none.
+    `header` says whether blocks are encrypted, and `keys` contains that key. `level` is the zstd
+    level for the entries' tails, or 0 for no compression.
     """
 
     def __init__(
@@ -61,7 +66,9 @@ class PackedWriter:
         self.size = write_all(files, fd, [head], 0)
 
     def add(self, entries: Iterable[Entry]) -> None:
-        """Add the next entries."""
+        """Append entries, and write a block whenever the block is full or the term or type
+        changes.
+        """
         waiting = self._waiting
         for entry in entries:
             self._waiting_bytes += len(entry.data)
@@ -76,12 +83,12 @@ class PackedWriter:
             waiting.append(entry)
 
     def copy(self, place: BlockPlace, body: bytes, flags: int) -> None:
-        """Add the next entries as a block of a file with the same header."""
+        """Append an already encoded block, taken from a file with the same segment header."""
         self._flush()
         self._put(place, body, flags)
 
     def finish(self) -> None:
-        """Write the index, and make the file durable."""
+        """Write the last block and the segment's index, and sync the file."""
         self._flush()
         footer = pack_footer(self.index, self.size, self._previous)
         self.size = write_all(self._files, self._fd, [footer], self.size)
@@ -95,7 +102,8 @@ class PackedWriter:
         place, body, flags = pack_block(
             entries, self._head_bytes, level=self._level, cipher=cipher, nonce=nonce
         )
-        # The block will be the only copy on this disk, and its checksum is taken of the result.
+        # Decode the block again before writing it. It will be the only copy of these entries on
+        # this disk, and its checksum would not reveal a fault in encoding.
         try:
             block = open_block(body, flags, cipher, place)
             found = list(block.data(place.first, place.first + place.count))

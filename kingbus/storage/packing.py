@@ -1,9 +1,9 @@
-"""Rewrites closed segments of small entries as packed ones, in small steps.
+"""Rewrites closed segments of small entries as packed segments, in small steps.
 
-Owns which segment is next, and whether there is room for its second copy. The copy is written under
-a name of its own, made durable, and renamed over the segment: after a crash the name has one whole
-form or the other. Packing only saves space, so it gives way to everything else, and nothing that
-goes wrong here harms the log. Must not know clocks: the caller rests between the steps.
+This module chooses the next segment and checks that there is space for a copy of it. The copy is
+written under a temporary name, synced, and renamed over the segment, so after a crash the segment
+is complete in either form. Packing only saves space, so it yields to all other work, and no failure
+here harms the log. This module must not depend on clocks: the caller pauses between steps.
 """
 
 from contextlib import suppress
@@ -21,17 +21,25 @@ from kingbus.storage.segment import NEXT_NAME, PACKING_NAME, Segment, SegmentHea
 __all__ = ["Packing"]
 
 ENTRY_BYTES_MAX: Final = 4 << 10
-"""Packing saves about 280 bytes of each entry. With larger entries on average, that is less than a
-sixteenth, and they are better sent with `sendfile`."""
+"""A segment is packed only if its entries average at most this size. Packing saves about 280 bytes
+per entry, which is less than a sixteenth of larger entries, and those are better sent with
+`sendfile`.
+"""
 COMPRESSED_ENTRY_BYTES_MAX: Final = 16 << 10
-"""The same where tails are compressed: a block shrinks much more than its entries one by one."""
+"""Replaces ENTRY_BYTES_MAX if compression is on, because a block compresses much better than its
+entries do one by one.
+"""
 SPARE_PART: Final = 4
-"""The disk keeps room for the log's next segment, and this part of one besides."""
+"""Packing leaves 1.25 segments of disk space free, so that the log can still start its next
+segment. This number is the divisor for the extra quarter.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Copy:
-    """The packed form of `segment` up to entry `at`; it is complete at `stop`."""
+    """A packed copy of `segment` in progress. `at` is the next entry to add, and the copy ends
+    before `stop`.
+    """
 
     segment: Segment
     header: SegmentHeader
@@ -41,7 +49,9 @@ class _Copy:
 
 
 class Packing:
-    """Packs the segments of one log. One thread at a time, beside the log's writer and readers."""
+    """Packs the closed segments of one log while it is written and read. Use one thread at a
+    time.
+    """
 
     def __init__(
         self, store: LogStore, head_bytes: HeadBytes, *, block_bytes: int = BLOCK_BYTES
@@ -56,14 +66,17 @@ class Packing:
         self._refused: set[int] = set()
 
     def has_work(self, applied: int) -> bool:
-        """Whether a segment is being packed or waits for it. Never blocks."""
+        """Return whether a segment is being packed or is ready to be packed. This call never
+        blocks.
+        """
         return self._copy is not None or self._next(applied) is not None
 
     def step(self, applied: int) -> bool:
-        """Pack at most 128 entries; False if nothing can be done now. Blocks.
+        """Pack at most 128 more entries. Returns False if no progress is possible now.
 
-        Only segments whose entries are all at or below `applied` are packed. Raises StorageError if
-        one cannot be read or written; that one is tried again only after a repair.
+        Only segments whose entries are all at or below `applied` are packed. This call blocks.
+        Raises StorageError if a segment cannot be read or written; that segment is only tried again
+        after a repair.
         """
         found = (self._copy.segment, self._copy.stop) if self._copy else self._next(applied)
         if found is None:
@@ -90,14 +103,18 @@ class Packing:
         """Remove the incomplete copy, if there is one. Blocks."""
         fd, self._fd, self._copy = self._fd, None, None
         if fd is not None:
-            with suppress(OSError):  # the next opening of the log removes it
+            with suppress(OSError):  # The next start removes a leftover file.
                 self._files.unlink(self._path)
             with suppress(OSError):
                 self._files.close_removed(fd)
         self._store.packing_bytes = 0
 
     def _next(self, applied: int) -> tuple[Segment, int] | None:
-        """The newest first: it stays longest, and is still in the page cache."""
+        """Choose the next segment to pack, and return it with the first index after it.
+
+        The newest segment comes first, because it stays in the log longest and is still in the page
+        cache.
+        """
         store = self._store
         limit = COMPRESSED_ENTRY_BYTES_MAX if store.at_rest.level else ENTRY_BYTES_MAX
         last = min(applied, store.initial_state()[0].commit)
@@ -132,7 +149,7 @@ class Packing:
             segment.file_bytes
         ):
             return False
-        # What was sealed stays sealed, also if new entries no longer are.
+        # An encrypted segment stays encrypted, even if encryption is now off for new entries.
         key_id, level = store.at_rest.key_id or segment.header.key_id, store.at_rest.level
         header = replace(
             segment.header, packed=True, key_id=key_id, transforms=bool(level or key_id)
@@ -161,7 +178,8 @@ class Packing:
         if copy.segment.first_index < store.first_index():
             raise CompactedError
         if room < 2 * self._block_bytes:
-            # A full reserve has as much room as the active segment has filled, so more will come.
+            # Pause instead of discarding the copy. In a full reserve, the spare space grows as the
+            # active segment fills, so more space will become available.
             return False
         if copy.at < copy.stop:
             entries = store.read_run(copy.at, copy.stop)
@@ -170,7 +188,7 @@ class Packing:
             store.packing_bytes = writer.size + self._block_bytes
             return True
         writer.finish()
-        if writer.size >= copy.segment.file_bytes:  # compression was turned off since
+        if writer.size >= copy.segment.file_bytes:  # No gain: compression is now off.
             self._refused.add(copy.segment.sequence)
         elif store.replace_segment(
             copy.segment, self._path, header=copy.header, index=writer.index, stop=copy.stop

@@ -1,4 +1,4 @@
-"""The form of one record: a header of 36 bytes and a body.
+"""The format of one record in a segment: a header of 36 bytes and a body.
 
     crc       u32  CRC32 of the 32 bytes that follow it
     previous  u32  crc of the record before it in this file (of the segment's header for the first)
@@ -15,7 +15,7 @@ known checksum of the body need not be computed again. `previous` chains the rec
 record that remained in the file after a newer one does not fit, and ends a scan. A header of zeros,
 as in preallocated room, is not a record.
 
-Must not know files.
+This module must not depend on files.
 """
 
 import struct
@@ -51,8 +51,9 @@ _CRC = struct.Struct("<I")
 _CHECKED = struct.Struct("<IIIBBHQQ")
 
 BODY_BYTES_MAX = 64 << 20
-"""A body is an entry's data: 16 MiB of packets and their description. The rest is a margin, so that
-a greater length means damage."""
+"""The maximum length of a record's body; a greater length means damage. An entry holds up to 16 MiB
+of packets and their metadata, and the rest is a margin.
+"""
 
 ENTRY_TYPES = tuple(EntryType)
 """Entry types by their numbers: 0, 1 and 2."""
@@ -80,14 +81,14 @@ def pack_header(
     term: int,
     flags: int = 0,
 ) -> tuple[bytes, int]:
-    """The bytes of the header, and its crc, which the next record contains."""
+    """Encode a record's header, and return it with its CRC, to which the next record is chained."""
     checked = _CHECKED.pack(previous, body_crc, length, kind, entry_type, flags, index, term)
     crc = crc32(checked)
     return _CRC.pack(crc) + checked, crc
 
 
 def pack_record(kind: RecordKind, body: bytes, previous: int) -> tuple[bytes, int]:
-    """A whole record that is not an entry, and its crc."""
+    """Encode a complete record that is not an entry, and return it with its header's CRC."""
     header, crc = pack_header(
         previous=previous,
         body_crc=crc32(body),
@@ -104,7 +105,7 @@ HARD_STATE_BODY = struct.Struct("<QQQ")
 
 
 def pack_hard_state(state: HardState) -> bytes:
-    """The body of a HARD_STATE record."""
+    """Encode a hard state as the body of a HARD_STATE record."""
     return HARD_STATE_BODY.pack(state.term, state.vote, state.commit)
 
 
@@ -113,9 +114,9 @@ _LOG_START = struct.Struct("<QQQ")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogStart:
-    """Where the log begins, and the newest known configuration.
+    """Where the log begins, and the newest known Raft configuration.
 
-    `index` and `term` are those of the entry just before the first one held. `conf_state` is as of
+    `index` and `term` describe the entry just before the first stored entry. `conf_state` is as of
     `conf_index`, which may be below or above `index`.
     """
 
@@ -125,13 +126,15 @@ class LogStart:
     conf_state: ConfState = field(default_factory=ConfState)
 
     def pack(self) -> bytes:
-        """The body of a LOG_START record."""
+        """Encode the log start as the body of a LOG_START record."""
         fixed = _LOG_START.pack(self.index, self.term, self.conf_index)
         return fixed + conf_state_to_pb(self.conf_state).SerializeToString(deterministic=True)
 
     @classmethod
     def unpack(cls, body: bytes) -> "LogStart":
-        """The log start in this body; struct.error or protobuf's DecodeError if it is not valid."""
+        """Decode a LOG_START record's body. Raises struct.error or protobuf's DecodeError if it is
+        invalid.
+        """
         index, term, conf_index = _LOG_START.unpack_from(body)
         message = raft_pb2.ConfState.FromString(body[_LOG_START.size :])
         return cls(
@@ -144,10 +147,10 @@ MARK_BODY = struct.Struct("<16sQQ")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SyncedMark:
-    """Says that this file was durable up to offset `synced` when the mark was written.
+    """A sync mark: a record that says that its segment was durable up to the offset `synced`.
 
-    It contains the random id of its file and its own offset, so that it can be found and trusted
-    even after damage that breaks the chain.
+    The mark contains the segment's random id and the mark's own offset, so that it can be found and
+    trusted even after damage that breaks the chain of checksums.
     """
 
     segment_id: bytes
@@ -155,12 +158,12 @@ class SyncedMark:
     synced: int
 
     def pack(self) -> bytes:
-        """The body of a SYNCED record."""
+        """Encode the mark as the body of a SYNCED record."""
         return MARK_BODY.pack(self.segment_id, self.position, self.synced)
 
     @classmethod
     def unpack(cls, body: bytes) -> "SyncedMark":
-        """The mark in this body; struct.error if the length is wrong."""
+        """Decode a SYNCED record's body. Raises struct.error if its length is wrong."""
         segment_id, position, synced = MARK_BODY.unpack(body)
         return cls(segment_id=segment_id, position=position, synced=synced)
 
@@ -188,10 +191,11 @@ def pack_around(
     previous: int,
     state: HardState | None,
 ) -> tuple[bytes, bytes, int]:
-    """What a write of one entry has before and after the stored body, and its last record's crc.
+    """Encode the records that surround one entry's body in a write on the steady path.
 
-    Before it are a mark and the entry's header, after it is the hard state, if any. These are the
-    bytes of `pack_record` and `pack_header`, made with half the calls.
+    Returns the bytes before the body (a sync mark and the entry's header), the bytes after it (the
+    hard state, if any), and the last record's CRC. `pack_record` and `pack_header` give the same
+    bytes, with twice as many calls.
     """
     mark = MARK_BODY.pack(segment_id, position, synced)
     of_mark = _CHECKED.pack(previous, crc32(mark), MARK_BODY.size, MARK_KIND, 0, 0, 0, 0)
@@ -210,7 +214,7 @@ def pack_around(
 
 
 def conf_state_to_pb(state: ConfState) -> raft_pb2.ConfState:
-    """A configuration in the form of peers and records."""
+    """Convert a Raft configuration to the protobuf message that is sent to peers and stored."""
     return raft_pb2.ConfState(
         voters=state.voters,
         learners=state.learners,
@@ -221,7 +225,7 @@ def conf_state_to_pb(state: ConfState) -> raft_pb2.ConfState:
 
 
 def conf_state_from_pb(message: raft_pb2.ConfState) -> ConfState:
-    """The configuration in this message."""
+    """Convert a protobuf message to a Raft configuration."""
     return ConfState(
         voters=tuple(message.voters),
         learners=tuple(message.learners),
@@ -232,7 +236,7 @@ def conf_state_from_pb(message: raft_pb2.ConfState) -> ConfState:
 
 
 def snapshot_to_pb(snapshot: Snapshot) -> raft_pb2.Snapshot:
-    """A snapshot in the form of peers and records."""
+    """Convert a snapshot to the protobuf message that is sent to peers and stored."""
     return raft_pb2.Snapshot(
         index=snapshot.index,
         term=snapshot.term,
@@ -243,7 +247,7 @@ def snapshot_to_pb(snapshot: Snapshot) -> raft_pb2.Snapshot:
 
 
 def snapshot_from_pb(message: raft_pb2.Snapshot) -> Snapshot:
-    """The snapshot in this message."""
+    """Convert a protobuf message to a snapshot."""
     return Snapshot(
         index=message.index,
         term=message.term,

@@ -1,12 +1,12 @@
-"""Repairs damaged parts of a log, with entries from a peer.
+"""Repairs damaged parts of a log with entries from a peer.
 
-A record is restored in place if the chain proves that it is, byte for byte, what was there: the
-header of the next record contains its checksum. For the last segment, the only one with votes, that
-is the only way. In a closed segment only the entries matter. If the proof is lost too, it is
-written again in the same form, with the entries or blocks that still verify and the others from the
-peer, and replaces the old one when it gets its name. The index at a segment's end follows from the
-log and needs no peer. Anything else is refused, naming the place. Must not know how to reach a
-peer.
+A record is restored in place if the chain of checksums proves that the rebuilt record equals the
+original byte for byte: the next record's header contains its checksum. The last segment, the only
+segment whose votes count, can only be repaired in that way. In a closed segment only the entries
+matter. If the proof is lost too, a closed segment is rewritten in the same format, from the entries
+or blocks that still verify and the peer's entries, and the new file is renamed over the old file.
+The index at a segment's end is rebuilt without a peer. Any other damage is refused with an error
+that names its location. This module must not depend on how a peer is reached.
 """
 
 from collections.abc import Callable, Iterator
@@ -61,18 +61,22 @@ __all__ = ["CannotRepairError", "Repaired", "SegmentRepair", "repair_log"]
 FILLER_BYTES_MAX = 32 << 20
 FETCH_ENTRIES = 256
 COMMITS_TRIED_MAX = 1 << 12
-"""The hard state is found by trying values. With more attempts, one could match by chance."""
+"""The maximum number of commit indexes that are tried to rebuild a damaged hard state. With more
+attempts, a wrong value could match the checksum by chance.
+"""
 
 
 class CannotRepairError(CorruptRecordError):
-    """The original data cannot be proven from what is left."""
+    """Damage cannot be repaired, because no rebuilt record can be proven to equal the original."""
 
     hint = f"check the disk, and try another member's copy; then {REPLACE_MEMBER}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Repaired:
-    """One thing that was repaired; `entries` came from the peer."""
+    """One completed repair of the file `path`. `entries` is the number of entries taken from the
+    peer.
+    """
 
     path: Path
     what: str
@@ -87,12 +91,14 @@ def repair_log(
     keys: Keyring | None = None,
     head_bytes: HeadBytes = len,
 ) -> Iterator[Repaired]:
-    """Repair what can be repaired, and report each repair once it is durable. Blocks.
+    """Repair the log of a stopped node, and yield each repair once it is durable.
 
-    Each step may be interrupted, and everything may be repeated. Raises DirectoryInUseError,
-    CannotRepairError, CorruptRecordError if the head of a segment is lost or a segment is
-    missing, and what `fetch` raises. New blocks of a packed segment are split by `head_bytes`;
-    SealedLogError if data has to be sealed with a key that is not among `keys`.
+    This call blocks. It is safe to interrupt at any step and to repeat. `head_bytes` splits the
+    entries of new blocks in a packed segment.
+
+    Raises DirectoryInUseError, CannotRepairError, CorruptRecordError if a segment or its head is
+    lost, SealedLogError if data must be encrypted with a key that is not in `keys`, and the errors
+    of `fetch`.
     """
     source = RepairSource(fetch=fetch, keys=keys or Keyring(), head_bytes=head_bytes)
     files = files or LocalFileSystem()
@@ -150,10 +156,10 @@ def _repair_closed(
 
 
 class SegmentRepair:
-    """The repair of a closed segment: `in_place`, and `rewrite` if that is not enough.
+    """Repairs one closed segment: call `in_place`, and then `rewrite` if damage remains.
 
-    Both block, and raise OSError and what the source raises. `fault` is the last damage found in
-    the records, and `done` the last repair.
+    Both methods block, and raise OSError and the errors of `source`. `fault` is the last damage
+    found in the records, and `done` is the last repair.
     """
 
     def __init__(
@@ -179,7 +185,10 @@ class SegmentRepair:
         self.done: Repaired | None = None
 
     def in_place(self, pause: Callable[[], None] = lambda: None) -> bool:
-        """Restore the header, the index and each provable record; True if no damage is left."""
+        """Restore the header, the index and every record whose original bytes can be proven.
+
+        Returns True if no damage is left.
+        """
         files, fd, segment, replay = self._files, self._fd, self._segment, self._replay
         header = segment.header.pack()[0]
         if files.pread(fd, len(header), 0) != header:
@@ -207,7 +216,11 @@ class SegmentRepair:
         return True
 
     def _next_entries(self) -> list[Entry]:
-        """What the record after the last good one holds, unless that was replaced."""
+        """Fetch from the peer the entries that the damaged record should hold.
+
+        The list is empty if the next segment has replaced those entries, or if a block's range is
+        unknown.
+        """
         first = self._replay.index.last_index + 1
         if first >= self._after.first_index:
             return []
@@ -216,14 +229,16 @@ class SegmentRepair:
         return list(self._of_peer(first, self._index.locate(first).stop)) if self._index else []
 
     def rewrite(self, install: Callable[[Path, SegmentIndex], None]) -> None:
-        """Write a durable copy, which `install` gives the segment's name."""
+        """Write and sync a repaired copy of the segment, and call `install` to rename it into
+        place.
+        """
         files, path = self._files, self._segment.path.parent / REPAIR_NAME
         fd = files.open(path, create=True)
         try:
             install(path, self._blocks(fd) if self._segment.header.packed else self._records(fd))
         except BaseException:
             with suppress(FileNotFoundError):
-                files.unlink(path)  # it may be what fills the disk
+                files.unlink(path)  # The incomplete copy may be filling the disk.
             raise
         finally:
             files.close(fd)
@@ -239,7 +254,8 @@ class SegmentRepair:
         header, known = segment.header, self._index or self._replay.index
         if header.key_id:
             source.keys.require(header.key_id, segment.path)
-        # The header does not say whether tails were compressed; sealed ones are read whole anyway.
+        # The header does not say whether the tails were compressed. Compressing them costs little
+        # in an encrypted segment, whose blocks are read whole anyway.
         level = int(header.transforms)
         writer = PackedWriter(
             files, fd, header, keys=source.keys, level=level, head_bytes=source.head_bytes
@@ -261,7 +277,9 @@ class SegmentRepair:
         return writer.index
 
     def _records(self, fd: int) -> SegmentIndex:
-        """Write the entries, with filler up to the length that the next segment gives."""
+        """Write all entries to `fd`, padded to the length that the next segment's header
+        records.
+        """
         files, end = self._files, self._after.previous_end
         header, previous = self._segment.header.pack()
         at, index = write_all(files, fd, [header], 0), SegmentIndex(self._segment.first_index)
@@ -275,7 +293,7 @@ class SegmentRepair:
         for entry, body, flags in self._stored():
             room = end - at - HEADER_BYTES - len(body)
             while entry.index == self._after.first_index - 1 and room >= HEADER_BYTES:
-                # An entry that the next one replaces, as after an election.
+                # Pad with a dummy entry that the real entry then replaces, as after an election.
                 size = room if room <= FILLER_BYTES_MAX else FILLER_BYTES_MAX // 2
                 put(Entry(entry.term, entry.index), bytes(size - HEADER_BYTES), 0)
                 room -= size
@@ -287,7 +305,9 @@ class SegmentRepair:
         return index
 
     def _stored(self) -> Iterator[tuple[Entry, bytes, int]]:
-        """Each entry with its record's body and flags; the peer's fill the gaps."""
+        """Yield each entry of the segment with its record's body and flags, fetching lost entries
+        from the peer.
+        """
         at, stop = self._segment.first_index, self._after.first_index
         for found in _salvaged(self._files, self._fd, self._index):
             if at <= found[0].index < stop:
@@ -304,7 +324,9 @@ class SegmentRepair:
             yield entry, *min(bodies, key=lambda each: len(each[0]))
 
     def _of_peer(self, lo: int, hi: int) -> Iterator[Entry]:
-        """The peer's entries. Empty ones stand in for those that are purged."""
+        """Yield entries `lo` to `hi` - 1 from the peer, with empty placeholders for purged
+        entries.
+        """
         start = self._source.start
         while lo < min(hi, start.index + 1):
             yield Entry(self._index.term(lo) if self._index else start.term, lo)
@@ -340,7 +362,11 @@ def _write_footer(files: FileSystem, fd: int, index: SegmentIndex, end: int, pre
 def _write_durably(
     files: FileSystem, fd: int, data: bytes, at: int, *, is_last: bool = False
 ) -> None:
-    """Write and sync, so that the next attempt does not trust what a failed sync left in memory."""
+    """Write and sync `data` at the offset `at`, truncating the file after it if `is_last` is set.
+
+    If the sync fails, the old bytes are written back, so that the next attempt does not trust data
+    that is only in the page cache.
+    """
     before = files.pread(fd, len(data), at)
     end = write_all(files, fd, [data], at)
     if is_last:
@@ -370,9 +396,12 @@ def _record_header(
 def _salvaged(
     files: FileSystem, fd: int, index: SegmentIndex | None
 ) -> Iterator[tuple[Entry, bytes, int]]:
-    """The entries that verify and have the right term, without data, and their bodies and flags.
+    """Yield the intact entries of a damaged segment, each as an empty `Entry` with its body and
+    flags.
 
-    Without the segment's index it is unknown which of two entries with one number counts.
+    An entry is intact if it verifies and has the term that `index` records. Without `index` nothing
+    is yielded, because it is then unknown which of two entries with the same index is the valid
+    entry.
     """
     if index is None:
         return
@@ -385,7 +414,7 @@ def _salvaged(
         while at + HEADER_BYTES <= end:
             header = files.pread(fd, HEADER_BYTES, at)
             if not _kind_of(header):
-                break  # reading can continue at the next point
+                break  # Continue at the index's next point.
             _, _, body_crc, length, kind, entry_type, flags, found, term = HEADER.unpack(header)
             if length > BODY_BYTES_MAX or kind == RecordKind.INDEX:
                 break
@@ -418,7 +447,7 @@ def _repair_last(files: FileSystem, directory: Path, source: RepairSource) -> It
             except CorruptRecordError:
                 idle = read_idle_mark(files, directory / SYNCED_NAME)
                 if idle is not None and idle.position > segment.sequence:
-                    raise  # there was a later segment, so this is not the last one
+                    raise  # A later segment existed and is missing.
             what, record, taken = _LostRecord(files, fd, segment, replay, source).in_last()
             _write_durably(files, fd, record, replay.end)
         finally:
@@ -427,7 +456,9 @@ def _repair_last(files: FileSystem, directory: Path, source: RepairSource) -> It
 
 
 class _LostRecord:
-    """Finds the record that was after the last good one, and proves it."""
+    """Rebuilds the damaged record after the last valid record, by trying candidates against the
+    checksums.
+    """
 
     def __init__(
         self, files: FileSystem, fd: int, segment: Segment, replay: Replay, source: RepairSource
@@ -455,8 +486,10 @@ class _LostRecord:
         )
 
     def in_closed(self, entries: Callable[[], list[Entry]]) -> tuple[str, bytes, int] | None:
-        """Like `in_last`, for a closed segment's record that may hold `entries`; None if
-        unproven.
+        """Rebuild a record of a closed segment, or return None if no candidate can be proven.
+
+        `entries` returns the entries that the record may hold. The result is like that of
+        `in_last`.
         """
         own = () if self._segment.header.packed else (self._marks(), self._hard_states())
         return self._proven(*own) or self._proven(self._holding(entries()))
@@ -467,12 +500,17 @@ class _LostRecord:
         for what, record, crc, taken in chain(*kinds):
             if self._fits(record, crc):
                 is_there = self._files.pread(self._fd, len(record), self._at) == record
-                # The scan would stop at the same bytes again.
+                # If the file already has these bytes, writing them would not get the scan any
+                # further.
                 return None if is_there else (what, record, taken)
         return None
 
     def _fits(self, record: bytes, crc: int) -> bool:
-        """Whether the next record names this one, or the log ends here according to a mark."""
+        """Return whether a candidate record is proven to be the original.
+
+        The proof is its checksum in the next record's header, its own intact header, or an idle
+        mark that says that the log ends right after it.
+        """
         end = self._at + len(record)
         header = self._files.pread(self._fd, HEADER_BYTES, end)
         if len(header) == HEADER_BYTES:
@@ -517,7 +555,9 @@ class _LostRecord:
             yield "a hard state", record, crc, 0
 
     def _starts(self) -> Iterator[tuple[str, bytes, int, int]]:
-        """Candidates for the start of the log after a purge, from the oldest segment left."""
+        """Yield candidates for a LOG_START record of a purge, which must point into the oldest
+        segment.
+        """
         known, (oldest, stop) = self._replay.log_start, self._oldest()
         last_term = self._replay.index.last_term
         tried = 0
@@ -534,7 +574,9 @@ class _LostRecord:
                 yield "the start of the log", record, crc, 0
 
     def _oldest(self) -> tuple[SegmentHeader, int]:
-        """The header of the oldest segment, and the index before which its entries end."""
+        """Return the oldest segment's header, and the exclusive upper bound for the log's start
+        index.
+        """
         files, directory = self._files, self._segment.path.parent
         names = [name for name in files.names(directory) if sequence_of(name) is not None]
         headers = []
@@ -548,8 +590,8 @@ class _LostRecord:
         return headers[0], stop
 
     def _entries(self) -> Iterator[tuple[str, bytes, int, int]]:
-        # The next entry or, after an election, one that replaced uncommitted entries. The peer does
-        # not know those that were replaced.
+        # The lost record holds the next entry or, after an election, an entry that replaced
+        # uncommitted entries. The peer does not have the replaced entries.
         stop = self._replay.index.last_index + 2
         first = max(self._replay.hard_state.commit + 1, self._segment.first_index)
         first = min(max(first, stop - FETCH_ENTRIES), stop - 1)
@@ -564,7 +606,8 @@ class _LostRecord:
         first, is_block = entries[0], self._segment.header.packed
         kind = RecordKind.BLOCK if is_block else RecordKind.ENTRY
         what = f"the block of entry {first.index}" if is_block else f"entry {first.index}"
-        # The old nonce is safe to use, because only the old bytes pass the proof.
+        # Reusing the old nonce is safe, because a candidate is only written if it equals the old
+        # bytes.
         nonce = self._files.pread(self._fd, NONCE_BYTES, self._at + HEADER_BYTES + LENGTH_BYTES)
         for body, flags in self._source.bodies(self._segment, entries, nonce.ljust(NONCE_BYTES)):
             header, crc = _record_header(kind, first, body, flags, self._previous)
@@ -572,7 +615,7 @@ class _LostRecord:
 
 
 def _kind_of(header: bytes) -> int:
-    """The kind of a record; 0 if its header does not verify."""
+    """Return the `RecordKind` in a record's header, or 0 if the header does not verify."""
     if len(header) < HEADER_BYTES or crc32(header[CRC_BYTES:]) != HEADER.unpack(header)[0]:
         return 0
     return int(HEADER.unpack(header)[4])
@@ -584,7 +627,9 @@ def _ends_here(files: FileSystem, segment: Segment, end: int) -> bool:
 
 
 def _boundaries(files: FileSystem, fd: int, begin: int, end: int) -> list[int]:
-    """The ends of the records from `begin` on, newest first: the offsets that a mark can name."""
+    """List the record boundaries from `begin` to `end`, newest first. A sync mark can only name
+    these offsets.
+    """
     found = []
     at = begin
     while at <= end:

@@ -1,4 +1,4 @@
-"""A peer's entries, in the forms in which a damaged segment may have stored them."""
+"""Fetches a peer's entries and encodes them in each format that a damaged segment may have used."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -10,10 +10,14 @@ from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
 
 Fetch = Callable[[int, int], Sequence[Entry]]
-"""Returns entries lo to hi-1 of a peer, or the first of them. Raises KingbusErrors."""
+"""A function that fetches entries lo to hi-1 from a peer, or a prefix of them. It raises
+KingbusErrors.
+"""
 
 USUAL_LEVELS = (0, 1, 3, 9)
-"""A segment does not record its level of compression, so these are tried as well."""
+"""The zstd levels that a repair tries besides the configured level, because a segment does not
+record its level.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,9 +36,11 @@ class RepairSource:
     def bodies(
         self, segment: Segment, entries: Sequence[Entry], nonce: bytes
     ) -> Iterator[tuple[bytes, int]]:
-        """Bodies and flags of a record with these entries, one for each level of compression.
+        """Yield the candidate body and flags of a record with these entries, for each compression
+        level.
 
-        They share the nonce, so at most one may be written. Raises SealedLogError.
+        The candidates share one nonce, so at most one of them may be written. Raises
+        SealedLogError.
         """
         header, one, cipher = segment.header, entries[0], None
         if header.key_id:

@@ -1,8 +1,8 @@
 """Reads records: scans a whole segment from its start, or reads a run of entries at a known offset.
 
-A scan takes records as long as each one verifies: its checksums, the chain to the one before, and
-the order of indexes and terms. Where it stops is the end of the log, or damage. `examine_tail`
-tells which: if a later "synced up to" mark says that the place had been durable, data was lost.
+A scan accepts records as long as their checksums, their chain to the previous record, and the order
+of indexes and terms are valid. The scan stops at the end of the log or at damage. `examine_tail`
+distinguishes the two: if a later sync mark says that this offset had been durable, data was lost.
 """
 
 import struct
@@ -45,23 +45,27 @@ __all__ = [
 ]
 
 SCAN_BYTES = 1 << 20
-"""One read of a scan: large enough to be fast, small compared with the memory of a node."""
+"""The size of one read during a scan: large enough to be fast, and small compared with a node's
+memory.
+"""
 READ_BYTES = 64 << 10
-"""One read of a reader: the distance between two points of the sparse index."""
+"""The size of one read of entries, which equals the distance between two points of the sparse
+index.
+"""
 _ZEROS = bytes(SCAN_BYTES + SYNCED_BYTES)
 
 
 class Replay:
-    """The content of one segment, up to the first record that does not verify.
+    """Scans the records of one segment, up to the first record that does not verify.
 
-    Call `run()`, or iterate over `steps()`, which yields the offset reached after each block. After
-    that, `index`, `hard_state` and `log_start` are the result of all records; `end` is the offset
-    after the last good record and `previous` its crc. `fault` says why the next record is not good
-    ("" if there are zeros, or the file ends). `closed` says that the segment's index was found, and
-    `synced` up to where its marks say that the file was durable.
+    Call `run()`, or iterate over `steps()`. Afterwards `index`, `hard_state` and `log_start`
+    reflect all valid records. `end` is the offset after the last valid record, and `previous` is
+    its CRC. `fault` says why the next record is invalid, and is "" if zeros follow or the file
+    ends. `closed` says that the segment's index was found, and `synced` is the highest durable
+    offset that a sync mark names.
 
-    Records are judged by the checksums of what is stored. With `keys`, compressed and sealed data
-    is also opened; `unopened` counts the entries whose key is unknown.
+    Records are verified by the checksums of their stored bytes. With `keys`, their data is also
+    decrypted and decompressed; `unopened` counts the entries whose key is unknown.
     """
 
     def __init__(
@@ -81,7 +85,7 @@ class Replay:
         self.index = SegmentIndex(header.first_index)
         self._state = (0, 0, 0)
         self.log_start = LogStart()
-        self.head_end = 0  # after the first hard state, which is the last record of the head
+        self.head_end = 0  # The end of the first hard state, which is the head's last record.
         self.end = header.size
         self.previous = header.crc
         self.fault = ""
@@ -100,7 +104,7 @@ class Replay:
         return HardState(*self._state)
 
     def run(self) -> "Replay":
-        """Do the whole scan; returns this object."""
+        """Scan the whole segment, and return this object."""
         for _ in self.steps():
             pass
         return self
@@ -180,7 +184,9 @@ class Replay:
             self.end = start + at
 
     def _block(self, body: memoryview, described: tuple[int, ...], offset: int) -> bool:
-        """Take a record of a packed segment; it is opened as far as the keys allow."""
+        """Verify and index one BLOCK record, decoding it if its key is known. Returns False if it
+        is invalid.
+        """
         kind, entry_type, flags, first, term = described
         last, key_id, keys = self.index.last_index, self._header.key_id, self._keys
         try:
@@ -206,7 +212,9 @@ class Replay:
         return True
 
     def _opens(self, body: memoryview, flags: int, index: int, term: int, entry_type: int) -> bool:
-        """Check an entry that is stored in another form, as far as that is possible."""
+        """Check that a compressed or encrypted entry can be decoded, as far as the known keys
+        allow.
+        """
         key_id, cipher = self._header.key_id, None
         if flags & ~FORMS or (flags & SEALED and not key_id):
             self._stop(f"an entry in the unknown format {flags:#x}")
@@ -247,7 +255,8 @@ class Replay:
 
     def _other(self, kind: int, body: memoryview, offset: int) -> bool:
         try:
-            # A mark and a hard state may come with every entry, so they do not become objects.
+            # Sync marks and hard states may accompany every entry, so no objects are created for
+            # them.
             if kind == MARK_KIND:
                 segment_id, position, synced = MARK_BODY.unpack(body)
                 if position != offset or segment_id != self._header.segment_id:
@@ -280,10 +289,10 @@ class Replay:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tail:
-    """What follows the last good record of the active segment.
+    """Describes the bytes after the last valid record of the active segment.
 
-    `synced` is the highest offset that a mark there calls durable (0: none), `bytes` how far there
-    are bytes other than zero.
+    `synced` is the highest durable offset that a sync mark among them names, or 0. `bytes` is their
+    length up to the last nonzero byte.
     """
 
     synced: int
@@ -291,7 +300,9 @@ class Tail:
 
 
 def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) -> Tail:
-    """Search for marks and leftovers after `end`. Skips preallocated space without reading it."""
+    """Search the segment after `end` for sync marks and nonzero bytes, skipping preallocated
+    space.
+    """
     size = files.size(fd)
     synced = reach = 0
     position = files.next_data(fd, end)
@@ -315,9 +326,10 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
 
 
 def read_idle_mark(files: FileSystem, path: Path) -> SyncedMark | None:
-    """The mark in the file next to the segments. Its `position` is a segment's sequence number.
+    """Read the sync mark that was written to its own file when the log was last idle.
 
-    None if there is none, or one that a crash left incomplete.
+    The mark's `position` is a segment's sequence number. Returns None if the file is missing, or if
+    a crash left it incomplete.
     """
     try:
         fd = files.open(path)
@@ -352,11 +364,12 @@ def _parse_mark(record: bytes) -> SyncedMark | None:
 
 
 class EntryReader:
-    """Collects entries from several runs until a size limit is reached.
+    """Reads entries from one or more runs of records until their total `entry_size` reaches a
+    limit.
 
-    The limit counts `entry_size`; the first entry is always taken. Every header and every body that
-    is returned has been verified: otherwise CorruptRecordError is raised. Compressed and sealed
-    data is opened; SealedLogError if `keys` do not contain the key.
+    The first entry is always returned. Every header and every returned body is verified, and damage
+    raises CorruptRecordError. Data is decrypted and decompressed; a key that is not in `keys`
+    raises SealedLogError.
     """
 
     def __init__(self, files: FileSystem, max_size: int, *, keys: Keyring | None = None) -> None:
@@ -365,11 +378,15 @@ class EntryReader:
         self._keys = keys if keys is not None else Keyring()
         self.entries: list[Entry] = []
         self.ends: list[int] = []
-        """Where each entry's data ends in its file; 0 if it is stored in another form."""
+        """The file offset at which each entry's data ends, or 0 if the entry is compressed,
+        encrypted or packed.
+        """
         self.full = False
 
     def take_block(self, block: Block, path: Path, run: Location, *, lo: int, hi: int) -> None:
-        """Entries lo to hi-1 of the block that was read for a run."""
+        """Collect entries `lo` to `hi` - 1 from a decoded block, until the size limit is
+        reached.
+        """
         term, entry_type, entries = block.place.term, block.place.entry_type, self.entries
         try:
             found = block.data(lo, hi)
@@ -387,7 +404,9 @@ class EntryReader:
     def read_run(
         self, fd: int, path: Path, header: SegmentHeader, run: Location, *, lo: int, hi: int
     ) -> None:
-        """Entries lo to hi-1 of a run of the segment with this header."""
+        """Read entries `lo` to `hi` - 1 from a run of an unpacked segment, until the size limit is
+        reached.
+        """
         offset, at, expected = run.offset, 0, run.first
         block = self._files.pread(fd, HEADER_BYTES if run.large else READ_BYTES, offset)
         while expected < hi:
@@ -435,7 +454,9 @@ class EntryReader:
             self.ends += (0 if flags else offset + at,)
 
     def _data_length(self, fd: int, block: bytes, start: int, offset: int) -> int:
-        """The length of the data in a stored body, which is what the limit counts."""
+        """Return the original length of a compressed or encrypted entry, which counts against the
+        limit.
+        """
         length_field = block[start : start + LENGTH_BYTES]
         if len(length_field) < LENGTH_BYTES:
             length_field = self._files.pread(fd, LENGTH_BYTES, offset + start)
@@ -450,7 +471,7 @@ class EntryReader:
         term: int,
         entry_type: int,
     ) -> tuple[bytes, int]:
-        """The data of an entry that is stored in another form, and its checksum."""
+        """Decrypt and decompress an entry's stored body, and return its data and checksum."""
         header, path, offset = place
         cipher = None
         if flags & SEALED:

@@ -54,12 +54,15 @@ __all__ = [
 
 FORMAT_VERSION = 1
 TRANSFORMED_VERSION = 2
-"""For segments that may contain compressed or sealed entries. A program that does not know these
-forms must not mistake the stored bytes for data."""
+"""The format version of segments that may contain compressed or encrypted entries. An older program
+must refuse them, so that it does not mistake the stored bytes for data.
+"""
 PACKED_VERSION = 3
-"""For segments that consist of blocks."""
+"""The format version of packed segments, which consist of blocks of entries."""
 _COPIED = 0x100
-"""Added to the version if the header has `chain_start` in place of its own length."""
+"""The flag in the version field of a copied segment, whose header has `chain_start` in place of its
+own length.
+"""
 PACKING_NAME = "packing.segment"
 """The file in which the packed form of a segment is written."""
 NEXT_NAME = "next.segment"
@@ -67,7 +70,7 @@ NEXT_NAME = "next.segment"
 REPAIR_NAME = "repair.segment"
 """The file in which a repair writes a segment again."""
 SYNCED_NAME = "synced"
-"""A file with one mark, from when the log was last idle: see `Appender.note_idle`."""
+"""The file with the sync mark from when the log was last idle; see `Appender.note_idle`."""
 
 POINT_BYTES = 64 << 10
 POINT_ENTRIES = 128
@@ -87,12 +90,16 @@ _HEADER_BYTES = {
 
 
 def segment_name(sequence: int, first_index: int) -> str:
-    """The file's name. Names sort in the order in which the segments were made."""
+    """Return a segment's file name. The names sort in the order in which the segments were
+    created.
+    """
     return f"{sequence:010d}-{first_index:020d}.segment"
 
 
 def sequence_of(name: str) -> int | None:
-    """The sequence number in the name of a segment file; None for another file."""
+    """Return the sequence number in a segment's file name, or None if the name is not a
+    segment's.
+    """
     stem, dot, suffix = name.partition(".")
     sequence, dash, first = stem.partition("-")
     if not (dot and dash and suffix == "segment" and sequence.isdigit() and first.isdigit()):
@@ -102,16 +109,17 @@ def sequence_of(name: str) -> int | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentHeader:
-    """The first bytes of a segment file.
+    """The header at the start of a segment file.
 
-    `previous_sequence` is the segment with the entry before `first_index` (0: the log starts here),
-    `previous_term` the term of that entry, and `previous_end` where the records of that file end.
-    With `transforms` the segment may contain compressed or sealed entries. `key_id`, in
-    hexadecimal, names the cluster key that seals them, and is empty if none does. A `packed` one
-    consists of blocks; the `previous_end` of the next segment is where it ended before that.
+    `previous_sequence` identifies the segment with the entry before `first_index`, and is 0 if the
+    log starts here. `previous_term` is the term of that entry, and `previous_end` the offset at
+    which that segment's records end. With `transforms`, the segment may contain compressed or
+    encrypted entries. `key_id` is the hexadecimal id of the cluster key that encrypts them, or
+    empty. A `packed` segment consists of blocks; the next segment's `previous_end` then still gives
+    its size before packing.
 
     A segment that was copied from another member gets a new header and keeps its records.
-    `chain_start` is then the checksum of the original header, which the first record names.
+    `chain_start` is then the checksum of the original header, to which the first record is chained.
     """
 
     sequence: int
@@ -129,7 +137,7 @@ class SegmentHeader:
 
     @property
     def version(self) -> int:
-        """The lowest format that can describe the segment."""
+        """The lowest format version that can describe the segment."""
         if self.packed:
             return PACKED_VERSION
         return TRANSFORMED_VERSION if self.transforms else FORMAT_VERSION
@@ -140,7 +148,7 @@ class SegmentHeader:
         return _HEADER_BYTES[self.version]
 
     def pack(self) -> tuple[bytes, int]:
-        """The bytes, and the checksum with which the chain of records starts."""
+        """Encode the header, and return it with the checksum that starts the chain of records."""
         start = self.chain_start
         fixed = _HEADER.pack(
             _MAGIC,
@@ -164,15 +172,15 @@ class SegmentHeader:
 
     @property
     def crc(self) -> int:
-        """The checksum that the first record names as its predecessor's."""
+        """The checksum that the segment's first record has in its `previous` field."""
         return self.pack()[1]
 
 
 def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
-    """The header of a segment file.
+    """Read and verify the header of a segment file.
 
-    It is durable before the file gets its name, so damage is a CorruptRecordError, never a torn
-    write. NewerFormatError for a later version.
+    The header is synced before the file gets its name, so an invalid header is never a torn write
+    and raises CorruptRecordError. A later format version raises NewerFormatError.
     """
     data = files.pread(fd, _HEADER_BYTES[PACKED_VERSION], 0)
     if len(data) < SEGMENT_HEADER_BYTES or data[:8] != _MAGIC:
@@ -224,7 +232,7 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
 
 
 def corrected_header(files: FileSystem, fd: int) -> bytes | None:
-    """The header that verifies and differs from the file's in one byte, if there is one."""
+    """Try to correct one damaged byte in a segment's header. Returns the valid header, or None."""
     for size in set(_HEADER_BYTES.values()):
         found = files.pread(fd, size, 0).ljust(size)
         for at, value in product(range(size), range(256)):
@@ -237,7 +245,8 @@ def corrected_header(files: FileSystem, fd: int) -> bytes | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Location:
-    """A run of consecutive entries: begin to read at `offset`, up to entry `stop` (exclusive).
+    """A run of consecutive entries in a segment: entry `first` is at `offset`, and the run ends
+    before `stop`.
 
     `large` says that the run is one entry of many pages, so reading ahead is useless.
     """
@@ -249,11 +258,11 @@ class Location:
 
 
 class SegmentIndex:
-    """The sparse index of one segment, or of what one write adds to it (`tail`).
+    """The sparse index of one segment, or the part of it that one write adds (see `tail`).
 
-    It has points (entry index, offset), after which entries follow each other until the next point.
-    There is always a point where entries were replaced. It also has the indexes where the term
-    changes.
+    The index consists of points, each an entry index with its file offset. Entries are consecutive
+    from one point to the next, and there is always a point where entries were replaced. The index
+    also records where the term changes.
     """
 
     __slots__ = (
@@ -282,7 +291,9 @@ class SegmentIndex:
         self._since_point = 0
 
     def tail(self) -> "SegmentIndex":
-        """An empty index that continues this one, to be merged into it later."""
+        """Return an empty index that continues this index, and is later added to it with
+        `merge`.
+        """
         tail = SegmentIndex(self.first_index)
         tail.last_index = self.last_index
         tail.last_term = self.last_term
@@ -291,7 +302,7 @@ class SegmentIndex:
         return tail
 
     def copy(self) -> "SegmentIndex":
-        """An independent copy."""
+        """Return an independent copy of this index."""
         other = self.tail()
         other.cut = self.cut
         other.points = self.points[:]
@@ -301,8 +312,9 @@ class SegmentIndex:
         return other
 
     def add(self, index: int, term: int, offset: int) -> None:
-        """Add an entry record at `offset`. At or below `last_index` it replaces that entry and all
-        after it.
+        """Index the entry record at `offset`.
+
+        An `index` at or below `last_index` replaces that entry and all later entries.
         """
         replaces = index <= self.last_index
         assert replaces or index == self.last_index + 1, (index, self.last_index)
@@ -327,14 +339,14 @@ class SegmentIndex:
         self.last_index = index
 
     def add_block(self, first: int, count: int, term: int, offset: int) -> None:
-        """Add a record at `offset` with the next `count` entries."""
+        """Index the BLOCK record at `offset`, which holds the next `count` entries."""
         assert first == self.last_index + 1, (first, self.last_index)
-        self._since_point = POINT_ENTRIES  # makes it a point
+        self._since_point = POINT_ENTRIES  # Forces an index point for the block.
         self.add(first, term, offset)
         self.last_index += count - 1
 
     def merge(self, tail: "SegmentIndex") -> None:
-        """Add what a tail of this index has collected."""
+        """Add the points and terms of an index that `tail` returned."""
         if tail.cut is not None:
             self._cut_from(tail.cut)
         self.points.extend(tail.points)
@@ -347,10 +359,14 @@ class SegmentIndex:
         self._since_point = tail._since_point  # noqa: SLF001 - same class
 
     def shortened(self, stop: int) -> "tuple[SegmentIndex, int] | None":
-        """The index and end of a shorter file that still has the entries before `stop`, if any."""
+        """Find an offset at which the segment can be truncated without losing entries before
+        `stop`.
+
+        Returns the shortened index and that offset, or None if there is no such offset.
+        """
         for at in range(bisect_right(self.points, stop - 1), len(self.points)):
             point = self.points[at]
-            if point not in self.term_starts:  # otherwise replaced entries may precede it
+            if point not in self.term_starts:  # Replaced entries may precede a term start.
                 other = self.copy()
                 other._cut_from(point)  # noqa: SLF001 - same class
                 other.last_index, other.last_term = point - 1, other.terms[-1]
@@ -366,13 +382,15 @@ class SegmentIndex:
             self.terms.pop()
 
     def term(self, index: int) -> int:
-        """The term of an entry; a tail only knows those that it has added itself."""
+        """Return an entry's term. An index from `tail` only knows the entries that were added to
+        it.
+        """
         at = bisect_right(self.term_starts, index) - 1
         assert at >= 0, index
         return self.terms[at]
 
     def locate(self, index: int) -> Location:
-        """The run that contains an entry."""
+        """Return the run of records that contains the entry `index`."""
         assert self.first_index <= index <= self.last_index, (index, self.last_index)
         at = bisect_right(self.points, index) - 1
         assert at >= 0, index
@@ -384,7 +402,7 @@ class SegmentIndex:
         return Location(first=first, offset=offset, stop=stop, large=large)
 
     def encode(self) -> bytes:
-        """The body of an INDEX record."""
+        """Encode the index as the body of an INDEX record."""
         counts = _COUNTS.pack(
             self.first_index, self.last_index, len(self.points), len(self.term_starts)
         )
@@ -393,7 +411,7 @@ class SegmentIndex:
 
     @classmethod
     def decode(cls, body: bytes) -> "SegmentIndex":
-        """The index in this body; ValueError if the lengths do not fit."""
+        """Decode the body of an INDEX record. Raises ValueError if its length is wrong."""
         if len(body) < _COUNTS.size:
             raise ValueError("too short")
         first_index, last_index, points, terms = _COUNTS.unpack_from(body)
@@ -436,10 +454,10 @@ def _little(values: "array[int]") -> "array[int]":
 class Segment:
     """One segment of an open log, shared by the writer and the readers.
 
-    `index` is None for a closed one that has not been read yet. `end` is where its records end (for
-    the active one, as last published), `file_bytes` what it counts against the reserve. Packing
-    changes `header`, `index`, `file_bytes` and `former` together, under the readers' lock; `end`
-    stays, because it is only needed for the form that is not packed.
+    `index` is None for a closed segment whose index is not loaded. `end` is the offset at which the
+    records end, as last published for the active segment. `file_bytes` is the size that counts
+    against the reserve. Packing changes `header`, `index`, `file_bytes` and `former` together,
+    under the readers' lock; `end` stays, because only an unpacked segment needs it.
     """
 
     path: Path
@@ -457,12 +475,14 @@ class Segment:
 
     @property
     def sequence(self) -> int:
-        """Its number."""
+        """The segment's sequence number, which gives the order in which segments were created."""
         return self.header.sequence
 
 
 def is_complete(header: SegmentHeader, index: SegmentIndex, end: int, after: SegmentHeader) -> bool:
-    """Whether records with this index and end are all of a closed segment, as the next one says."""
+    """Return whether `index` and `end` cover a whole closed segment, according to the next
+    segment's header.
+    """
     if header.packed:
         return index.last_index >= after.first_index - 1
     return end == after.previous_end
@@ -473,14 +493,18 @@ _TRAILER_MAGIC = b"KINGBIDX"
 
 
 def pack_footer(index: SegmentIndex, offset: int, previous: int) -> bytes:
-    """The end of a segment whose records end at `offset`: index and trailer."""
+    """Encode the footer of a segment whose records end at `offset`: its INDEX record and the
+    trailer.
+    """
     record, _ = pack_record(RecordKind.INDEX, index.encode(), previous)
     place = offset.to_bytes(8, "little")
     return record + _TRAILER.pack(offset, crc32(place), _TRAILER_MAGIC)
 
 
 def read_footer(files: FileSystem, fd: int) -> tuple[SegmentIndex, int] | None:
-    """The index of a closed segment and where its records end; None if it does not verify."""
+    """Read a closed segment's index and the end offset of its records, or return None if the footer
+    is invalid.
+    """
     size = files.size(fd)
     if size < SEGMENT_HEADER_BYTES + HEADER_BYTES + _TRAILER.size:
         return None

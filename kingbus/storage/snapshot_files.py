@@ -52,13 +52,15 @@ _CRC_BYTES = 4
 
 
 class UnreadableSnapshotError(StorageError):
-    """A snapshot that this program cannot install. Nothing was changed."""
+    """This version of kingbus cannot decode a snapshot. Nothing was changed."""
 
     hint = "run the version of the leader, or a later one"
 
 
 def pack_snapshot(members: Members, state: bytes) -> bytes:
-    """The data of a snapshot: the current membership, and the machine's state at its index."""
+    """Encode a snapshot's data from the current membership and the relay state at the snapshot's
+    index.
+    """
     data = SnapshotData(version=SNAPSHOT_VERSION, members=members, state=state)
     return data.SerializeToString()
 
@@ -83,10 +85,10 @@ def unpack_snapshot(snapshot: Snapshot) -> tuple[Members, bytes]:
 def finish_interrupted(
     directory: DataDirectory, database: StateStore, log: LogStore
 ) -> Snapshot | None:
-    """Install the snapshot that the mark names, if there is one, and return it. Blocks.
+    """Finish a snapshot installation that a crash interrupted, and return that snapshot or None.
 
-    Has to be called at start, before anything else reads log or database. Nothing was acknowledged
-    since the mark was set, so it does not matter what happens to later entries.
+    Call this at start, before anything else reads the log or the database. This call blocks.
+    Nothing was acknowledged after the installation began, so later entries may safely be dropped.
     """
     snapshot = database.installing()
     if snapshot is None:
@@ -100,14 +102,16 @@ def finish_interrupted(
         log.write(write)
         log.publish(write)
     record = RelayState.FromString(state)
-    with suppress(NoRoomError):  # until the next purge a lost database cannot be rebuilt then
+    with suppress(NoRoomError):  # The database then cannot be rebuilt until the next purge.
         keep_start(directory, snapshot)
     database.finish_install(snapshot, state=record, members=members)
     return snapshot
 
 
 def keep_start(directory: DataDirectory, snapshot: Snapshot) -> None:
-    """Durably store the state just before the new start of the log. Blocks."""
+    """Durably write the `log-start` file, with the state just before the log's new start.
+    Blocks.
+    """
     directory.write_file(LOG_START_FILE, _start_file(snapshot))
 
 
@@ -121,7 +125,10 @@ def _kept_start(directory: DataDirectory) -> Snapshot | None:
 
 
 def read_start_file(data_dir: Path, identity: Identity | None) -> bytes:
-    """What `keep_start` has stored, for the present cluster; empty if it is unusable. Blocks."""
+    """Read the `log-start` file, with its cluster id updated if a new cluster was forced since.
+
+    Returns empty bytes if the file is missing or damaged. This call blocks.
+    """
     try:
         data = (data_dir / LOG_START_FILE).read_bytes()
     except OSError:
@@ -137,14 +144,14 @@ def read_start_file(data_dir: Path, identity: Identity | None) -> bytes:
 
 
 def start_in(data: bytes) -> Snapshot | None:
-    """The snapshot in that file's content, if it verifies."""
+    """Decode the content of a `log-start` file, or return None if its checksum is wrong."""
     if not data or crc32(data[_CRC_BYTES:]) != int.from_bytes(data[:_CRC_BYTES], "little"):
         return None
     return snapshot_from_pb(raft_pb2.Snapshot.FromString(data[_CRC_BYTES:]))
 
 
 def can_rebuild_database(directory: DataDirectory) -> bool:
-    """Whether the directory has enough to rebuild the database. Blocks."""
+    """Return whether the database can be rebuilt from the log and the `log-start` file. Blocks."""
     if not directory.log_path.is_dir():
         return False
     found, identity = find_log(LocalFileSystem(), directory.log_path), directory.identity
@@ -154,15 +161,15 @@ def can_rebuild_database(directory: DataDirectory) -> bool:
     if not start:
         return (
             not identity.former_ids
-        )  # otherwise the log does not say which cluster it belongs to now
+        )  # After a forced new cluster, the log lacks the current cluster id.
     kept = _kept_start(directory)
     return kept is not None and start <= kept.index
 
 
 def rebuild_database(directory: DataDirectory, database: StateStore, log: LogStore) -> None:
-    """Give an empty database the state from which a log that was cut continues. Blocks.
+    """Initialize an empty database from the `log-start` file, if the log has been purged.
 
-    If the log was never cut, applying it is enough.
+    If the log was never purged, applying it rebuilds the database by itself. This call blocks.
     """
     if database.applied() or log.first_index() == 1:
         return

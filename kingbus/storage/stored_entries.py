@@ -1,10 +1,9 @@
-"""The entries of a log in its segments: where each one is, and reading them.
+"""Locates and reads the entries in a log's segments.
 
-Owns the list of segments and what is in memory of them: their indexes, the newest entries, and
-which bytes have been checked. The writer changes that list under a lock, which is never held while
-a file is read or written. All methods may be called in any thread unless they say otherwise.
-
-Must not know how a log is opened or written; `log.py` does that.
+This module keeps the list of segments, their cached indexes, the newest entries, and the record of
+verified entries. The writer changes the list under a lock, which is never held during file I/O. All
+methods are thread-safe unless they say otherwise. This module must not depend on how a log is
+opened or written; `log.py` does that.
 """
 
 import errno
@@ -40,7 +39,9 @@ from kingbus.storage.stored_entry import StoredEntry
 from kingbus.storage.tails import Numbers, cut_tails
 
 INDEXES_MAX = 64
-"""Indexes of closed segments kept in memory: about 64 KiB each for segments of 256 MiB."""
+"""The maximum number of closed segments whose index is cached. Each index takes about 64 KiB for a
+segment of 256 MiB.
+"""
 RUN_BYTES_MAX = 1 << 20
 
 
@@ -65,7 +66,7 @@ class StoredEntries:
         self._naming = Lock()  # held while a segment's file is replaced or removed
         self.damages = Damages(lambda: self._segments)
         self.saved_bytes: Mapping[int, int] = {}
-        """By how much packing has shrunk segments, by their first indexes."""
+        """The bytes that packing has saved in each segment, keyed by the segment's first index."""
 
     def first_index(self) -> int:
         return self._log_start.index + 1
@@ -74,10 +75,10 @@ class StoredEntries:
         return self._last_index
 
     def term(self, index: int) -> int:
-        """The term of an entry, or of the one before the first.
+        """Return the term of an entry, or of the entry just before the log's first entry.
 
-        Reads the index of a closed segment in the rare case that terms changed in it and that
-        nobody has used it lately.
+        This call reads from disk only in the rare case that the term changes within a closed
+        segment whose index is not cached.
         """
         with self._lock:
             if index == self._log_start.index:
@@ -91,14 +92,15 @@ class StoredEntries:
             if at + 1 < len(self._segments):
                 last_term = self._segments[at + 1].header.previous_term
                 if segment.header.previous_term == last_term:
-                    return last_term  # terms never fall
+                    return last_term  # The whole segment has one term.
             if segment.index is not None:
                 return segment.index.term(index)
         return self._index_of(segment).term(index)
 
     def segment_sizes(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
-        """The first index and the bytes of each segment, oldest first; for the last one, what is
-        filled.
+        """Return the first index and the size of each segment, oldest first.
+
+        The size of the active segment counts only the bytes written so far.
         """
         with self._lock:
             sizes = [segment.file_bytes for segment in self._segments[:-1]]
@@ -106,22 +108,28 @@ class StoredEntries:
 
     @property
     def log_start(self) -> LogStart:
-        """The entry before the first one."""
+        """The index and term of the entry just before the log's first entry."""
         return self._log_start
 
     def closed_segments(self) -> list[tuple[Segment, int]]:
-        """All segments but the last, oldest first, each with the first index after it."""
+        """Return all segments but the last, oldest first, each with the first index after it."""
         with self._lock:
             return list(zip(self._segments, self._starts[1:], strict=False))
 
     def outline(self) -> tuple[LogStart, list[tuple[SegmentHeader, int, int]]]:
-        """The log's start, and of each segment its header, the index after it, and its bytes."""
+        """Return the log's start, and for each segment its header, the first index after it and its
+        size.
+        """
         with self._lock:
             pairs = zip(self._segments, (*self._starts[1:], self._last_index + 1), strict=True)
             return self._log_start, [(each.header, stop, each.file_bytes) for each, stop in pairs]
 
     def open_segment(self, header: SegmentHeader) -> int | None:
-        """Open a segment of the `outline`; None if it was rewritten or removed. Raises OSError."""
+        """Open the segment with a header from `outline`, or return None if it was rewritten or
+        removed.
+
+        Raises OSError.
+        """
         with self._naming:
             path = next((each.path for each in self._segments if each.header is header), None)
             return None if path is None else self._files.open(path)
@@ -130,22 +138,26 @@ class StoredEntries:
 
     @property
     def damage(self) -> str:
-        """The oldest damage that is neither repaired nor purged; empty if there is none."""
+        """A description of the oldest damage that is neither repaired nor purged, or "" if there is
+        none.
+        """
         for each in self.damages.all():
             if each.text:
                 return f"{each.text} ({each.obstacle or 'it is being repaired'})"
         return ""
 
     def suspect(self, path: Path) -> None:
-        """Have the segment of this name examined, and repaired if it is damaged. Never blocks."""
+        """Ask the repair task to check the segment with this file name. This call never blocks."""
         for segment in self._segments:
             if segment.path.name == path.name:
                 self.damages.note(segment)
 
     def check_ends(self, lo: int = 0, hi: int = NO_LIMIT) -> None:
-        """Look for damage in the headers and indexes of the segments that begin at lo to hi-1.
+        """Check the headers and footers on disk of the segments that begin at an index from `lo` to
+        `hi` - 1.
 
-        Readers have them in memory, so only the next start would notice. Blocks.
+        Readers use cached copies, so otherwise only the next start would notice such damage. This
+        call blocks.
         """
         segments, first = self._segments, self.first_index()
         for segment in (each for each in segments if lo <= max(first, each.first_index) < hi):
@@ -158,15 +170,16 @@ class StoredEntries:
                     self.damages.note(segment)
 
     def forget_checked(self) -> None:
-        """Have every entry verified again before it is sent from its file."""
+        """Require every entry to be verified again before it is sent directly from its file."""
         with self._lock:
             self._checked.clear()
 
     @contextmanager
     def opened_for_repair(self, segment: Segment) -> Iterator[tuple[int, Segment, SegmentHeader]]:
-        """A closed segment's writable descriptor, its state as of then, and the next one's header.
+        """Open a closed segment for writing, and yield its descriptor, a copy of its state and the
+        next header.
 
-        A file that is gone is created. Blocks. Raises CompactedError and OSError.
+        A missing file is created. This call blocks. Raises CompactedError or OSError.
         """
         with self._naming:
             after = dict(pairwise(self._segments)).get(segment)
@@ -183,15 +196,19 @@ class StoredEntries:
     # Reading
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Uses the cache if possible, otherwise the files."""
+        """Return entries `lo` to `hi` - 1, up to `max_size`, from the cache if possible and else
+        from disk.
+        """
         cached = self.cached(lo, hi, max_size)
         if cached is not None:
             return cached
-        with self.damages.failing_fast(lo):  # the core asks again at every commit
+        with self.damages.failing_fast(lo):  # The Raft core retries at every commit.
             return self.read_to_damage(lo, hi, max_size)
 
     def read_to_damage(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
-        """Like `read`, but damage is an error only if it affects the first entry."""
+        """Read entries like `read`, but stop before damage. Raises only if the first entry is
+        damaged.
+        """
         reader = EntryReader(self._files, max_bytes, keys=self.keys)
         try:
             self._read_into(reader, lo, hi)
@@ -201,37 +218,46 @@ class StoredEntries:
         return reader.entries
 
     def cached(self, lo: int, hi: int, max_size: int) -> list[Entry] | None:
-        """Like `entries`, but returns None if the disk would be needed. Event loop only."""
+        """Return entries like `entries`, or None if they are not all cached. Call this only on the
+        event loop.
+        """
         self._check_range(lo, hi)
         if lo >= hi:
             return []
         return self._cache.get(lo, hi, max_size)
 
     def read(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
-        """Entries lo to hi-1, cut to `max_bytes` of `entry_size` but at least one. Any thread.
+        """Read entries `lo` to `hi` - 1 from disk, up to `max_bytes` of `entry_size` but at least
+        one entry.
 
-        Always reads the files, so it blocks. Opens what is compressed or sealed. Raises
-        CompactedError and UnavailableError like `entries`, CorruptRecordError if the data is not
-        what was written, and StorageError if the operating system cannot read it.
+        This call blocks and is thread-safe. The data is decrypted and decompressed. Raises
+        CompactedError and UnavailableError like `entries`, CorruptRecordError if the data is
+        damaged, and StorageError if the operating system cannot read it.
         """
         return self._read(lo, hi, max_bytes).entries
 
     def read_run(self, lo: int, hi: int) -> list[Entry]:
-        """Like `read`, cut where the next call need not pass over any entry to begin."""
+        """Read entries like `read`, but stop at the next index point, where the next call can begin
+        cheaply.
+        """
         run = self._run_at(self._segment_at(lo)[0], lo)[2]
         return self.read(lo, min(hi, run.stop), RUN_BYTES_MAX)
 
     def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
-        """What `read` returns, and the place of each entry for `read_tails`. Any thread."""
+        """Read entries like `read`, and also return the end offset of each entry's data for
+        `read_tails`.
+        """
         reader = self._read(lo, hi, max_bytes)
         return reader.entries, reader.ends
 
     def read_tails(self, indexes: Numbers, lengths: Numbers, places: Numbers) -> bytes | None:
-        """The tails of the entries with these rising indexes, joined. Any thread.
+        """Read the last `lengths` bytes (the tails) of the entries at the ascending `indexes`,
+        concatenated.
 
-        They are not verified. They are other bytes if `lengths` are not those of whole tails, or if
-        a segment was rewritten since `read_placed` gave the places. A packed segment needs no
-        places. None if the entries have to be `read`. Blocks, and raises like `read`.
+        The bytes are not verified. They are wrong if `lengths` are not those of whole tails, or if
+        a segment was rewritten since `read_placed` returned the offsets `places`. A packed segment
+        needs no offsets. Returns None if the caller must use `read` instead. This call blocks, is
+        thread-safe, and raises like `read`.
         """
         parts: list[Bytes] = []
         first = 0
@@ -265,14 +291,15 @@ class StoredEntries:
             last = indexes.item(stop - 1)
             is_first, is_last = index == run.first, last == run.stop - 1
             if not header.transforms and (is_first or is_last) and last - index == stop - 1 - first:
-                # They lie together at one end of the block, which need not be opened.
+                # The tails are contiguous at one end of the block, so the block need not be
+                # decoded.
                 size = ends.item(stop - 1) - ends.item(first) + lengths.item(first)
                 parts.append(read_plain_tails(self._files, fd, run, size, last=is_last))
             else:
                 block = self._blocks.read(fd, segment.path, header, run, self.keys)
                 if (tails := block.tails(indexes[first:stop], lengths[first:stop])) is None:
                     return None
-                # A view keeps its whole block in memory.
+                # Copy small results, because a view would keep its whole block in memory.
                 parts.append(tails if 4 * len(tails) > block.data_bytes else bytes(tails))
             first = stop
         return parts
@@ -300,7 +327,9 @@ class StoredEntries:
         return reader
 
     def _run_at(self, segment: Segment, at: int) -> tuple[SegmentHeader, FormerFile, Location]:
-        """Where an entry is, and in which form of the segment."""
+        """Return a consistent header, file and run for the entry `at`, even while the segment is
+        being packed.
+        """
         while True:
             with self._lock:
                 header = segment.header
@@ -312,10 +341,11 @@ class StoredEntries:
                     return header, segment.former, index.locate(at)
 
     def stored(self, index: int) -> StoredEntry | None:
-        """The place of an entry whose bytes need no more checking. Never blocks.
+        """Locate an already verified entry in its file, so that it can be sent without being read.
 
-        None means that it has to be `read`: it is unchecked, removed, or perhaps stored in another
-        form, or the segment's index is not in memory.
+        This call never blocks. Returns None if the caller must use `read`: the entry is unverified
+        or removed, its segment is damaged, packed or may be compressed or encrypted, or the
+        segment's index is not cached.
         """
         with self._lock:
             if index not in self._checked:
@@ -350,16 +380,17 @@ class StoredEntries:
     def replace_segment(
         self, segment: Segment, new: Path, *, header: SegmentHeader, index: SegmentIndex, stop: int
     ) -> bool:
-        """Give a closed segment's name to a durable file with its entries before `stop`. Blocks.
+        """Rename the durable file `new` over a closed segment whose entries end before `stop`.
 
-        False if these are no longer its entries in the log. Readers that know places in the old
-        file keep reading that one. Raises OSError. The caller syncs the directory.
+        Returns False if the log no longer has that segment with these entries. Readers that hold
+        offsets into the old file keep reading the old file. This call blocks and raises OSError.
+        The caller syncs the directory.
         """
         size = self._files.file_bytes(new)
         with self._naming:
             if (segment, stop) not in self.closed_segments():
                 return False
-            former = segment.former  # closed on return, outside the locks, unless a reader has it
+            former = segment.former  # Closed on return, outside the locks, or by its last reader.
             former.keep(self._files, segment.path)
             try:
                 self._files.rename(new, segment.path)
@@ -368,7 +399,8 @@ class StoredEntries:
                 raise
             self._pool.drop(segment.path)
             with self._lock:
-                # Readers tell the files apart by the header's identity; a repair keeps its value.
+                # Readers detect the new file by the header object's identity, so copy the header
+                # even if a repair left its value unchanged.
                 segment.header, segment.index, segment.former = replace(header), index, FormerFile()
                 segment.file_bytes, segment.rebuilt = size, False
                 self._set_segments(self._segments)
@@ -392,7 +424,7 @@ class StoredEntries:
                 self._keep_index(segment)
 
     def _segment_at(self, index: int) -> tuple[Segment, int]:
-        """The segment with an entry, and the first index after that segment."""
+        """Return the segment that contains an entry, and the first index after that segment."""
         with self._lock:
             if index <= self._log_start.index:
                 raise CompactedError
@@ -410,7 +442,11 @@ class StoredEntries:
 
     @contextmanager
     def _descriptor(self, segment: Segment, former: FormerFile) -> Iterator[int]:
-        """A descriptor of the segment's file as of `former`; CompactedError if it was removed."""
+        """Yield a descriptor of the segment's file, or of the replaced file that `former` keeps
+        open.
+
+        Damage found in the block is recorded. Raises CompactedError if the segment was removed.
+        """
         try:
             with self._pool.use(segment.path) as fd:
                 yield former.instead_of(fd)
@@ -429,7 +465,9 @@ class StoredEntries:
             raise damage from None
 
     def _index_of(self, segment: Segment) -> SegmentIndex:
-        """The index of a segment: from its end or, if that is damaged, by reading all of it."""
+        """Return a segment's index, from the cache, from its footer, or by a full scan if the
+        footer is damaged.
+        """
         index = segment.index
         if index is not None:
             with self._lock:
@@ -439,7 +477,7 @@ class StoredEntries:
         with self._lock:
             if segment not in self._segments:
                 raise CompactedError
-            # A closed segment was durable to its end, which the next segment gives.
+            # The next segment's header records where this closed segment ends.
             after = self._segments[self._segments.index(segment) + 1].header
             header, former = segment.header, segment.former
         with self._descriptor(segment, former) as fd, self.damages.failing_fast(segment):
@@ -465,7 +503,7 @@ class StoredEntries:
         self._loaded.move_to_end(segment.sequence)
         if len(self._loaded) > INDEXES_MAX:
             for sequence, old in self._loaded.items():
-                if not old.rebuilt:  # a rebuilt one took long to make
+                if not old.rebuilt:  # A rebuilt index took a full scan, so keep it.
                     old.index = None
                     del self._loaded[sequence]
                     break

@@ -1,9 +1,9 @@
-"""One entry's data in its segment, for sending it without reading it.
+"""Locates one entry's data in its segment file, so that the data can be sent without being read.
 
-Owns the search for its record, from the beginning of a run of entries, by the headers alone. Each
-of them is verified, so a wrong place is noticed before anything is used. `checked.py` knows whether
-the body is intact. Must not know what the data is, or where it is sent. Compressed, sealed and
-packed data always has to be read.
+The record is found by following the headers from the start of its run. Each header is verified, so
+a wrong offset is noticed before any data is used. `checked.py` tracks whether the body is intact.
+Compressed, encrypted and packed data always has to be read. This module must not depend on what the
+data is or where it is sent.
 """
 
 from collections.abc import Iterator
@@ -20,14 +20,16 @@ from kingbus.storage.record import BODY_BYTES_MAX, CRC_BYTES, HEADER, HEADER_BYT
 __all__ = ["StoredEntry"]
 
 RECORDS_MAX: Final = 1024
-"""The number of records to search: a run has at most 128 entries, each perhaps after a mark and a
-hard state.
+"""The maximum number of records to search for an entry. A run has at most 128 entries, each of
+which may follow a sync mark and a hard state.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredEntry:
-    """The entry `index` in a run of the segment `path`, whose first entry is at `offset`."""
+    """The location of entry `index` in the segment `path`, within a run whose entry `first` is at
+    `offset`.
+    """
 
     files: FileSystem
     descriptors: DescriptorPool
@@ -39,11 +41,13 @@ class StoredEntry:
 
     @contextmanager
     def opened(self, *, may_block: bool = True) -> Iterator[tuple[int, int, int]]:
-        """A descriptor, the offset of the data in it, and the length of the data.
+        """Open the segment, and yield its descriptor with the offset and length of the entry's
+        data.
 
-        Any thread. While it is open, a removed segment stays readable. Raises OSError:
-        FileNotFoundError if the segment was removed, BlockingIOError if it would block and must
-        not. Raises CorruptRecordError if something else is there.
+        This method is thread-safe, and a removed segment stays readable while it is open. Raises
+        FileNotFoundError if the segment was removed, BlockingIOError if the call would block and
+        `may_block` is false, other OSErrors, and CorruptRecordError if the entry is not at its
+        expected location.
         """
         with self.descriptors.use(self.path, may_open=may_block) as named:
             fd = self.former.instead_of(named)

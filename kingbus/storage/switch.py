@@ -1,7 +1,8 @@
-"""Changes several files of a data directory as one step.
+"""Changes several files of a data directory in one crash-safe step.
 
-The list of changes is made durable first. Each of them can be repeated, and whoever opens the
-directory next performs the list if it is still there. Must not know what the files contain.
+The list of changes is made durable first. Each change can be repeated, and the next process that
+opens the directory performs the list if it still exists. This module must not depend on what the
+files contain.
 """
 
 import json
@@ -14,7 +15,9 @@ from kingbus.storage.layout import SWITCH_FILE
 
 
 class Switch:
-    """Collects changes below `root`. Moves happen first, then writes, then removals."""
+    """Collects file changes below `root` for one crash-safe step: first moves, then writes, then
+    removals.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -23,15 +26,17 @@ class Switch:
         self._removals: list[str] = []
 
     def move(self, source: Path, target: Path) -> None:
-        """Replace the target by a file or directory whose content is durable."""
+        """Schedule renaming `source`, whose content must be durable, over `target`."""
         self._moves.append((self._name(source), self._name(target)))
 
     def write(self, path: Path, offset: int, data: bytes, *, is_end: bool = False) -> None:
-        """Overwrite part of a file; with `is_end`, cut off what follows."""
+        """Schedule overwriting part of a file. With `is_end`, the file is truncated after the
+        data.
+        """
         self._writes.append((self._name(path), offset, data.hex(), is_end))
 
     def remove(self, path: Path) -> None:
-        """Remove a file or directory."""
+        """Schedule removing a file or directory."""
         self._removals.append(self._name(path))
 
     def _name(self, path: Path) -> str:
@@ -48,7 +53,10 @@ class Switch:
 
 
 def finish_switch(files: FileSystem, root: Path) -> None:
-    """Perform the listed changes, if there are any. Raises OSError and CorruptRecordError."""
+    """Perform the changes that a `Switch` listed in the data directory, if there is such a list.
+
+    Raises OSError or CorruptRecordError.
+    """
     listing = root / SWITCH_FILE
     try:
         moves, writes, removals = json.loads(zlib.decompress(listing.read_bytes()))

@@ -1,7 +1,9 @@
-"""Cuts the tails of many small entries out of a segment, with one read for each stretch of them.
+"""Reads the tails of many small entries from a segment, with one read for each group of nearby
+entries.
 
 A tail is the end of an entry's data, such as the packets of a batch. Nothing is verified here: the
-caller has one checksum for all tails, and reads the entries themselves if that does not fit.
+caller has one checksum for all tails, and reads the entries themselves if the checksum does not
+match.
 """
 
 from collections.abc import Iterator
@@ -15,13 +17,19 @@ from kingbus.storage.files import FileSystem
 Numbers = npt.NDArray[np.int64]
 
 GAP_BYTES_MAX: Final = 32 << 10
-"""Reading over this many bytes of other records costs about as much as another read."""
+"""Tails at most this far apart share one read, because reading the gap costs no more than another
+read.
+"""
 READ_BYTES: Final = 512 << 10
-"""Read at once, so that it is still in the processor's cache when it is cut."""
+"""The approximate size of one read, small enough to stay in the processor's cache while the tails
+are extracted.
+"""
 
 
 def cut_tails(files: FileSystem, fd: int, ends: Numbers, lengths: Numbers) -> Iterator[bytes]:
-    """The `lengths` bytes before each of the offsets `ends`, joined for each read. Blocks."""
+    """Read the `lengths` bytes before each offset in `ends`, and yield them concatenated per read.
+    Blocks.
+    """
     starts = ends - lengths
     gaps = starts[1:] - ends[:-1]
     is_apart = (
@@ -35,6 +43,8 @@ def cut_tails(files: FileSystem, fd: int, ends: Numbers, lengths: Numbers) -> It
 
 
 def joined(data: bytes | memoryview, starts: Numbers, ends: Numbers) -> bytes:
-    """These parts of the data, one after the other."""
+    """Concatenate the slices of `data` from each offset in `starts` to the matching offset in
+    `ends`.
+    """
     pairs = zip(starts.tolist(), ends.tolist(), strict=True)
     return b"".join([data[start:end] for start, end in pairs])  # faster than a mask in numpy

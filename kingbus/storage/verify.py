@@ -1,8 +1,8 @@
-"""Reads a complete log and checks that it is intact.
+"""Reads the complete log of a stopped node and checks that it is intact, without changing it.
 
-For a stopped node; changes nothing. It checks the checksums of records, their chain, the order of
-indexes and terms, the index of each closed segment, and that every segment is there. Compressed
-data is opened, and sealed data if the key is given; otherwise only its checksum is checked.
+The check covers the records' checksums and their chain, the order of indexes and terms, the index
+of each closed segment, and that no segment is missing. Compressed data is decompressed. Encrypted
+data is decrypted if its key is given; otherwise only its checksum is checked.
 """
 
 from collections.abc import Iterator
@@ -22,11 +22,12 @@ __all__ = ["VerifyProgress", "verify_log"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyProgress:
-    """The progress of the check.
+    """One progress report of `verify_log`.
 
-    `problem` is the first damaged place; there are no later reports. `tail_bytes`, in the last
-    report, is what a crash left after the log's end. It is not a problem, and opening the log
-    removes it. `unopened` entries are sealed with a key that was not given.
+    `problem` is the first damage found, after which there are no more reports. `tail_bytes`, in the
+    last report, counts the bytes that a crash left after the log's end; they are harmless, and
+    opening the log removes them. `unopened` counts the entries that are encrypted with a key that
+    was not given.
     """
 
     path: Path
@@ -113,7 +114,7 @@ def _verify(files: FileSystem, directory: Path, keys: Keyring) -> Iterator[Verif
 def _check_end(
     files: FileSystem, fd: int, segment: Segment, replay: Replay, after: Segment | None
 ) -> int:
-    """Examine what follows the last good record; returns the bytes of an unsynced tail."""
+    """Check that a scanned segment ends correctly, and return the size of its unsynced tail."""
     if after is None:
         tail = check_tail(files, fd, segment, replay)
         return tail.cut_bytes if tail is not None else 0

@@ -20,7 +20,9 @@ STRETCH_BYTES_MAX: Final = 512 << 10
 journal commits, and would further delay the one sync that carries its zeros."""
 STRETCHES_PER_SEGMENT_MIN: Final = 4
 SMALL_WRITE_BYTES_MAX: Final = 64 << 10
-"""For larger writes, writing every byte twice would cost more than the journal's commit."""
+"""No zeros are written after a write above this size, because writing every byte twice would cost
+more than the journal's commit.
+"""
 SMALL_WRITES_AFTER_LARGE: Final = 8
 """After a large write, this many small writes in a row get no zeros. A member that catches up makes
 small writes between its large ones, for example of a new commit index."""

@@ -1,4 +1,4 @@
-"""Starting or mending a member from the files of another one: the donor's, for the recipient.
+"""Starts or repairs a member (the recipient) by copying another member's files (the donor's).
 
 | module | contains |
 |---|---|

@@ -1,7 +1,9 @@
-"""Offers the files of a running node, and reads them for a recipient.
+"""Offers the files of a running node (the donor) to another member, and reads them for that
+recipient.
 
-Only the checkpoint, the newest segment and the one being read are held open, so purges and packing
-go on freeing space. If they reach a segment before its turn, the recipient asks for a new offer.
+Only the database checkpoint, the newest segment and the segments being read are kept open, so
+purges and packing continue to free space. If a segment is purged or packed before it is copied, the
+recipient asks for a new offer.
 """
 
 import hashlib
@@ -24,19 +26,25 @@ from kingbus.storage.snapshot_files import read_start_file
 from kingbus.storage.state_store import StateStore
 
 TABLE_END_BYTES: Final = 4096
-"""How many bytes at the end of a RocksDB table file are read to identify it.
+"""The number of bytes at the end of a RocksDB table file that are read to identify the file.
 
-They hold its properties, with the ids of the database and session that wrote it.
+These bytes hold the table's properties, including the ids of the database and session that wrote
+it.
 """
 
 _checkpointing = Lock()
 
 
 class Donor:
-    """One offer. All methods block, and are safe in any thread."""
+    """Serves the files of one offer to a member that copies them. All methods block and are
+    thread-safe.
+    """
 
     def __init__(self, data_dir: Path, log: LogStore, database: StateStore) -> None:
-        """Raises StaleOfferError if the log is being cut or replaced, and other StorageErrors."""
+        """Take a checkpoint of the database and build the offer.
+
+        Raises StaleOfferError if the log is being purged or replaced, and other StorageErrors.
+        """
         self._data_dir = data_dir
         self._log = log
         self._files = log.files
@@ -122,26 +130,30 @@ class Donor:
         self._held[name] = fd
 
     def read(self, name: str, offset: int, length: int) -> bytes:
-        """Part of an offered file, unverified. Raises StaleOfferError and other StorageErrors."""
+        """Read part of an offered file without verifying it.
+
+        Raises StaleOfferError if the file has changed since the offer, and other StorageErrors.
+        """
         with self._lock, storage_errors(f"read {name}"):
             if name not in self._held:
                 self._hold(name)
                 self._reading.append(name)
-                # The previous segment stays open, since a read of this one may have overtaken
-                # its last reads, and the log may have packed or purged it meanwhile.
+                # The previous segment stays open, because reads can arrive out of order, and the
+                # log may have packed or purged that segment in the meantime.
                 if len(self._reading) > 2:
                     self._files.close_removed(self._held.pop(self._reading.pop(0)))
             if name not in self._pieces:
                 return self._files.pread(self._held[name], length, offset)
             length = max(0, min(length, self._pieces[name].size - offset))
             data = self._files.pread(self._held[name], length, offset)
-        # A truncated file then fails the recipient's check like any other damaged one.
+        # Pad a truncated file, so that it fails the recipient's verification like any damaged file.
         return data.ljust(length, b"\0")
 
     def check(self, index: int) -> None:
-        """Check for damage that a recipient has reported at the entry `index`; 0: the database.
+        """Check the local copy of entry `index`, which a recipient has reported as damaged.
 
-        Raises what any reader of that place would.
+        An index of 0 checks the database instead. Raises the error that any local reader of the
+        data would get.
         """
         if not index:
             with storage_errors("check the database"), self._checkpoint() as copy:
@@ -156,13 +168,15 @@ class Donor:
             return
 
     def held_bytes(self) -> int:
-        """The space of removed files that only this offer keeps on the disk."""
+        """Return the disk space of deleted files that only this offer's open descriptors keep
+        allocated.
+        """
         with self._lock:
             stats = [os.fstat(fd) for fd in self._held.values()]
         return sum(each.st_size for each in stats if not each.st_nlink)
 
     def close(self) -> None:
-        """Release the files; may be called twice."""
+        """Close the offered files. Calling this method again is harmless."""
         with self._lock:
             self._pieces = {}
             while self._held:

@@ -1,4 +1,6 @@
-"""Why a copy cannot continue: one error for each thing that the recipient does about it."""
+"""The errors that stop a copy of another member's files, one class for each reaction of the
+recipient.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,15 +10,21 @@ from kingbus.storage.files import is_no_room
 
 
 class StaleOfferError(StorageError):
-    """A log has changed since the offer. The copy resumes with a new one."""
+    """The donor's or the recipient's log has changed since the offer. The copy resumes with a new
+    offer.
+    """
 
 
 class UnfitOfferError(StorageError):
-    """This member cannot use the donor's files. It needs another donor, or Raft."""
+    """This member cannot use the donor's files. It must try another donor, or catch up through
+    Raft.
+    """
 
 
 class DamagedCopyError(StorageError):
-    """A file of the donor does not verify. `index` is the first bad entry, 0 for the database."""
+    """A donor's file failed verification. `index` is the first damaged entry, or 0 for the
+    database.
+    """
 
     def __init__(self, name: str, what: str, *, offset: int = 0, index: int = 0) -> None:
         super().__init__(f"the donor's {name} is damaged: {what}")

@@ -1,7 +1,7 @@
-"""Makes a complete copy the log and index of a closed node.
+"""Installs a complete copy of a donor's files as the log and database of a stopped node.
 
-Copied segments get headers that link them to the own log. A new, empty segment follows them. Only
-the last segment's hard state counts, so the donor's vote is never inherited.
+Copied segments get headers that link them to the local log, and a new, empty segment follows them.
+Only the last segment's hard state counts, so the donor's vote is never inherited.
 """
 
 from dataclasses import replace
@@ -27,10 +27,10 @@ from kingbus.storage.switch import Switch
 
 
 def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = None) -> None:
-    """Install the copy that `Staging` has completed for this offer. Blocks.
+    """Install the copy that `Staging` has completed for this offer.
 
-    Raises StorageErrors. The next opening of the directory then finds the old files, or completes
-    the installation.
+    This call blocks and raises StorageErrors. After an error, the next opening of the data
+    directory either finds the old files or completes the installation.
     """
     files = files or LocalFileSystem()
     staged = StagedFiles(files, directory.path, offer)
@@ -44,9 +44,10 @@ def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None 
 
 
 def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = None) -> None:
-    """Make room for a copy: drop the entries that the donor has purged, and the index. Blocks.
+    """Free space for a copy by dropping the database and the entries that the donor has purged.
 
-    The next start makes a new index from the donor's `log-start`. Raises like `install`.
+    The next start rebuilds the database from the donor's `log-start` file. This call blocks, and
+    raises the same errors as `install`.
     """
     files, start, kept = files or LocalFileSystem(), offer.start, start_in(offer.start_file)
     if kept is None or kept.index != start.index:
@@ -62,7 +63,7 @@ def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = N
 
 
 class _ClosedLog(StoredEntries):
-    """The own log, made durable to its end. No entry is read, so it needs no keys."""
+    """The stopped node's local log, synced to its end. No entry is read, so no keys are needed."""
 
     def __init__(self, files: FileSystem, found: FoundLog) -> None:
         super().__init__(files=files, cache_bytes=0, keys=Keyring())
@@ -74,13 +75,16 @@ class _ClosedLog(StoredEntries):
         active.index, active.file_bytes = replay.index, replay.end
         self._log_start, self._last_index = replay.log_start, replay.index.last_index
         self._set_segments(tuple(found.segments))
-        self._pool.close()  # so that it keeps no descriptor open
+        self._pool.close()  # Keep no file descriptor open.
 
 
 def _prepare(
     files: FileSystem, directory: DataDirectory, offer: Offer, staged: StagedFiles
 ) -> Switch:
-    """The changes that turn the own log into the new one. Only writes to the staging directory."""
+    """Return the file operations that turn the local log into the new log.
+
+    This function itself writes only to the staging directory.
+    """
     log_path, identity = directory.log_path, directory.identity
     found = find_log(files, log_path)
     if found is None or identity is None or identity.cluster_id != offer.cluster_id:
@@ -105,7 +109,7 @@ def _prepare(
             end, footer = _ending(files, source, before, header, found)
             if footer:
                 switch.write(_path(log_path, before), end, footer, is_end=True)
-            if before.packed:  # it then says how large the segment was before packing
+            if before.packed:  # After a packed segment, `previous_end` is the size before packing.
                 end = max(end, header.previous_end)
         before = replace(
             header,
@@ -139,9 +143,9 @@ def _path(log_path: Path, header: SegmentHeader) -> Path:
 
 
 def _hard_state(own: HardState, offer: Offer) -> HardState:
-    """The hard state after the installation.
+    """Return the hard state that the member has after installing the copy.
 
-    The term rises as with a snapshot, so that no deposed leader counts the copied entries.
+    The term rises as it does with a snapshot, so that no deposed leader counts the copied entries.
     """
     commit = max(own.commit, offer.applied)
     if offer.term > own.term:
@@ -152,9 +156,10 @@ def _hard_state(own: HardState, offer: Offer) -> HardState:
 def _ending(
     files: FileSystem, path: Path, header: SegmentHeader, after: SegmentHeader, own: FoundLog
 ) -> tuple[int, bytes]:
-    """Where a segment's records will end, and the footer to write there, if it needs a new one.
+    """Return the offset at which a segment's records will end, and the footer to write there.
 
-    Entries that the next segment has too are cut off, or they would count twice in the reserve.
+    The footer is empty if the existing footer stays valid. Entries that the next segment also
+    contains are cut off, because they would otherwise count twice against the reserve.
     """
     with opened(files, path) as fd:
         is_active = path == own.segments[-1].path

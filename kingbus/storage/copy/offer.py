@@ -1,4 +1,6 @@
-"""What a donor offers: its log up to an applied index, and its database as of that index."""
+"""Describes the files that a donor offers for copying: its log and database up to one applied
+index.
+"""
 
 import json
 import re
@@ -15,7 +17,9 @@ from kingbus.storage.record import LogStart
 from kingbus.storage.segment import SegmentHeader, segment_name
 
 INDEX_NAME: Final = re.compile(r"CURRENT|MANIFEST-[0-9]+|[0-9]+\.(sst|log)")
-"""The files of a checkpoint that are copied. The recipient has its own options."""
+"""Matches the files of a RocksDB checkpoint that are copied. The recipient uses its own OPTIONS
+file.
+"""
 DECODED_BYTES_MAX: Final = 32 << 20
 _NUMBERS: Final = range(1 << 64)
 _UNREADABLE: Final = (
@@ -26,7 +30,9 @@ _UNREADABLE: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Piece:
-    """A segment of `size` bytes, whose entries count up to `stop` (exclusive)."""
+    """A segment file of `size` bytes in a copy. Only its entries below the index `stop` are
+    used.
+    """
 
     header: SegmentHeader
     stop: int
@@ -34,18 +40,18 @@ class Piece:
 
     @property
     def first(self) -> int:
-        """The index of its first entry."""
+        """The index of the segment's first entry."""
         return self.header.first_index
 
     @property
     def name(self) -> str:
-        """Its name in the log that it comes from."""
+        """The segment's file name in the log that it comes from."""
         return segment_name(self.header.sequence, self.first)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IndexFile:
-    """A file of the database. `digest` tells it from others with the same name and size."""
+    """A file of the donor's database. `digest` distinguishes files with the same name and size."""
 
     name: str
     size: int
@@ -54,9 +60,10 @@ class IndexFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Offer:
-    """`segments` have the entries after `start` up to `applied`, all of them committed.
+    """The segments and database files that a donor offers for copying.
 
-    `term` is the donor's current one. `start_file` is its `log-start`, or empty.
+    `segments` contain the entries after `start` up to `applied`, all of them committed. `term` is
+    the donor's current term. `start_file` is the content of the donor's `log-start` file, or empty.
     """
 
     cluster_id: int
@@ -79,12 +86,12 @@ class Offer:
         return self.index_bytes + sum(each.size for each in self.segments)
 
     def last_term(self, piece: Piece) -> int:
-        """The term of the last entry that counts in one of the segments."""
+        """Return the term of the last entry that the copy uses from the segment `piece`."""
         after = (each.header.previous_term for each in self.segments if each.first == piece.stop)
         return next(after, self.applied_term)
 
     def encode(self) -> bytes:
-        """Compressed JSON, with a checksum."""
+        """Encode the offer as zlib-compressed JSON, which includes a checksum."""
         fields = asdict(self) | {"start": self.start.pack()}
         return zlib.compress(json.dumps(fields, default=bytes.hex).encode())
 
@@ -107,7 +114,7 @@ class Offer:
             for each in (offer, *offer.segments, *headers, *offer.index_files):
                 _check_fields(each)
             for header in headers:
-                header.pack()  # fails now, and not when the segment is written
+                header.pack()  # An invalid header must fail now, not when it is written.
             if not all(INDEX_NAME.fullmatch(each.name) for each in offer.index_files):
                 raise ValueError("it names a file that is not part of a database")
         except _UNREADABLE as error:

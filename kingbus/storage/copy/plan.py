@@ -1,7 +1,8 @@
-"""Chooses the segments of the recipient's new log. Changes nothing.
+"""Chooses the segments of the recipient's new log, without changing any file.
 
-Committed entries are the same on every member, so any segment that has them will do. Members begin
-their segments at different entries; where two overlap, the later one cuts off the earlier one.
+Committed entries are the same on every member, so any segment that contains them can be used.
+Members begin their segments at different entries; where two segments overlap, the later segment
+replaces the end of the earlier one.
 """
 
 from collections.abc import Sequence
@@ -15,7 +16,9 @@ from kingbus.storage.stored_entries import StoredEntries
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The new log is `own` and then `copied`, up to the entry `last`."""
+    """The segments of the new log: first the local ones (`own`), then `copied`, up to the entry
+    `last`.
+    """
 
     own: Sequence[Piece]
     copied: Sequence[Piece]
@@ -23,11 +26,12 @@ class Plan:
 
 
 def make_plan(offer: Offer, log: StoredEntries, commit: int, *sources: Sequence[Piece]) -> Plan:
-    """Continue the own log with pieces of the first source that has the next entry.
+    """Plan a new log that continues the local log with segments from `sources`.
 
-    If the own log has the donor's applied entry, it stays to its end. Otherwise it counts up to
-    `commit`, and has nothing after the donor's entry that could ever be committed. Raises
-    UnfitOfferError and StaleOfferError.
+    Each missing entry comes from the first of `sources` that contains it. If the local log contains
+    the donor's applied entry, the local log is kept to its end. Otherwise it is kept only up to
+    `commit`; none of its entries after the donor's applied entry could ever be committed. Raises
+    UnfitOfferError or StaleOfferError.
     """
     start, segments = log.outline()
     first = offer.start.index + 1

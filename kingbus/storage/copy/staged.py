@@ -1,4 +1,6 @@
-"""The staging directory. A file loses `.part` once it is durable, and a segment also verified.
+"""Names the files in a copy's staging directory.
+
+A file loses its `.part` suffix once it is durable and, if it is a segment, verified.
 
 offer                    the offer that `state/` belongs to
 complete                 the same, once everything is verified
@@ -32,16 +34,18 @@ class StagedFiles:
         self.complete = self.path / "complete"
 
     def part(self, piece: Piece) -> Path:
-        """Where a segment is received."""
+        """Return the path of the partial file into which a segment is received."""
         header = piece.header
         return self.path / f"{self._cluster_id:x}-{header.segment_id.hex()}-{header.version}{PART}"
 
     def verified(self, piece: Piece) -> Path:
-        """Where a segment waits to be installed."""
+        """Return the path at which a verified segment waits to be installed."""
         return self.part(piece).with_suffix(f".{piece.stop}.{piece.name}")
 
     def pieces(self) -> list[Piece]:
-        """The verified segments, those that reach furthest first. Blocks."""
+        """List the verified segments on disk, with the highest last entry first. This call
+        blocks.
+        """
         files, found = self._files, []
         for path in self.path.glob("*.*.*.segment"):
             _, stop, name = path.name.split(".", 2)
@@ -54,7 +58,9 @@ class StagedFiles:
 
 
 def offer_in(path: Path) -> Offer | None:
-    """The offer in a file, unless that is missing or incomplete. Blocks."""
+    """Read an offer from a file, or return None if the file is missing or incomplete. This call
+    blocks.
+    """
     try:
         return Offer.decode(path.read_bytes())
     except (FileNotFoundError, StorageError):

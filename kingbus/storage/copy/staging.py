@@ -1,8 +1,8 @@
-"""Receives and verifies a donor's files beside a running node, in a directory of their own.
+"""Receives and verifies a donor's files in a staging directory while the node keeps running.
 
-Segments come oldest first, ahead of the donor's purges. What changes from one offer to the next
-comes last: the database, and then the active segment, which costs most to verify. Must not know how
-the bytes travel, or how fast.
+Segments are fetched oldest first, to stay ahead of the donor's purges. Files that change between
+offers come last: the database, and then the active segment, which costs most to verify. This module
+must not depend on how, or how fast, the bytes are transferred.
 """
 
 from collections import deque
@@ -33,7 +33,9 @@ from kingbus.storage.snapshot_files import start_in
 from kingbus.storage.state_store import StateStore
 
 SYNC_BYTES: Final = 4 << 20
-"""Sync after this many bytes, so that the sync of a commit never waits behind more."""
+"""A received file is synced after this many bytes, so that a commit's sync never waits behind more
+data.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,15 +48,20 @@ class Wanted:
 
 
 class Staging:
-    """The copy of one offer. One thread at a time; everything blocks, and raises StorageErrors.
+    """Stores and verifies the files of one offer.
 
-    After an error it can only be closed; a new one continues with the files that are there.
+    All methods block and raise StorageErrors; use one thread at a time. After an error the object
+    can only be closed. A new object resumes with the files that are already staged.
     """
 
     def __init__(
         self, data_dir: Path, offer: Offer, log: LogStore, *, keys: Keyring | None = None
     ) -> None:
-        """`keys` are all that the node has, by default those of its log. Raises UnfitOfferError."""
+        """Plan the copy, and keep the usable files from earlier attempts.
+
+        `keys` are all the node's encryption keys, by default those of its log. Raises
+        UnfitOfferError if this member cannot use the offer.
+        """
         self._data_dir = data_dir
         self._offer = offer
         self._log = log
@@ -77,7 +84,7 @@ class Staging:
             self.total_bytes = offer.index_bytes + sum(each.size for each in plan.copied)
             self._check_usable(plan, log.keys if keys is None else keys)
             self.needs_trim = can_trim and bool(self._lack_of_room(plan))
-            """Whether `install.trim` has to make room first."""
+            """Whether `install.trim` must free disk space before the copy can begin."""
             if not self.needs_trim:
                 if lack := self._lack_of_room(plan):
                     raise UnfitOfferError(lack)
@@ -88,7 +95,7 @@ class Staging:
                     self._missing.append(newest)
                 log.lend_room(self.total_bytes)
 
-    # Whether the offer fits
+    # Checking whether this member can use the offer
 
     def _check_usable(self, plan: Plan, keys: Keyring) -> None:
         offer, identity = self._offer, identity_in(self._data_dir)
@@ -97,7 +104,8 @@ class Staging:
         for piece in plan.copied:
             if (key_id := piece.header.key_id) and key_id not in keys:
                 raise UnfitOfferError(f"the donor's log needs the unknown cluster key {key_id}")
-        # The database has notes about the entries, which are only sealed if those are.
+        # The donor's database holds notes about entries, which are encrypted only if the entries
+        # are.
         is_sealed = all(piece.header.key_id for piece in plan.own)
         gained = (*plan.copied, *offer.segments) if is_sealed else plan.copied
         if self._log.at_rest.key_id and not all(piece.header.key_id for piece in gained):
@@ -114,7 +122,9 @@ class Staging:
         )
 
     def _peak_bytes(self, plan: Plan) -> int:
-        """The most that log, index and copy take, before or after the installation."""
+        """Return the most disk space that log, database and copy take, before or after the
+        installation.
+        """
         own = sum(self._log.segment_sizes()[1][:-1])
         own += directory_bytes(self._data_dir / STATE_DIRECTORY)
         own = max(own, sum(each.size for each in plan.own))
@@ -131,10 +141,15 @@ class Staging:
             return f"the copy has {format_size(self.total_bytes)}, and {format_size(free)} is free"
         return ""
 
-    # What earlier attempts have left
+    # Reusing files from earlier attempts
 
     def _reusable(self) -> list[Piece]:
-        """The verified segments. A repair may have emptied entries that their donor had purged."""
+        """Return the verified segments of earlier attempts that this offer can reuse.
+
+        A segment is left out if it reaches back before the earlier donor's log start and this offer
+        begins earlier, because a repair may have emptied the entries that the earlier donor had
+        purged.
+        """
         pieces, before = self._staged.pieces(), offer_in(self._staged.offer)
         if before is not None and before.start.index > self._offer.start.index:
             return [each for each in pieces if each.first > before.start.index]
@@ -147,7 +162,8 @@ class Staging:
         missing = [piece for piece in plan.copied if piece not in kept]
         parts = set(map(staged.part, missing))
         for piece in set(verified) - kept:
-            if (part := staged.part(piece)) in parts:  # it was the active one, and has grown
+            # It was the donor's active segment, and has grown.
+            if (part := staged.part(piece)) in parts:
                 files.rename(staged.verified(piece), part)
         useful = {staged.state, staged.offer, *parts, *map(staged.verified, kept)}
         for path in sorted(set(staged.path.iterdir()) - useful):
@@ -177,9 +193,10 @@ class Staging:
     # Receiving
 
     def wanted(self) -> Wanted | None:
-        """Verify what is complete, and say what comes next; None if the copy can be installed.
+        """Verify the fully received files, and return the next range to fetch.
 
-        Raises DamagedCopyError; the damaged file is removed, and the others stay.
+        Returns None once the copy can be installed. Raises DamagedCopyError after removing a
+        damaged file; the other files stay.
         """
         assert not self.needs_trim, "trim first"
         with storage_errors("store the copy"):
@@ -196,7 +213,7 @@ class Staging:
         return None
 
     def upcoming(self, files_max: int) -> list[Wanted]:
-        """Return the files that follow the one that `wanted` has named, for fetching them ahead.
+        """Return the files after the one that `wanted` returned, so that they can be prefetched.
 
         The list ends before a partly staged file, whose offset is only known once it is opened.
         """
@@ -206,7 +223,9 @@ class Staging:
             return [Wanted(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
-        """Store the next bytes of what `wanted` has named. Raises NoRoomError on a full disk."""
+        """Store the next bytes of the file that `wanted` returned. Raises NoRoomError on a full
+        disk.
+        """
         file = self._missing[0]
         assert self._fd is not None and (name, offset) == (file.name, self._offset), (name, offset)
         if not 0 < len(data) <= file.size - offset:
@@ -218,7 +237,7 @@ class Staging:
                 self._sync(file, self._fd)
 
     def close(self) -> None:
-        """Stop, and keep the files; may be called twice."""
+        """Stop receiving, and keep the staged files. Calling this method again is harmless."""
         self._close_file()
         self._log.lend_room(0)
 
@@ -235,7 +254,7 @@ class Staging:
     def _open(self, file: Piece | IndexFile) -> int:
         files, path = self._files, self._part(file)
         fd = self._fd = files.open(path, create=not path.exists(), write=True)
-        footer = read_footer(files, fd)  # the donor's file may have more records there
+        footer = read_footer(files, fd)  # Drop any footer: the donor's file may have grown.
         self._offset = self._synced = min(footer[1] if footer else files.size(fd), file.size)
         self._is_resumed = self._offset > 0
         if self._is_resumed:
@@ -247,7 +266,8 @@ class Staging:
         try:
             self._files.fsync(fd)
         except OSError:
-            # Its pages can still be read, but no later sync would write them.
+            # After a failed fsync the file's pages can still be read, but no later sync would write
+            # them.
             self._files.unlink(self._part(file))
             raise
         self._synced = self._offset
@@ -264,7 +284,7 @@ class Staging:
                 self._close_file()
                 self._files.unlink(self._part(file))
                 self.done_bytes -= file.size
-                if self._is_resumed:  # a crash here may have caused it, so fetch it once more
+                if self._is_resumed:  # A local crash may have caused the damage, so fetch again.
                     return
                 raise
         self._sync(file, fd)
@@ -274,7 +294,9 @@ class Staging:
         self._missing.popleft()
 
     def _close_segment(self, piece: Piece, fd: int) -> None:
-        """Check every record, and add the index, so that nothing has to scan the segment again."""
+        """Verify every record of a received segment and write its footer, so that no later scan is
+        needed.
+        """
         files, last = self._files, piece.stop - 1
         replay = Replay(files, fd, self._part(piece), piece.header).run()
         index = replay.index
@@ -292,7 +314,9 @@ class Staging:
         files.truncate(fd, write_all(files, fd, [footer], replay.end))
 
     def _records_end(self, piece: Piece, fd: int) -> int:
-        """Where the records of a closed segment end; 0 if nothing says so."""
+        """Return the offset at which a closed segment's records end, or 0 if that is not recorded
+        anywhere.
+        """
         for after in () if piece.header.packed else self._offer.segments:
             if after.header.previous_sequence == piece.header.sequence:
                 return after.header.previous_end
@@ -315,11 +339,11 @@ class Staging:
         except (DamagedDatabaseError, CorruptRecordError) as error:
             raise DamagedCopyError(STATE_DIRECTORY, str(error)) from error
         finally:
-            self._clear_index(keep=keep)  # opening it has added files, which are not durable
+            self._clear_index(keep=keep)  # Opening the database added files that are not durable.
 
 
 def discard(data_dir: Path) -> None:
-    """Remove what was staged, unless it is being installed. Blocks."""
+    """Remove the staging directory, unless its files are being installed. This call blocks."""
     if not (data_dir / SWITCH_FILE).exists():
         with storage_errors("remove the copy"):
             remove_tree(LocalFileSystem(), data_dir / COPY_DIRECTORY)
