@@ -29,7 +29,9 @@ SLACK: Final = 2 * MICROSECONDS
 _EVENT_AT: Final = PACKET_HEADER + 1
 _EXEC_TIME_AT: Final = HEADER_BYTES + 4
 _HAS_ORIGINAL: Final = 1 << (8 * GTID_TIMESTAMP_BYTES - 1)
-"""The highest bit says that another timestamp follows: the commit at the first server."""
+"""The highest bit of the commit timestamp, which says that the original server's commit timestamp
+follows.
+"""
 _WITHOUT_GTID: Final = np.ones(256, dtype=np.bool_)
 _WITHOUT_GTID[
     [EventType.GTID, EventType.ANONYMOUS_GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB]
@@ -44,29 +46,35 @@ Flags = npt.NDArray[np.bool_]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Times:
-    """What is known of the transactions that start in a batch."""
+    """The times of the transactions that start in a batch, with one array element per
+    transaction.
+    """
 
     time: Numbers
     latest: Numbers
-    """The same; if only the second is logged, the arrival or else the end of that second."""
+    """The latest possible commit time. It equals `time` if that is exact. If only the second is
+    logged, it is the time of arrival, or else the end of that second.
+    """
     logged: Numbers
-    """By the source's log and clock alone."""
+    """The commit time according to the source's log alone, not corrected by the time of receipt."""
     first: Numbers
-    """The commit at the first server, or when the committing statement began there."""
+    """The commit time on the original server, or when the committing statement began there."""
     is_replicated: Flags
-    """Known to have been committed at another server first."""
+    """Whether the transaction is known to have been committed on another server first."""
     may_be_later: Flags
-    """Only the beginning of its statement is known, so it may be as late as `received`."""
+    """Whether only the start of the committing statement is known, so that the commit may be as
+    late as `received`.
+    """
     received: Numbers
-    """They had been received by then; 0 if unknown."""
+    """The time by which the relay had received the transaction; 0 if unknown."""
 
 
 def commit_times(
     batch: ServedBatch, packets: int, *, first: int = 0, file: FileRow | None = None
 ) -> Numbers:
-    """The time of each transaction that starts in a packet from `first` on and before `packets`.
+    """Return the time of each transaction that starts in the packets `first` to `packets` - 1.
 
-    Batches from the archive have no time of receipt; their `file` has one.
+    Batches from the archive have no time of receipt, so that of their `file` is used.
     """
     return times_of(batch, packets, first=first, file=file).time
 
@@ -74,7 +82,7 @@ def commit_times(
 def times_of(
     batch: ServedBatch, packets: int, *, first: int = 0, file: FileRow | None = None
 ) -> Times:
-    """As `commit_times`, with the evidence."""
+    """Return the commit times like `commit_times`, together with the evidence for them."""
     starts = batch.transaction_packets
     chosen = slice(np.searchsorted(starts, first), np.searchsorted(starts, packets))
     starts = starts[chosen]
@@ -111,30 +119,33 @@ def times_of(
 
 
 def none_later(received_time: int) -> int:
-    """No transaction that was received by this second has a later time, however it is stamped."""
+    """Return the latest commit time that a transaction received by this second can have."""
     return (received_time + 2) * MICROSECONDS + SLACK
 
 
 def file_is_over(file: FileRow, following: FileRow | None, limit: int) -> bool:
-    """Whether all of a file was committed by the limit."""
+    """Return whether all transactions of a file were committed by the time `limit`."""
     if file.last_time * MICROSECONDS > limit:
         return False
     if file.last_received:
         return none_later(file.last_received) <= limit
-    # Stored without times of receipt. The source had written it all when it began the next one.
+    # The file was stored without times of receipt. The source had written all of it when it began
+    # the next file.
     if following is None or not following.first_time:
         return False
     return none_later(max(file.last_time, following.first_time)) <= limit
 
 
 def file_is_later(file: FileRow, limit: int) -> bool:
-    """Whether the source began a file after the limit, by every clock that tells."""
+    """Return whether the source began a file after the time `limit`, by every known timestamp."""
     known = filter(None, (file.first_time, file.last_time, file.first_received))
     return min(known, default=0) * MICROSECONDS > limit + SLACK
 
 
 def _exact(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, Numbers]:
-    """The commits at the source and at the first server; 0 if the GTID event has none."""
+    """Return the immediate and the original commit times in GTID events, or 0 where there is
+    none.
+    """
     places, types = batch.offsets[starts] + _EVENT_AT, batch.event_types[starts]
     plain = (types == EventType.GTID) | (types == EventType.ANONYMOUS_GTID)
     at = places + GTID_TIMESTAMP
@@ -157,11 +168,12 @@ def _exact(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, Numbers]:
 
 
 def _seconds(batch: ServedBatch, starts: Numbers, packets: int) -> tuple[Numbers, Numbers, Flags]:
-    """When each committing statement began, the last second in which the transaction is known to
-    have run, and whether that is its end.
+    """Estimate the times of transactions from event headers, in whole seconds.
 
-    A statement's `exec_time` is the server's clock minus the event's timestamp. So their sum is
-    right on a replica too, and after SET TIMESTAMP.
+    The results are when each committing statement began, the last second in which the transaction
+    is known to have run, and whether that second is its end. A statement's `exec_time` is the
+    server's clock minus the event's timestamp. So their sum is right on a replica too, and after
+    SET TIMESTAMP.
     """
     begins = np.flatnonzero(batch.begins_event[:packets])
     places, types = batch.offsets[begins] + _EVENT_AT, batch.event_types[begins]
@@ -177,7 +189,8 @@ def _seconds(batch: ServedBatch, starts: Numbers, packets: int) -> tuple[Numbers
     ended = np.where(took < 0, ended, np.maximum(begun, ended))
     rows = np.maximum.accumulate(np.where(_HAS_ROWS[types], numbers, -1))[lasts]
     has_end = has_query & (query > rows)
-    # A COMMIT of its own, which began later than the statement that changed the rows.
+    # The end is also known for an explicit COMMIT that began later than the statement that changed
+    # the rows.
     has_end |= (rows >= firsts) & (begun > batch.numbers_at(places[rows], 4))
     is_open = batch.meta.visible_transactions < len(batch.transaction_packets)
     if is_open and packets == batch.count:

@@ -1,7 +1,8 @@
-"""The connection that made a transaction, and where the ids of connections begin again.
+"""Finds the id of the connection that made a transaction, and source restarts, which reuse ids.
 
-Every statement in the log has the id, and MySQL begins each transaction with one. MariaDB logs no
-BEGIN. From 11.5 on its GTID event has the id; before that, row events alone have none.
+Every statement in the log has the connection id, and MySQL begins each transaction with a
+statement. MariaDB logs no BEGIN. From 11.5 on its GTID event has the id; before that, a transaction
+with only row events has none.
 """
 
 from collections.abc import Sequence
@@ -22,9 +23,13 @@ from kingbus.relay.served_rows import Readable
 from kingbus.statements.statement import QUERIES
 
 UNNAMED: Final = 0
-"""No connection has this id."""
+"""The connection id for a transaction whose events name no connection. No real connection has this
+id.
+"""
 UNREAD: Final = -1
-"""The id may be in compressed events, or in the next batch."""
+"""The connection id for a transaction whose id was not read, because it may be in compressed events
+or in the next batch.
+"""
 
 _QUERIES: Final = type_table(*QUERIES)
 _ID_BYTES: Final = 4
@@ -37,7 +42,10 @@ _HAS_ENGINES, _ENDS_ALTER, _HAS_CONNECTION = 0x01, 0x0C, 0x10
 
 
 def connection_in(event: bytes) -> int:
-    """The id in one of `QUERIES` or in MariaDB's GTID event, without checksum; or `UNNAMED`."""
+    """Return the connection id in a statement event or MariaDB GTID event, or else `UNNAMED`.
+
+    `event` must be given without its checksum.
+    """
 
     def byte(at: int) -> int:
         return event[at] if at < len(event) else 0
@@ -55,7 +63,7 @@ def connection_in(event: bytes) -> int:
 
 
 def connections_of(batch: ServedBatch, starts: Numbers, count: int, *, crc_bytes: int) -> Numbers:
-    """The first id in each transaction that begins at these packets, for all of them at once."""
+    """Return the first connection id in each transaction that begins at the packets `starts`."""
     types = types_of(batch, count)
     naming = np.flatnonzero(_QUERIES[types] | (types == EventType.TRANSACTION_PAYLOAD))
     firsts = np.append(naming, count)[np.searchsorted(naming, starts)]
@@ -84,9 +92,9 @@ def _in_mariadb_gtids(batch: ServedBatch, packets: Numbers, crc_bytes: int) -> N
 
 
 async def restarts(log: Readable, first: str, last: str) -> Sequence[FileRow]:
-    """The files after one and up to another with which the source may have been started.
+    """Return the files after `first` and up to `last` before which the source may have restarted.
 
-    Raises what reading raises.
+    Errors of reading the log are passed on.
     """
     files = list(log.state.files)
     numbers = {file.served_name: number for number, file in enumerate(files)}
@@ -99,14 +107,18 @@ async def restarts(log: Readable, first: str, last: str) -> Sequence[FileRow]:
 
 
 def _follows(former: FileRow, file: FileRow) -> bool:
-    """A source does not send an empty file again, and that may be the one of its start."""
+    """Return whether `file` directly follows `former`, by file number and epoch.
+
+    A source does not send an empty file again, and a missing file may be the one that showed a
+    restart.
+    """
     one, two = (each.name.rpartition(".")[2] for each in (former, file))
     is_next = one.isdecimal() and two.isdecimal() and int(one) + 1 == int(two)
     return is_next and former.epoch == file.epoch
 
 
 async def _is_first(log: Readable, file: FileRow) -> bool:
-    """Only the first file after a server's start has a time in `created`."""
+    """Return whether the file is the first after a server's start; only then is `created` set."""
     if file.description:
         return bool(FormatDescription.decode(file.description).created)
     batch = await log.read_start(file)

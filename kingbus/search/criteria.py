@@ -11,16 +11,16 @@ from kingbus.statements.statement import ALL_TABLES, Table
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Criteria:
-    """Conditions that a transaction must all meet; each default allows everything.
+    """The conditions of a search. A transaction must meet all of them; defaults allow everything.
 
-    `kind` is one of `statement.KINDS`. With `tables` and `kind`, one of them was changed in that
-    way. `text` is as for `phrases`. Times are in microseconds, both inclusive. `position` is
-    where the transaction begins in its file. `min_rows` counts the rows of `tables` and `kind`;
-    an unknown number meets it. A transaction whose connection the log does not name never meets
-    `connection`.
+    `kind` is one of `statement.KINDS`. If both `tables` and `kind` are given, one of the tables
+    must have been changed in that way. `text` is matched as described in `phrases`. `since` and
+    `until` are inclusive times in microseconds. `position` is where the transaction begins in its
+    file. `min_rows` counts the rows of `tables` and `kind`, and is met if the number of rows is
+    unknown. A transaction whose connection the log does not name never meets `connection`.
 
     `patterns` is set for a list with wildcards or exclusions. The list then adds to `tables`, which
-    has the tables and schemas that it names in full, and its exclusions apply to both.
+    has the tables and schemas that the list names in full, and its exclusions apply to both.
     """
 
     tables: tuple[Table, ...] = ()
@@ -51,7 +51,9 @@ class Criteria:
 
     @property
     def candidates(self) -> tuple[Table, ...]:
-        """Tables and whole schemas that contain every allowed table; none if it may be anywhere."""
+        """The tables and whole schemas that cover every allowed table; empty if any schema may
+        match.
+        """
         found = dict.fromkeys(self.tables)
         for pattern in self.patterns.inclusions if self.patterns else ():
             if pattern.db.literal is None:
@@ -61,7 +63,9 @@ class Criteria:
         return tuple(found)
 
     def allows(self, table: Table, kind: str) -> bool:
-        """Whether this change of this table meets `tables`, `patterns` and `kind`."""
+        """Return whether a change of this kind to this table meets `tables`, `patterns` and
+        `kind`.
+        """
         if self.kind not in {"", kind}:
             return False
         if self.patterns is None:
@@ -81,12 +85,13 @@ def _is_listed(patterns: TablePatterns, table: Table) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """One transaction. `time` is in microseconds; `gtid` is "" for an anonymous one.
+    """A transaction that a search has found.
 
-    `position` is its beginning, and `changes` has the changed rows by kind. `rows` is their sum;
-    None if that is not in the log, as for statements. `statement` is the first one, in part.
-    A prepared XA transaction has an `xid`; `xa_outcomes` sets `xa` to what became of it.
-    `thread_id` is the `connection`, but only of a transaction with statements.
+    `time` is in microseconds, `gtid` is "" for an anonymous transaction, and `position` is where
+    the transaction begins. `changes` has the numbers of changed rows by kind. `rows` is their sum,
+    or None if the log does not show it, as for statements. `statement` is the beginning of the
+    first statement. A prepared XA transaction has an `xid`, and `xa_outcomes` sets `xa` to its
+    outcome. `thread_id` equals `connection`, but is set only for a transaction with statements.
     """
 
     time: int

@@ -20,7 +20,7 @@ from kingbus.statements.statement import DDL, QUERIES, Table, is_begin, statemen
 TABLES_MAX: Final = 4096
 """The maximum number of cached table descriptions."""
 STATEMENT_CHARS_MAX: Final = 1000
-"""The characters kept of a statement's text."""
+"""The most characters that are kept of a statement's text."""
 UNCOUNTED_BYTES_MAX: Final = 4 << 20
 _SERVER_ID_AT: Final = 5
 # Plain integers, because looking up enumeration members is slow.
@@ -30,19 +30,23 @@ _GTID_MARIADB: Final = int(EventType.GTID_MARIADB)
 _XA_PREPARE: Final = int(EventType.XA_PREPARE)
 TEXTS: Final = frozenset({EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS})
 _WEIGHTS: Final = {int(each): 256 for each in EventType if "ROWS_COMPRESSED" in each.name}
-"""Events are decompressed together to be counted, and each may grow a thousandfold."""
+"""The factor by which compressed row events count towards UNCOUNTED_BYTES_MAX. They are
+decompressed together to be counted, and each may grow a thousandfold.
+"""
 _XID: Final = Struct("<?iII")
-"""Whether it commits in one phase, the format, and the lengths of the id's two parts."""
+"""The start of an XA_PREPARE event: the one-phase flag, the format id, and the lengths of the XID's
+two parts.
+"""
 
 
 def rows_query_of(event: bytes) -> str:
-    """The statement in one of `TEXTS`, whose rows follow."""
+    """Return the statement in a ROWS_QUERY or ANNOTATE_ROWS event."""
     # In ROWS_QUERY the text follows a length byte, which is wrong for longer texts.
     return event[HEADER_BYTES + (event[4] == EventType.ROWS_QUERY) :].decode(errors="replace")
 
 
 def prepared_xid(event: bytes) -> str:
-    """The id in an XA_PREPARE event, as XA COMMIT is logged with it; "" if the event commits.
+    """Return the XID of an XA_PREPARE event as XA COMMIT logs it, or "" for a one-phase commit.
 
     Raises MalformedEventError.
     """
@@ -55,13 +59,13 @@ def prepared_xid(event: bytes) -> str:
 
 
 class Tables:
-    """Tables by their TABLE_MAP events, which are the same until a table is altered."""
+    """A cache of decoded TABLE_MAP events, which stay the same until a table is altered."""
 
     def __init__(self) -> None:
         self._tables: OrderedDict[bytes, TableRows] = OrderedDict()
 
     def of(self, event: bytes) -> TableRows:
-        """Raises MalformedEventError."""
+        """Return the decoded table of a TABLE_MAP event. Raises MalformedEventError."""
         body = event[HEADER_BYTES:]
         table = self._tables.get(body)
         if table is None:
@@ -75,22 +79,26 @@ class Description:
     """The description of one transaction, from the events read so far."""
 
     def __init__(self, tables: Tables, criteria: Criteria, *, counts: bool = True) -> None:
-        """Without `counts` the rows are not counted, which is faster."""
+        """Start an empty description. Without `counts` the rows are not counted, which is
+        faster.
+        """
         self.changes: dict[tuple[Table, str], int] = {}
-        """Rows by table and kind. Statements with an unknown number of rows count none."""
+        """The number of changed rows by table and kind. A statement with an unknown number of rows
+        counts as 0.
+        """
         self.kinds: dict[str, int] = {}
         self.statement = ""
         self.server_id = 0
         self.thread_id: int | None = None
         self.connection = UNNAMED
         self.xid = ""
-        """Of an XA transaction that is only prepared here."""
+        """The XID, if this is an XA transaction that is only prepared here."""
         self.is_counted = counts
         self._says_text = not criteria.text
         self._is_unreadable = self._has_unknown_tables = False
         self._criteria = criteria
         self._phrase = phrase_of(criteria.text)
-        self._annotation = ""  # the statement whose tables follow, unless it matched
+        self._annotation = ""  # an unmatched statement whose tables follow
         self._known = tables
         self._tables: dict[int, TableRows] = {}
         self._payload: PayloadReader | None = None
@@ -99,14 +107,16 @@ class Description:
 
     @property
     def matches(self) -> bool:
-        """Whether it meets the conditions that depend on events, or cannot be read to tell."""
+        """Whether the transaction meets the conditions on its events, or is too unreadable to
+        tell.
+        """
         if self._criteria.connection not in {0, self.connection}:
             return self._is_unreadable and self.connection == UNNAMED
         return self.matches_otherwise
 
     @property
     def matches_otherwise(self) -> bool:
-        """The same, whatever its connection is."""
+        """Whether the transaction matches if the condition on its connection is ignored."""
         kind = self._criteria.kind
         if self._is_unreadable:
             return True
@@ -124,7 +134,7 @@ class Description:
         )
 
     def rows(self) -> int | None:
-        """The number of changed rows; None if unknown."""
+        """Return the number of changed rows, or None if it is unknown."""
         self._count()
         return sum(self.kinds.values()) if self.is_counted else None
 
@@ -134,7 +144,9 @@ class Description:
 
     @property
     def kind(self) -> str:
-        """The requested kind, otherwise DDL, otherwise that of most rows; "" if none."""
+        """The kind to show: the requested kind, else DDL, else the kind with most rows; "" if
+        none.
+        """
         if self._criteria.kind in self.kinds:
             return self._criteria.kind
         return DDL if DDL in self.kinds else max(self.kinds, key=self.kinds.__getitem__, default="")
@@ -148,7 +160,9 @@ class Description:
             self.take_more(event)
 
     def take_more(self, part: bytes) -> None:
-        """The next part of a very large event."""
+        """Read the next part of a very large event. Only compressed transactions need such
+        parts.
+        """
         if self._payload is None:
             return
         try:
@@ -168,7 +182,7 @@ class Description:
         try:
             if type_ == _TABLE_MAP:
                 table = self._tables[table_id(event)] = self._known.of(event)
-                if self._annotation:  # it does not say which schema was the current one
+                if self._annotation:  # the annotation lacks the current schema
                     self._say(self._annotation, table.schema)
             elif type_ in ROW_EVENTS:
                 self._read_rows(event, is_whole=is_whole)

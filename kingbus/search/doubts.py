@@ -1,4 +1,7 @@
-"""Checks whether the commit times on both sides of an end make its place uncertain. Pure."""
+"""Checks whether the commit times around a chosen end of the log make that end uncertain.
+
+This module does no I/O.
+"""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -12,7 +15,7 @@ from kingbus.search.commit_times import MICROSECONDS, Flags, Times
 
 @dataclass(frozen=True, slots=True)
 class _One:
-    """One transaction: its place among those that start in the batch."""
+    """One transaction, identified by its index (`place`) among those that start in the batch."""
 
     batch: ServedBatch
     times: Times
@@ -42,20 +45,23 @@ class _One:
 
 
 class Doubts:
-    """Takes the transactions before an end at the time `limit`, then some after it, in order."""
+    """Collects evidence that the end of the log at the time `limit` may be in the wrong position.
+
+    Pass the transactions before the end, and then some after the end, in log order.
+    """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self._last: _One | None = None
-        self._ahead: _One | None = None  # from this one to the end, all are stamped too late
+        self._ahead: _One | None = None  # first of the last transactions stamped too late
         self._next: _One | None = None
-        self._behind: _One | None = None  # from the end to this one, all may be early enough
-        self._stray: _One | None = None  # may be early enough, but follows one that is not
+        self._behind: _One | None = None  # last of the next transactions that may be early
+        self._stray: _One | None = None  # may be early, but follows a late transaction
         self._is_past = False
-        self._is_skipped = False  # the last one is known to be early enough
+        self._is_skipped = False  # `_last` is known to be early enough
 
     def take_before(self, batch: ServedBatch, times: Times, count: int) -> None:
-        """The first `count` transactions of the batch are before the end."""
+        """Record the first `count` transactions of the batch, which are before the end."""
         if not count:
             return
         self._last = _One(batch, times, count - 1)
@@ -65,13 +71,15 @@ class Doubts:
             self._ahead = _One(batch, times, count - ahead) if ahead else None
 
     def take_last(self, batch: ServedBatch, times: Times) -> None:
-        """The batch's last transaction is the last before the end; it may have been skipped."""
+        """Record the batch's last transaction as the last before the end, if the search skipped
+        it.
+        """
         last = _One(batch, times, len(times.time) - 1)
         if self._last is None or self._last.gtid != last.gtid:
             self._last, self._ahead, self._is_skipped = last, None, True
 
     def take_after(self, batch: ServedBatch, times: Times, place: int) -> None:
-        """The batch's transactions from this place on are after the end."""
+        """Record the batch's transactions from index `place` on, which are after the end."""
         self._next = self._next or _One(batch, times, place)
         is_early = np.minimum(times.time, times.first)[place:] <= self.limit
         if not self._is_past:
@@ -79,13 +87,16 @@ class Doubts:
             if early:
                 self._behind = _One(batch, times, place + early - 1)
             self._is_past = early < len(is_early)
-        # A statement that only began early, and is known to have ended late, is in its place.
+        # A statement that only began early, and is known to have ended late, is rightly after the
+        # end.
         is_early &= (times.is_replicated | (times.time <= self.limit))[place:]
         if self._is_past and self._stray is None and is_early.any():
             self._stray = _One(batch, times, place + int(is_early.argmax()))
 
     def sentence(self) -> str:
-        """The doubt and how to settle it, without a full stop; "" if there is none."""
+        """Return a warning about the uncertain end with advice, without a full stop, or "" if
+        none.
+        """
         reasons = [each for each in (self._too_much(), self._too_little()) if each]
         if not reasons:
             return ""
@@ -128,7 +139,7 @@ class Doubts:
 
 
 def _leading(flags: Flags) -> int:
-    """How many are true before the first that is false."""
+    """Return how many flags are true before the first false one."""
     return len(flags) if flags.all() else int(flags.argmin())
 
 

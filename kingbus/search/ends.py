@@ -1,6 +1,6 @@
 """Finds the end of the log as it was at a moment, or right before or after a transaction.
 
-Files and batches are skipped by their rows; packets are only read where the end may be.
+Files and batches are skipped by their index rows; packets are read only where the end may be.
 """
 
 import time
@@ -34,7 +34,7 @@ class NothingBeforeError(EndError):
 
 
 def before_all(moment: float, files: Sequence[FileRow]) -> EndError:
-    """For a Unix time at which none of the log's files had a transaction yet."""
+    """Build the error for a Unix time that is before every transaction in the log's files."""
     if not files:
         return EndError("the log has no transactions yet")
     return EndError(
@@ -49,11 +49,12 @@ def _time_text(moment: float) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundEnd:
-    """The end of the log at a moment.
+    """The end of the log at a moment, and how reliable that end is.
 
-    `certain`: the log has everything that the source committed until then. Otherwise it has
-    everything up to the Unix time `received_until`, and perhaps not all later transactions.
-    `doubt` is a sentence without its full stop, if the times do not show where the end belongs.
+    `certain` says that the log has everything that the source committed until that moment.
+    Otherwise the log has everything up to the Unix time `received_until`, but perhaps not all later
+    transactions. `doubt` is a warning, without its full stop, if the commit times do not show where
+    the end belongs.
     """
 
     end: LogEnd
@@ -69,12 +70,11 @@ async def find_end(
     after: GtidSet | None = None,
     until: float | None = None,
 ) -> LogEnd:
-    """The log right before or after one transaction, or as it was at the Unix time `until`.
+    """Find the end of the log right before or after one transaction, or at the Unix time `until`.
 
-    Exactly one of them is given; MariaDB's `0-1-9` means that transaction alone. With `until` it
-    ends before the first transaction that may have been committed later.
-
-    Raises EndError, PurgedWhileReadingError and InstallingError.
+    Give exactly one of the three; MariaDB's `0-1-9` means that transaction alone. With `until` the
+    log ends before the first transaction that may have been committed later. Raises EndError,
+    PurgedWhileReadingError and InstallingError.
     """
     assert sum(each is not None for each in (before, after, until)) == 1
     if until is not None:
@@ -92,7 +92,10 @@ async def find_end(
 
 
 def _check_rises(end: LogEnd) -> None:
-    """MariaDB waits for a position by its number, so it would seem to be at this end too early."""
+    """Refuse an end whose MariaDB sequence number is below an earlier number of its domain.
+
+    MariaDB waits for a position by its number, so a server would seem to reach that end too early.
+    """
     if end.fallen:
         raise EndError(
             f"the log has numbers up to {Position.of(end.executed)} before {end.fallen}, so a "
@@ -107,12 +110,11 @@ def _check_rises(end: LogEnd) -> None:
 async def find_moment(
     log: Readable, until: float, *, received_until: float | None = None
 ) -> FoundEnd:
-    """The log as it was at the Unix time `until`.
+    """Find the end of the log as it was at the Unix time `until`.
 
-    `received_until` is the last time when the log had everything from the source, if known.
-    Determine it before this call, because later arrivals may have been committed earlier.
-
-    Raises EndError, PurgedWhileReadingError and InstallingError.
+    `received_until` is the last time at which the log had everything from the source, if known.
+    Determine it before this call, because later arrivals may have been committed earlier. Raises
+    EndError, PurgedWhileReadingError and InstallingError.
     """
     found: FoundEnd | None = None
     with log.reading():
@@ -123,7 +125,7 @@ async def find_moment(
 
 
 class _Search:
-    """A search in the present files, which are numbered from 0."""
+    """A search for an end in the log's current files, which are numbered from 0."""
 
     def __init__(self, log: Readable) -> None:
         if not log.state.files:
@@ -133,9 +135,10 @@ class _Search:
         self._files = self._moments.files
 
     async def _last_before(self, number: int, doubts: Doubts | None = None) -> LogEnd | None:
-        """The end after the last transaction in the files before this one.
+        """Return the end after the last transaction in the files before the file `number`.
 
-        It includes the accepted gaps from there to this file, so a recovery needs them too.
+        The end includes the accepted gaps from there to that file, because a recovery needs them
+        too.
         """
         for file in reversed(self._files[:number]):
             scan = FileScan(self._log, file)
@@ -184,7 +187,7 @@ class _Search:
         return end
 
     def _file_with(self, gtids: GtidSet, name: str) -> int:
-        """The number of the file with this transaction."""
+        """Return the number of the file that contains this transaction. Raises EndError."""
         state = self._log.state
         if before_files(state).contains(gtids):
             raise EndError(f"{name} is older than everything in log and archive")
@@ -226,7 +229,9 @@ class _Search:
 
 
 def _one_of(gtids: GtidSet) -> tuple[bytes, str, int]:
-    """The single transaction of a set. As a set, MariaDB's GTID includes all before it."""
+    """Return the single GTID that a set names. A parsed MariaDB GTID includes all earlier
+    numbers.
+    """
     runs = list(islice(gtids.runs(), 2))
     if len(runs) == 1:
         uuid, tag, first, last = runs[0]
@@ -236,7 +241,7 @@ def _one_of(gtids: GtidSet) -> tuple[bytes, str, int]:
 
 
 def _place_of(batch: ServedBatch, uuid: bytes, tag: str, number: int) -> int:
-    """Which of the transactions that start in the batch this is, counted from 0."""
+    """Return a transaction's index among those that start in the batch."""
     place = 0
     for run in batch.meta.gtid_runs:
         if (run.uuid, run.tag) == (uuid, tag) and run.first <= number <= run.last:

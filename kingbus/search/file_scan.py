@@ -1,6 +1,7 @@
-"""One file that is searched for a place between two of its transactions.
+"""Scans one file for a position between two of its transactions.
 
-Knows the GTID set executed up to each place. Must not know what is searched for.
+The scan tracks the GTID set executed up to each position. This module must not depend on what is
+searched for.
 """
 
 from collections.abc import Iterable
@@ -30,11 +31,11 @@ _BETWEEN: Final = frozenset(
         EventType.START_ENCRYPTION,
     }
 )
-"""Events between transactions."""
+"""The event types that occur between transactions."""
 
 
 class FileScan:
-    """Reads rows in order, and remembers the last one that contained part of a transaction."""
+    """Reads a file's index rows in order, and remembers the last row with part of a transaction."""
 
     def __init__(self, log: Readable, file: FileRow) -> None:
         self._walk = FileWalk(log, file)
@@ -51,7 +52,8 @@ class FileScan:
         self._last_begun_batch: ServedBatch | None = None
 
     async def next_row(self) -> Row | None:
-        """The file's next row, which is then the current one; None at the end.
+        """Advance to the file's next index row and return it, or return None at the end of the
+        file.
 
         Raises PurgedWhileReadingError.
         """
@@ -72,7 +74,9 @@ class FileScan:
         self._position, self._passed = self._passed, self._passed.after(await self._in_order(row))
 
     async def _in_order(self, row: Row) -> Iterable[Run]:
-        """A row's MariaDB GTIDs. Only its batch has the order of several servers of a domain."""
+        """Return a row's MariaDB GTIDs in log order, reading its batch if a domain has several
+        servers.
+        """
         ends = server_ends(gtids_of(row.row.gtids))
         if len({split_key(key)[0] for key in ends}) == len(ends):
             return [(key, "", last, last) for key, last in ends.items()]
@@ -82,16 +86,19 @@ class FileScan:
         return await self._walk.batch(row)
 
     def _executed_before(self) -> GtidSet:
-        """The GTID set with the last row's transactions, all of them visible if others follow."""
+        """Add the last passed row's transactions to the executed set, and return the set.
+
+        All of those transactions are visible, since other transactions follow them.
+        """
         if self._last is not None:
             for run in gtids_of(self._last.row.gtids).runs():
                 self._executed.add(*run)
         return self._executed
 
     async def end_before(self, row: Row, place: int) -> LogEnd | None:
-        """The end of the log before a transaction of the current row, counted from 0.
+        """Return the end of the log before the transaction with index `place` in the current row.
 
-        None if it is the first one of the file.
+        Return None if that transaction is the first of the file.
         """
         if not place and not row.row.begins_in_transaction:
             return await self.last_end()
@@ -101,7 +108,7 @@ class FileScan:
         return await self._end(batch, executed, self._passed, stop=stop)
 
     async def last_end(self) -> LogEnd | None:
-        """The end after the last transaction that was passed; None if there was none."""
+        """Return the end after the last transaction that the scan has passed, or None."""
         if self._last is None:
             return None
         batch = self._last_batch or await self.batch(self._last)
@@ -110,9 +117,9 @@ class FileScan:
         )
 
     async def start_before(self, row: Row, place: int) -> tuple[Row, int] | None:
-        """Row and position of the transaction before one of the current row.
+        """Return the row and position of the transaction before index `place` of the current row.
 
-        None if that is the first one of the file.
+        Return None if the transaction at `place` is the first of the file.
         """
         if not place:
             return await self.last_start()
@@ -120,7 +127,9 @@ class FileScan:
         return row, batch.position_of(int(batch.transaction_packets[place - 1]))
 
     async def last_start(self) -> tuple[Row, int] | None:
-        """The start of the last transaction that was passed."""
+        """Return the row and start position of the last transaction that the scan has passed, or
+        None.
+        """
         if self._last_begun is None:
             return None
         batch, packets = await self._begun_batch(), self._last_begun.row.packets
@@ -128,7 +137,7 @@ class FileScan:
         return self._last_begun, batch.position_of(int(batch.transaction_packets[last]))
 
     async def last_times(self) -> tuple[ServedBatch, Times] | None:
-        """The last batch that was passed in which a transaction begins, and its times."""
+        """Return the last passed batch in which a transaction begins, with its commit times."""
         if self._last_begun is None:
             return None
         batch = await self._begun_batch()
@@ -141,7 +150,7 @@ class FileScan:
     async def _end(
         self, batch: ServedBatch, executed: GtidSet, position: Position, *, stop: int
     ) -> LogEnd:
-        """The end after the last transaction before the packet `stop`."""
+        """Build the end of the log after the last transaction before the packet `stop`."""
         runs = batch.runs_before(stop)
         for run in runs:
             executed.add(*run)
@@ -161,23 +170,25 @@ class FileScan:
 
 
 def _last_time(batch: ServedBatch, packets: int, file: FileRow) -> int:
-    """When the last transaction that starts there was committed; 0 if none does."""
+    """Return the commit time of the last transaction that starts in the first `packets`, or 0."""
     times = commit_times(batch, packets, file=file)
     return int(times[-1]) if len(times) else 0
 
 
 def behind_transaction(batch: ServedBatch, stop: int) -> int:
-    """The packet after the last transaction before `stop`, without events between transactions."""
+    """Move `stop` back over events between transactions, to the packet after the last
+    transaction.
+    """
     while stop and batch.event_type(stop - 1) in _BETWEEN:
         stop -= 1
     return stop
 
 
 def position_at(batch: ServedBatch, packet: int) -> int:
-    """The position of the event that begins with this packet, or the end of the batch."""
+    """Return the position of the event that begins with this packet, or the end of the batch."""
     return batch.position_of(packet) if packet < batch.count else batch.meta.end_position
 
 
 def begins_transaction(row: Row) -> bool:
-    """Whether a visible transaction starts in the row."""
+    """Return whether a visible transaction starts in the index row."""
     return row.row.first_transaction < row.row.packets

@@ -14,7 +14,9 @@ SILENT_SECONDS_MAX: Final = 5
 
 
 class Code(StrEnum):
-    """What kind of thing an answer lacks. The values are part of the API."""
+    """The codes of the warnings about what a search could not see. The values are part of the
+    API.
+    """
 
     BEHIND = "behind"
     NO_ARCHIVE = "no-archive"
@@ -30,7 +32,7 @@ class Code(StrEnum):
 
 
 Limits = dict[Code, str]
-"""What a search could not see: a sentence for each code. An empty one does not count."""
+"""The warnings of a search, as a sentence for each code. Empty sentences are ignored."""
 
 
 def joined(limits: Limits) -> str:
@@ -39,13 +41,13 @@ def joined(limits: Limits) -> str:
 
 
 def limits_as_json(limits: Limits) -> dict[str, Any]:
-    """Write the warning's fields of an answer's last line."""
+    """Return the `warning` and `warnings` fields for the last line of a search's JSON answer."""
     coded = [{"code": code.value, "text": text} for code, text in limits.items() if text]
     return {"warning": joined(limits) or None, "warnings": coded}
 
 
 def not_logged(criteria: Criteria) -> str:
-    """The changes that meet the conditions and are not found even so; "" if there are none."""
+    """Explain which matching changes a search with these criteria cannot find, or return ""."""
     reasons = []
     if criteria.text and criteria.kind != DDL:
         reasons.append(
@@ -81,9 +83,11 @@ def no_connection(count: int) -> str:
 
 
 def not_received(receiver: Mapping[str, Any], *, until: float | None, now: float) -> str:
-    """Why the relay may lack transactions up to `until`; "" if nothing suggests that.
+    """Explain why the relay may lack transactions up to `until`, or return "" if nothing suggests
+    it.
 
-    `receiver` is the leader's status; one of an earlier version has fewer keys.
+    `receiver` is the status of the leader's receiver, which has fewer keys if the leader runs an
+    earlier version.
     """
     complete, last = (_seconds(receiver.get(key)) for key in ("received_until", "last_received"))
     if not receiver["mysql_addr"] or (until is not None and until <= complete):

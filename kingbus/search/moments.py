@@ -1,6 +1,7 @@
-"""Finds the place of a moment in the log: the first transaction that may have been committed later.
+"""Finds the position of a moment in the log: the first transaction that may have committed later.
 
-Times need not rise along the log, so only what was received before the moment is skipped.
+Commit times need not rise along the log, so only transactions that were received before the moment
+are skipped unread.
 """
 
 from dataclasses import dataclass
@@ -17,12 +18,14 @@ NEAR_BYTES: Final = 16 << 20
 """A moment is searched by bisection until this many bytes of a file are left."""
 BEYOND_BYTES: Final = 16 << 20
 BEYOND_ROWS: Final = 4096
-"""How far the log after an end is searched for transactions with earlier times."""
+"""How many bytes and index rows after an end are searched for transactions with earlier times."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Later:
-    """The first later transaction: its file's number, its place in the row, its position."""
+    """The first transaction after a moment: its file's number, its index in `row`, and its
+    position.
+    """
 
     file: int
     scan: FileScan
@@ -32,15 +35,16 @@ class Later:
 
 
 class Moments:
-    """A search in the present files, which are numbered from 0. Times are in microseconds."""
+    """A search by time in the log's current files, numbered from 0. Times are in microseconds."""
 
     def __init__(self, log: Readable) -> None:
         self._log = log
         self.files = list(log.state.files)
 
     async def first_later(self, limit: int, doubts: Doubts | None = None) -> Later | None:
-        """The first transaction that may have been committed after the limit; None if there is
-        none. `doubts` is shown those before it.
+        """Find the first transaction that may have been committed after the time `limit`, or None.
+
+        The transactions that are read before it are recorded in `doubts`.
         """
         for number in await self.not_over(limit):
             file = self.files[number]
@@ -61,7 +65,9 @@ class Moments:
         return None
 
     async def check_beyond(self, later: Later, doubts: Doubts) -> None:
-        """Show `doubts` the first later transaction, and some of those after it."""
+        """Scan up to BEYOND_BYTES past the end for earlier timestamps, and record them in
+        `doubts`.
+        """
         first, size, rows = later.row.first, 0, 0
         for file in self.files[later.file :]:
             if not first and file_is_later(file, doubts.limit):
@@ -80,7 +86,7 @@ class Moments:
             first = 0
 
     async def not_over(self, limit: int) -> list[int]:
-        """The files that may have a transaction that was committed after the limit."""
+        """Return the numbers of the files that may have a transaction committed after `limit`."""
         following = [*self.files[1:], None]
         left = [
             number
@@ -98,7 +104,9 @@ class Moments:
         return left
 
     async def _begins_later(self, file: FileRow, limit: int) -> bool:
-        """Whether the file's first transaction may be after the limit, or there is none."""
+        """Return whether the file's first transaction may be after `limit`, or the file has
+        none.
+        """
         walk = FileWalk(self._log, file)
         while (row := await walk.next_row()) is not None:
             if begins_transaction(row):
@@ -107,9 +115,11 @@ class Moments:
         return True
 
     async def near(self, file: FileRow, limit: int) -> int:
-        """The index of a row before which nothing was committed later; 0 if unknown.
+        """Bisect the file for an index row before which nothing was committed after `limit`.
 
-        Only times of receipt rise with the position. An archive can only be read in order.
+        Return the row's index, or 0 if none is known. Only times of receipt rise with the position,
+        so the bisection uses those. An archived file can only be read in order, and is not
+        bisected.
         """
         low, high, index = file.start_position, file.end_position, 0
         while file.first_index < INDEX_BASE and high - low > NEAR_BYTES:
@@ -119,7 +129,8 @@ class Moments:
                 break
             batch = await self._log.read_batch(row)
             received = batch.meta.received_time
-            # What a source with a fast clock stamped later is read, to be named in a doubt.
+            # Do not skip transactions that a source with a fast clock stamped later, so that a
+            # warning can name them.
             if received and none_later(max(received, batch.meta.last_time)) <= limit:
                 low, index = middle, row.index
             else:

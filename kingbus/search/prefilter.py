@@ -33,7 +33,7 @@ from kingbus.statements.phrases import phrase_of
 from kingbus.statements.statement import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table
 
 _WORDS_MAX: Final = 3
-"""Words of a phrase that are looked for; each takes a pass over the batch."""
+"""The most words of a phrase that are looked for. Each word takes a pass over the batch."""
 
 _Flags = npt.NDArray[np.bool_]
 
@@ -56,11 +56,16 @@ _KIND_OF_WORD: Final = {
     _word("delete"): DELETE,
     **dict.fromkeys(map(_word, ("create", "drop", "alter", "truncate", "rename")), DDL),
 }
-"""Kinds by the first four letters of a statement. Other words may start statements of any kind."""
+"""The kind of a statement by its first four letters. Other words may start statements of any
+kind.
+"""
 
 
 class Relevant:
-    """Examines a file's batches in order, and remembers the table ids of the requested table."""
+    """Finds the events that may match a search. Pass it the batches of one file in order.
+
+    The order matters because it remembers the table ids of the requested tables.
+    """
 
     def __init__(self, criteria: Criteria, *, crc_bytes: int) -> None:
         self._criteria = criteria
@@ -69,7 +74,7 @@ class Relevant:
         self._ids: set[int] = set()
 
     def packets(self, batch: ServedBatch, count: int) -> Numbers | None:
-        """Packets with such events among the first `count` ones; None if all may match."""
+        """Return those of the first `count` packets that may match, or None if all may match."""
         criteria = self._criteria
         if not self._tables and not criteria.kind and not criteria.text:
             return None
@@ -82,13 +87,17 @@ class Relevant:
         return np.unique(np.concatenate(parts))
 
     def statements(self, batch: ServedBatch, count: int) -> Numbers:
-        """Like `packets`, but only statements, and not those inside compressed transactions."""
+        """Return the packets with statements that may match, except inside compressed
+        transactions.
+        """
         types = types_of(batch, count)
         compressed = np.flatnonzero(types == EventType.QUERY_COMPRESSED)
         return np.union1d(compressed, self._statements(batch, types))
 
     def may_be_large(self, batch: ServedBatch, starts: Numbers, count: int) -> _Flags:
-        """Which transactions have room for `min_rows` in this batch: a row takes a byte or more."""
+        """Return for each transaction whether it is large enough for `min_rows`, at a byte per
+        row.
+        """
         types = types_of(batch, count)
         room = np.diff(batch.offsets[: count + 1]).astype(np.float64) * ROWS[types]
         room[_OF_ANY_SIZE[types]] = np.inf
@@ -114,7 +123,9 @@ class Relevant:
     # -- statements -------------------------------------------------------------------------
 
     def _statements(self, batch: ServedBatch, types: Types) -> Numbers:
-        """Statements that may be of the requested kind, and name the table or its whole schema."""
+        """Return the statements that may be of the requested kind and name a requested table or
+        schema.
+        """
         queries, _, texts, ends = statements_in(batch, types, crc_bytes=self._crc_bytes)
         if not len(queries):
             return queries
@@ -161,18 +172,20 @@ _NONE: Final = np.zeros(0, dtype=np.int64)
 
 
 def _maps_of(table: Table, batch: ServedBatch, maps: Numbers) -> Numbers:
-    """Those of these TABLE_MAP events that describe the table."""
+    """Return those of the TABLE_MAP packets `maps` that describe the table."""
     if str(table).isascii():
         data = np.frombuffer(batch.packets, np.uint8)
         return maps[_with_names(data, batch.offsets[maps] + EVENT_AT + BODY_AT, table)]
-    # The case of other letters is not in one bit.
+    # Non-ASCII names cannot be case-folded byte by byte, so compare the folded names.
     named = mapped_tables(batch, maps).items()
     own = [number for number, names in named if any(_is(table, *it) for it in names)]
     return maps[np.isin(table_ids(batch, maps), own)]
 
 
 def may_match(criteria: Criteria, contents: Contents | None) -> bool:
-    """False only if `Relevant.packets` finds nothing in a part of the log with these contents."""
+    """Return False only if `Relevant.packets` would find nothing in a log part with these
+    contents.
+    """
     if contents is None or contents.has_compressed:
         return True
     if criteria.text:
@@ -201,20 +214,20 @@ def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: Contents) -> 
 
 
 def _is(table: Table, schema: bytes, name: bytes) -> bool:
-    """Whether these `folded` names are the table's."""
+    """Return whether this schema and name, both case-folded by `folded`, belong to the table."""
     is_named = table.name == ALL_TABLES or name == folded(table.name.encode())
     return is_named and schema == folded(table.schema.encode())
 
 
 def _names(tables: tuple[Table, ...]) -> list[bytes]:
-    """Texts, one of which is in every statement about the tables; none if that is uncertain."""
+    """Return texts of which every statement about the tables contains one; none if uncertain."""
     names = names_in_text(tables)
-    # Servers log any call of a function that writes as a SELECT, also that by DO or SET.
+    # Servers log any call of a function that writes as a SELECT, even a call by DO or SET.
     return [*names, b"database", b"schema", b"select"] if names else []
 
 
 def names_in_text(tables: tuple[Table, ...]) -> list[bytes]:
-    """The tables' names as a statement in lower case has them; none if that is uncertain."""
+    """Return the tables' names as they appear in a lower-cased statement; none if uncertain."""
     if not tables or any(table.name == ALL_TABLES for table in tables):
         return []
     # Other character sets and quotation marks are encoded differently.
@@ -224,12 +237,14 @@ def names_in_text(tables: tuple[Table, ...]) -> list[bytes]:
 
 
 def _words(text: str) -> list[bytes]:
-    """Words that are in every statement with this phrase."""
+    """Return the longest words that every statement with this phrase must contain."""
     return [word.encode() for word in sorted(phrase_of(text).words, key=len)[-_WORDS_MAX:]]
 
 
 def _with_names(data: npt.NDArray[np.uint8], places: Numbers, table: Table) -> Numbers:
-    """Which of the pairs of names at these places, each after its length, are the table's."""
+    """Return the indexes of the offsets at which the table's length-prefixed schema and name
+    stand.
+    """
     found = _with_text(data, places, table.schema)
     if table.name == ALL_TABLES:
         return found
@@ -238,7 +253,7 @@ def _with_names(data: npt.NDArray[np.uint8], places: Numbers, table: Table) -> N
 
 
 def _with_text(data: npt.NDArray[np.uint8], places: Numbers, text: str) -> Numbers:
-    """Which of the texts at these places equal this one, ignoring case."""
+    """Return the indexes of the offsets at which this length-prefixed text stands, in any case."""
     letters = _LOWER[np.frombuffer(text.encode(), np.uint8)]
     found = np.flatnonzero(data[places] == len(letters))
     for number, letter in enumerate(letters.tolist(), start=1):

@@ -1,6 +1,6 @@
-"""Searches with the options of the API and the command line, and reports the results as JSON.
+"""Runs a search with the options of the API and the command line, and reports results as JSON.
 
-Must not know how question and answer are transported.
+This module must not depend on how the request and the answer are transported.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -33,18 +33,24 @@ OPTIONS: Final = ("table", "kind", "gtid", "statement", "time", "from", "to", "c
 SELECTED_MAX: Final = 200_000
 """The most transactions that are undone or left out at once."""
 FOUND_MAX: Final = 250_000
-"""More than that, so that a selection is known to be whole."""
+"""The most results of one search. It exceeds SELECTED_MAX, so that a selection can be known to be
+complete.
+"""
 PROGRESS_SECONDS: Final = 0.5
 REPORTED_AT_ONCE: Final = 200
-"""Results reported in one turn of the event loop, which takes some milliseconds."""
+"""How many results are reported in one iteration of the event loop, which takes some
+milliseconds.
+"""
 HELD_MAX: Final = 10_000
-"""Results that wait for the outcomes of XA transactions."""
+"""The most results that are held back while they wait for the outcomes of XA transactions."""
 _NAMED_MAX: Final = 500
 _IN_GAP: Final = "is in an accepted gap, and was never received"
 
 Facts = Mapping[str, Any]
 Report = Callable[[Sequence[Facts]], Awaitable[None]]
-"""Receives `{"found": …}`, several at once, and regularly `{"read": …, "size": …}`."""
+"""A callback that receives results as `{"found": …}`, several at once, and regular progress as
+`{"read": …, "size": …}`.
+"""
 
 
 class QuestionError(KingbusError):
@@ -52,10 +58,14 @@ class QuestionError(KingbusError):
 
 
 class Question:
-    """One search. `moment` requests the transactions next to it, without other conditions."""
+    """The parsed options of one search.
+
+    If `moment` is set, the search asks for the transactions next to that time, and has no other
+    conditions.
+    """
 
     def __init__(self, given: Mapping[str, str], *, limit: int, min_rows: int = 0) -> None:
-        """`given` has the texts of the options by name; times are in UTC if they name no zone.
+        """Parse the options in `given`, which maps names to texts. Times without a zone are in UTC.
 
         Raises QuestionError, and EndError for a moment in the future.
         """
@@ -85,7 +95,7 @@ class Question:
 
 
 def transactions(text: str) -> GtidSet:
-    """A set in which MariaDB's `0-1-9` means that transaction alone, not all transactions up to it.
+    """Parse a GTID set in which MariaDB's `0-1-9` means that transaction alone, not all up to it.
 
     Raises MalformedGtidSetError.
     """
@@ -101,7 +111,7 @@ def transactions(text: str) -> GtidSet:
 
 
 def text_for_search(gtids: GtidSet) -> str:
-    """Write a set for `transactions`, which takes MariaDB's `0-1-9` for one, not for nine."""
+    """Format a set so that `transactions`, which reads `0-1-9` as one GTID, parses the same set."""
     ones = GtidSet()
     for uuid, tag, first, _ in gtids.runs():
         if first == 1 and is_key(uuid):
@@ -148,7 +158,11 @@ def _microseconds(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answered:
-    """`is_cut`: there may be more than the limit. `limits` says what the answer lacks."""
+    """The summary of a finished search.
+
+    `is_cut` says that there may be more results than the limit. `limits` has the warnings about
+    what the search could not see.
+    """
 
     is_cut: bool
     is_empty: bool
@@ -156,9 +170,9 @@ class Answered:
 
 
 async def answer(log: Readable, question: Question, report: Report) -> Answered:
-    """Report what is found, oldest first.
+    """Run the search, and pass the results to `report`, oldest first.
 
-    Raises EndError for a moment before everything, and what reading raises.
+    Raises EndError for a moment before all transactions, and any error of reading the log.
     """
     if question.moment is not None:
         before, after = await find_beside(log, question.moment)
@@ -190,7 +204,9 @@ async def answer(log: Readable, question: Question, report: Report) -> Answered:
 
 
 class _Results:
-    """Reports results. Collects them after an XA transaction, to look up many outcomes at once."""
+    """Reports search results, holding them back after an XA transaction to look up outcomes in
+    bulk.
+    """
 
     def __init__(self, log: Readable, criteria: Criteria, report: Report) -> None:
         self.is_empty = True
@@ -229,7 +245,9 @@ class _Results:
             await self._report([{"found": found_as_json(found)} for found in some])
 
     async def reuse(self) -> str:
-        """Why the results may be of several connections with one id; "" if nothing shows that."""
+        """Return a warning if the results may come from several connections with one id, or else
+        "".
+        """
         files = await restarts(self._log, self._first_file, self._last_file)
         if files:
             times = (
@@ -258,9 +276,9 @@ class _Results:
 
 
 async def outside(log: Readable, question: Question) -> Limits:
-    """Tell what was asked for and cannot be found, because the log does not have it.
+    """Return warnings about requested times or GTIDs that the log does not have.
 
-    Raises what reading raises.
+    Errors of reading the log are passed on.
     """
     criteria, state = question.criteria, log.state
     older = before_files(state)
@@ -287,7 +305,11 @@ async def outside(log: Readable, question: Question) -> Limits:
 
 
 async def _beginning(log: Readable) -> int:
-    """A file whose first part is purged still bears the time at which that began."""
+    """Return the time at which log and archive begin, in microseconds.
+
+    A partly purged file still has the time of its purged beginning, so its first transaction is
+    read.
+    """
     file = log.state.files[0]
     if not file.cut_position:
         return file.first_time * MICROSECONDS
@@ -299,7 +321,9 @@ async def _beginning(log: Readable) -> int:
 
 
 def _gaps_in_time(state: ServedState, question: Question, older: GtidSet) -> str:
-    """The accepted gaps that may have what was asked for, by the times of the files around them."""
+    """Warn of accepted gaps that may overlap the requested time, judging by the files around
+    them.
+    """
     gaps = state.purged.subtract(older)
     since, until = (
         question.moment or question.criteria.since,
@@ -314,7 +338,7 @@ def _gaps_in_time(state: ServedState, question: Question, older: GtidSet) -> str
 
 
 def _named(gtids: GtidSet) -> str:
-    """The text form that users write, in which a MariaDB GTID means a single transaction."""
+    """Format a GTID set as users write it, where a MariaDB GTID means a single transaction."""
     if gtids.count() == 1:
         uuid, tag, number, _ = next(iter(gtids.runs()))
         return format_gtid(uuid, tag, number)
@@ -322,7 +346,7 @@ def _named(gtids: GtidSet) -> str:
 
 
 def found_as_json(found: Found) -> dict[str, Any]:
-    """A transaction for the API and `--json`; null for unknown values."""
+    """Convert a found transaction for the API and `--json`. Unknown values become null."""
     return {
         "time": time_text(found.time),
         "gtid": found.gtid or None,
@@ -342,7 +366,7 @@ def found_as_json(found: Found) -> dict[str, Any]:
 
 
 def time_text(microseconds: int) -> str | None:
-    """RFC 3339 in UTC, with the known precision."""
+    """Format a time as RFC 3339 in UTC, with a fraction only if it has one. Return None for 0."""
     if not microseconds:
         return None
     seconds, part = divmod(microseconds, MICROSECONDS)
@@ -351,5 +375,7 @@ def time_text(microseconds: int) -> str | None:
 
 @lru_cache(maxsize=16)
 def _second_text(seconds: int) -> str:
-    """A job commits thousands of transactions in each."""
+    """Format a whole second. The cache helps because a job commits thousands of times per
+    second.
+    """
     return datetime.fromtimestamp(seconds, UTC).isoformat().removesuffix("+00:00")

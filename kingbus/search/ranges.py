@@ -11,7 +11,7 @@ from kingbus.relay.walk import FileWalk
 
 
 class RangeError(KingbusError):
-    """A part of a file that is not held."""
+    """The requested part of a file is not stored in the log or the archive."""
 
 
 async def read_ranges(
@@ -20,9 +20,10 @@ async def read_ranges(
     ranges: Sequence[tuple[int, int]],
     take: Callable[[bytes], Awaitable[None]],
 ) -> None:
-    """Pass on the bytes between each pair of rising positions; an event begins at the first.
+    """Read the bytes of each (start, stop) range of a file, and pass them to `take`.
 
-    Those of one batch are passed on together. Raises RangeError, and what reading raises.
+    The ranges must be in order, and each must start with an event. Ranges of one batch are passed
+    on together. Raises RangeError, and any error of reading the log.
     """
     data, data_at = b"", 0
     parts: list[bytes] = []

@@ -30,14 +30,16 @@ STATEMENTS_MAX: Final = 50_000
 
 RENAMING: Final = (b"rename",)
 NAMING: Final = (*RENAMING, b"create", b"drop")
-"""Each statement that gives or takes a table's name has one of these words."""
+"""The words of which one is in every statement that gives a table a name or takes it away."""
 
 _Place = tuple[int, int]
 """A file's ordinal, and a position."""
 
 
 class Renames:
-    """The passes for one search. `walk` goes from where the search begins to the log's end."""
+    """Follows the renames of one search's tables. `walk` reads from the search's start to the
+    end.
+    """
 
     def __init__(self, log: Readable, criteria: Criteria, walk: Callable[[Needs], Steps]) -> None:
         self._log = log
@@ -54,22 +56,24 @@ class Renames:
         self.criteria = criteria
         """The search's criteria. Once the passes are over, they have all names of its tables."""
         self.unread = ""
-        """Why a part of the log could not be read."""
+        """The reason why a part of the log could not be read; empty if all of it was read."""
 
     def may_match(self, ordinal: int) -> bool:
-        """Whether the search needs a file. This spares it a second look at the notes."""
+        """Return whether the search needs a file, which saves reading the file's notes a second
+        time.
+        """
         return ordinal in self._files or self.criteria != self._criteria or bool(self.unread)
 
     def criteria_at(self, ordinal: int, position: int) -> Criteria:
-        """The criteria with the table names that applied at this file and position."""
+        """Return the criteria with the table names that applied at this file and position."""
         return self._by_point[bisect_left(self._places, (ordinal, position))]
 
     async def step(self) -> bool:
-        """Read a part of the log; False after the last one."""
+        """Read the next part of the log. Return False once all passes are over."""
         self._has_match = False
         try:
             step = await self._steps.next()
-        except KingbusError as error:  # the search may not need this file; if it does, it fails
+        except KingbusError as error:  # the search itself fails if it needs this file
             step, self.unread = None, str(error)
         if step is not None:
             if self._has_match or step.parts:
@@ -120,7 +124,7 @@ class Renames:
                         yield place, replace(found, text=text)
 
     def _linked(self) -> tuple[Table, ...]:
-        """The names that a chain of renames connects with the tables, at whatever time."""
+        """Return all names that a chain of renames connects with the tables, at any time."""
         links: dict[Table, set[Table]] = defaultdict(set)
         for _, statement in self._read:
             for pair in statement.renames:
@@ -140,7 +144,8 @@ class Renames:
         for place, statement in self._read:
             history.add(statement)
             self._places.append(place)
-        # Jobs are undone by period and table, so there a name in use means its table alone.
+        # With a time range, other names count only while the given name is not in use. Jobs are
+        # undone by time range and table, and must not include another table.
         has_period = criteria.since is not None or criteria.until is not None
         names = [dict.fromkeys(criteria.tables) for _ in range(history.now + 1)]
         for table in criteria.tables:

@@ -27,18 +27,19 @@ from kingbus.search.file_scan import behind_transaction, position_at
 from kingbus.search.prefilter import Relevant
 
 KEPT_BYTES_MAX: Final = 64 << 20
-"""Bytes kept of a transaction until it is known to match. If it matches only after that, its number
-of rows is unknown."""
+"""The most bytes of a transaction that are kept until it is known to match. If it matches only
+after that, its number of rows is unknown.
+"""
 TURN: Final = 32
-"""Transactions read before other threads get a turn: a few milliseconds."""
+"""How many transactions are read before other threads may run: a few milliseconds of work."""
 
 _Part = tuple[ServedBatch, int, int]
-"""A batch, and the first packet and the one after the last."""
+"""A range of packets: the batch, the first packet, and the packet after the last."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Begun:
-    """A transaction, and the parts seen so far."""
+    """A transaction that the scanner has begun to read, with the parts seen so far."""
 
     gtid: str
     time: int
@@ -59,7 +60,9 @@ class FileScanner:
         tables: Tables,
         criteria_at: Callable[[int, int], Criteria] | None = None,
     ) -> None:
-        """`criteria_at` narrows the criteria for a file's ordinal and a position in it."""
+        """Create a scanner. `criteria_at` returns narrower criteria for a file ordinal and
+        position.
+        """
         self._criteria_at = criteria_at or (lambda _ordinal, _position: criteria)
         self._file = file
         self._criteria = criteria
@@ -71,10 +74,12 @@ class FileScanner:
         self.is_past = False
         """Whether everything after the last batch was committed too late."""
         self.unnamed = 0
-        """Transactions that might match, if the log named their connection."""
+        """The number of transactions that might match if the log named their connection."""
 
     def take(self, row: Row, batch: ServedBatch, limit: int) -> list[Found]:
-        """Up to `limit` matching transactions that end in the next batch."""
+        """Scan the file's next batch, and return up to `limit` matching transactions that end in
+        it.
+        """
         count = row.row.packets
         starts = batch.transaction_packets
         starts = starts[starts < count]
@@ -127,19 +132,23 @@ class FileScanner:
     def _by_connection(
         self, batch: ServedBatch, starts: Numbers, count: int, allowed: Flags, matters: Flags
     ) -> None:
-        """Narrow `allowed`, which is for the transactions that end in the batch."""
+        """Clear `allowed` for the transactions of other connections, among those that end in the
+        batch.
+        """
         ids = connections_of(batch, starts, count, crc_bytes=self._crc_bytes)[: len(allowed)]
         self.unnamed += int(np.count_nonzero(allowed & matters & (ids == UNNAMED)))
         allowed &= (ids == self._criteria.connection) | (ids == UNREAD)
 
     @staticmethod
     def _is_last_open(batch: ServedBatch, count: int) -> bool:
-        """Whether the last transaction that starts in the batch continues in the next one."""
+        """Return whether the last transaction that starts in the batch continues in the next
+        one.
+        """
         meta = batch.meta
         return count == batch.count and meta.visible_transactions < len(batch.transaction_packets)
 
     def _allowed(self, batch: ServedBatch, starts: Numbers, count: int) -> npt.NDArray[np.bool_]:
-        """Which transactions match by position, time and GTID."""
+        """Return for each transaction whether it matches by position, time and GTID."""
         allowed = np.ones(len(starts), dtype=np.bool_)
         times = times_of(batch, count, file=self._file) if self._has_window else None
         if times is not None and self._criteria.until is not None:
@@ -168,7 +177,7 @@ class FileScanner:
         return allowed
 
     def _begin(self, batch: ServedBatch, start: int, gtid: str, committed: int) -> _Begun:
-        """The transaction that starts with this packet."""
+        """Start describing the transaction that begins with the packet `start`."""
         position = batch.position_of(start)
         return _Begun(
             gtid=gtid,
@@ -197,7 +206,7 @@ class FileScanner:
                 description.take_more(data)
 
     def _ended(self, begun: _Begun, batch: ServedBatch, stop: int) -> Sequence[Found]:
-        """The transaction, which ends before the packet `stop`, if it matches."""
+        """Finish a transaction that ends before the packet `stop`, and return it if it matches."""
         description = begun.description
         if not (begun.matters and description.matches):
             if begun.matters and description.connection == UNNAMED:
@@ -227,8 +236,10 @@ class FileScanner:
 def events_in(
     batch: ServedBatch, first: int, stop: int, *, crc_bytes: int
 ) -> Iterator[tuple[bytes, bool, bool]]:
-    """The data of each packet from `first` on and before `stop`, whether an event begins with it,
-    and whether that is all of the event; then it has no checksum.
+    """Yield the data of packets `first` to `stop` - 1, each with two flags.
+
+    The flags say whether an event begins with the data, and whether the data is the whole event. A
+    whole event is yielded without its checksum.
     """
     offsets = batch.offsets[first : stop + 1].tolist()
     for number, begins in enumerate(batch.begins_event[first:stop].tolist()):
@@ -238,7 +249,7 @@ def events_in(
 
 
 def _gtids_of(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str]:
-    """The GTIDs of the batch's transactions with these rising numbers; "" if anonymous."""
+    """Yield the GTIDs of the batch's transactions with these rising indexes; "" if anonymous."""
     at = before = 0
     for run in batch.meta.gtid_runs:
         first, end = run.first - before, before + run.last - run.first + 1

@@ -36,7 +36,7 @@ class Search:
     ) -> None:
         self.left = limit
         self.unnamed = 0
-        """Transactions that might match, if the log named their connection."""
+        """The number of transactions that might match if the log named their connection."""
         self._log = log
         self._criteria = criteria
         self._end = log.state.visible.file, log.state.visible.position
@@ -57,8 +57,7 @@ class Search:
         return self._renames.unread if self._renames else ""
 
     async def step(self) -> Sequence[Found] | None:
-        """The results of the next part of the log; None after the end, or when the limit is
-        reached.
+        """Search the next part of the log, and return its results; None at the end or at the limit.
 
         Raises PurgedWhileReadingError and InstallingError.
         """
@@ -69,7 +68,7 @@ class Search:
         return found  # noqa: RET504 - `reading` may end the block early, and then raises
 
     async def _begin(self) -> Steps | None:
-        """Set up the walk through the log; None while the tables' other names are looked for."""
+        """Set up the walk through the log. Return None while renames are still being followed."""
         files, first = self._range = self._range or await self._choose_files()
         if self._follows and files:
             start = files[0].ordinal
@@ -85,7 +84,9 @@ class Search:
         return Steps(self._log, files, self._needs, end=self._end, first=first)
 
     async def _choose_files(self) -> tuple[Sequence[FileRow], int]:
-        """The files that GTIDs and times allow, and the entry to begin with."""
+        """Return the files that the requested GTIDs and times allow, and the entry to begin
+        with.
+        """
         moments, criteria = Moments(self._log), self._criteria
         files, first = moments.files, 0
         if criteria.gtids is not None:
@@ -98,19 +99,21 @@ class Search:
             files = [each for each in files if each.ordinal in left]
             if files:
                 first = await moments.near(files[0], criteria.since - 1)
-        # The open file may be cut while renames are looked for, which its walk must notice.
+        # Copy the last file's row. That file may be cut while renames are followed, and its walk
+        # must notice the cut.
         return [*files[:-1], *map(copy_of, files[-1:])], first
 
     async def _with_gtids(self, files: Sequence[FileRow], gtids: GtidSet) -> list[FileRow]:
-        """The files that have transactions of this set.
+        """Return the files that have transactions of this set, found by bisection.
 
-        Sets only grow from file to file, so all files between two equal sets are skipped at once.
+        Executed sets only grow from file to file, so all files between two equal sets are skipped
+        at once.
         """
         state = self._log.state
         counts = {len(files): gtids.intersect(state.executed).count()}
 
         async def had(number: int) -> int:
-            """How many of them were executed when a file began."""
+            """Return how many of the wanted GTIDs were executed when a file began."""
             if number not in counts:
                 await trio.lowlevel.checkpoint()  # a set can take ten milliseconds
                 before = GtidSet.decode(state.previous_gtids(files[number]))
@@ -161,9 +164,9 @@ def _scan(
 
 
 async def find_beside(log: Readable, moment: int) -> tuple[Found | None, Found | None]:
-    """The last transaction committed up to a moment, and the first one after it.
+    """Find the last transaction committed up to a moment, and the first one after it.
 
-    The moment is in microseconds. Raises EndError if nothing was committed by then,
+    The moment is in microseconds. Raises EndError if nothing was committed by then, and also
     PurgedWhileReadingError and InstallingError.
     """
     before: Found | None = None
@@ -191,7 +194,7 @@ async def find_beside(log: Readable, moment: int) -> tuple[Found | None, Found |
 
 
 async def _found_at(log: Readable, file: FileRow, row: Row, position: int) -> Found | None:
-    """The transaction that begins at this position, in this row."""
+    """Describe the transaction that begins at this position of this index row."""
     walk = FileWalk(log, file, first=row.first)
     scanner = FileScanner(walk.file, Criteria(position=position), Tables())
     while (each := await walk.next_row()) is not None:

@@ -1,7 +1,8 @@
-"""Reads on from a place in log or archive, and keeps the transactions that may change some tables.
+"""Reads log or archive from a position on, and keeps the transactions that may change some tables.
 
-None that does is missed. Compressed ones, and those that span batches, are kept unread. So are all
-with a statement, which may reach any table through a view, a trigger or a function.
+No transaction that changes the tables is missed. Compressed transactions, and those that span
+batches, are kept without being examined. So are all transactions with a statement, which may reach
+any table through a view, a trigger or a function.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -37,7 +38,10 @@ async def read_table_log(
     tables: Sequence[Table],
     take: Callable[[Part], Awaitable[None]],
 ) -> None:
-    """Up to the present end; without `tables`, all transactions. Raises what reading raises."""
+    """Pass the transactions that may change `tables` to `take`, from `position` to the log's end.
+
+    Without `tables`, all transactions are passed. Errors of reading the log are passed on.
+    """
     wanted = [Criteria(tables=(each,)) for each in tables]
 
     def needs(_gtids: GtidSet, contents: Contents | None) -> bool:
@@ -60,7 +64,7 @@ async def read_table_log(
 
 
 class _Picker:
-    """Takes the batches of one file in order. Only computes, so it may run in a thread."""
+    """Selects the wanted transactions from one file's batches, in order. It may run in a thread."""
 
     def __init__(self, wanted: Sequence[Criteria], position: int, *, crc_bytes: int) -> None:
         self._filters = [Relevant(each, crc_bytes=crc_bytes) for each in wanted]

@@ -46,10 +46,10 @@ class TimeError(KingbusError):
 
 
 def parse_time(text: str, *, zone: tzinfo, now: datetime | None = None) -> datetime:
-    """The moment that a text names, in its own time zone, or in `zone` if it names none.
+    """Parse a time in one of the accepted formats, using `zone` if the text names no time zone.
 
-    A time without a date is today's, and a date without a time is its midnight. `now` is what
-    relative times refer to. Raises TimeError.
+    A time without a date is today's, and a date without a time is its midnight. Relative times
+    refer to `now`. Raises TimeError.
     """
     if len(text) > _TEXT_MAX:
         raise TimeError(f"a text of {len(text)} characters is not a time")
@@ -58,7 +58,7 @@ def parse_time(text: str, *, zone: tzinfo, now: datetime | None = None) -> datet
 
 
 class _Reading:
-    """One text that is read. `now` is in `zone`."""
+    """The parser for one text that names a time. `now` is in `zone`."""
 
     def __init__(self, text: str, zone: tzinfo, now: datetime) -> None:
         self._text = text
@@ -103,7 +103,7 @@ class _Reading:
     # -- the date ---------------------------------------------------------------------------
 
     def _take(self, word: str) -> None:
-        """One word that is not the time of day."""
+        """Interpret one word outside the time of day as a part of the date or as a time zone."""
         lower = word.lower().removesuffix(".")
         if len(lower) >= 3 and any(name.startswith(lower) for name in _WEEKDAYS):
             return
@@ -135,7 +135,10 @@ class _Reading:
         )  # fmt: skip
 
     def _ordered(self, one: int, two: int, *, dots: bool) -> tuple[int, int]:
-        """Day and month. With dots the day is first; otherwise the order depends on the country."""
+        """Return two numbers as (day, month), or refuse them if the order is ambiguous.
+
+        With dots the day is first; otherwise the order depends on the country.
+        """
         if dots or one == two or one > 12:
             return one, two
         if two > 12:
@@ -153,7 +156,7 @@ class _Reading:
         try:
             if self._year:
                 return date(self._year, self._month, self._day)
-            # The latest such day, as in a log without years.
+            # Without a year, take the latest such day that is not in the future, as syslog needs.
             day = date(self._now.year, self._month, self._day)
             return day if day <= self._now.date() else day.replace(year=day.year - 1)
         except ValueError:
@@ -206,7 +209,7 @@ def _microseconds(part: str | None) -> int:
 
 
 def _time_of_day(clock: re.Match[str] | None) -> tuple[int, int, int, int] | None:
-    """Hour, minute, second, microsecond; None if there is no such time."""
+    """Return hour, minute, second and microsecond of a match, or None if they are out of range."""
     if clock is None:
         return 0, 0, 0, 0
     hour, minute, second = int(clock[1]), int(clock[2]), int(clock[3] or 0)

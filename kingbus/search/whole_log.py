@@ -24,7 +24,7 @@ ANSWER_SECONDS: Final = 300.0
 A mount can hang for ever, but the first reading of a large catalogue takes minutes too.
 """
 THREADS: Final = 2
-"""Decompressing a chunk keeps a processor busy."""
+"""The most threads that read the archive at once. Decompressing a chunk keeps a processor busy."""
 
 _limiter = trio.lowlevel.RunVar[trio.CapacityLimiter]("archive readers")
 _T = TypeVar("_T")
@@ -37,7 +37,7 @@ async def whole_log(
     retry_for_seconds: float = RETRY_FOR_SECONDS,
     answer_seconds: float = ANSWER_SECONDS,
 ) -> Readable:
-    """The complete log, for one reader at a time, which only moves forward.
+    """Return a view of archive and log as one log, for one reader that only moves forward.
 
     Raises StoreError if the archive's content is unknown and cannot be queried. A request to the
     store counts as failed after `answer_seconds`.
@@ -69,7 +69,10 @@ async def whole_log(
 
 
 def _threads() -> trio.CapacityLimiter:
-    """One limiter per event loop: a thread that outlives its loop never returns its token."""
+    """Return this event loop's limiter for threads that read the archive.
+
+    Each loop has its own, because a thread that outlives its loop never returns its token.
+    """
     try:
         return _limiter.get()
     except LookupError:

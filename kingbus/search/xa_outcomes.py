@@ -33,13 +33,15 @@ _XA: Final = Criteria(text="XA")
 _OUTCOMES: Final = {("XA", "COMMIT"): COMMITTED, ("XA", "ROLLBACK"): ROLLED_BACK}
 
 _End = tuple[int, str, str]
-"""Position, id in lower case, and outcome."""
+"""An XA COMMIT or XA ROLLBACK in the log: its position, its XID in lower case, and the outcome."""
 
 
 async def with_outcomes(log: Readable, every: Sequence[Found]) -> list[Found]:
-    """Fill in `xa` for those of these transactions, in log order, that have an id.
+    """Return the transactions, which must be in log order, with `xa` set for those that have an
+    XID.
 
-    Reads on from the first of them until all have ended. Raises what reading raises.
+    The log is read from the first XA transaction on until all of them have ended. Errors of reading
+    the log are passed on.
     """
     result = [replace(found, xa=PREPARED) if found.xid else found for found in every]
     ahead = deque(at for at, found in enumerate(every) if found.xid)
