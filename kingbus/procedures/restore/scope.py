@@ -69,6 +69,7 @@ def checked_scope(
     # Some checks suit only the first run, because an earlier run may have dropped or skipped
     # tables.
     is_first = since == start
+    # An added table may have renames and foreign keys of its own, so repeat until none is added.
     while (
         is_first
         and may_add
@@ -77,7 +78,6 @@ def checked_scope(
             or selection.needed(patterns, keys, tables or ())
             or selection.later_parents(patterns, survey, tables or ())
         )
-        # An added table may have renames and foreign keys of its own, so repeat until nothing is added.
     ):
         added = [*added, *new]
         survey = surveyed()
