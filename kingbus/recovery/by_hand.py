@@ -1,4 +1,4 @@
-"""The statements with which an operator performs a recovery plan by hand."""
+"""Builds the SQL statements with which an operator can perform a recovery plan by hand."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -21,13 +21,12 @@ def by_hand(
     following: str = "",
     tells_start: bool = False,
 ) -> list[str]:
-    """The statements of a complete recovery with an ordinary replication user, to be executed one
-    by one.
+    """Return the statements of a complete recovery with an ordinary replication user, in order.
 
-    `stops` has each transaction that is left out, in the order of the log, after what was executed
-    before it. `following` is the first transaction after the end, if known, because parallel
-    workers can stop before a transaction but not after one. With `tells_start` the server may not
-    know what its backup contains.
+    `stops` lists the left-out transactions in log order, each preceded by the GTID set executed
+    before it. `following` is the first transaction after the end, if known; it is needed because
+    parallel workers can stop before a transaction but not after one. With `tells_start`, the
+    statements first give the server its backup's GTID set, which it may not know.
     """
     host, port = (node.host, node.port) if node is not None else (HOST, 3306)
     attach = dialect.attach(host, port, USER, PASSWORD)
@@ -59,7 +58,11 @@ def by_hand(
 
 
 def _telling(dialect: Dialect, start: GtidSet) -> list[str]:
-    """A server asks for all that is not in its own set. Before 8.0 nothing can be added to that."""
+    """Return the statements that tell a MySQL server that it contains `start`.
+
+    The server would otherwise request these transactions. Before 8.0, `gtid_purged` cannot be
+    extended, so the server's GTID state is reset first.
+    """
     if dialect.version < _ADDS_PURGED:
         return [dialect.forget, f"SET GLOBAL gtid_purged={quoted(str(start))}"]
     lacked = f"GTID_SUBTRACT({quoted(str(start))}, @@GLOBAL.gtid_executed)"

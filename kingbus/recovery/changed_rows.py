@@ -1,7 +1,8 @@
-"""Recognizes the rows of one table in later events, also after its columns have changed. Pure.
+"""Recognizes the rows of one table in later events, even after the table's columns have changed.
 
-A node has no column names, so the place of a dropped or moved column is unknown. Every arrangement
-that fits the types is tried, which may recognize too many rows but not too few.
+This module does no I/O. A node does not know column names, so the position of a dropped or moved
+column is unknown. Every arrangement that fits the types is tried, which may recognize too many rows
+but never too few.
 """
 
 from collections.abc import Iterator, Sequence
@@ -14,18 +15,20 @@ from kingbus.statements.alterations import Alteration, ColumnChange
 
 _ORDERS_MAX: Final = 20_000
 _FAMILIES: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})
-"""Types of a fixed size that can be widened to each other: integers, floats, dates and times."""
+"""Groups of fixed-size types that can be widened within the group: integers, floats, dates and
+times.
+"""
 _ADDED: Final = -1
 
 _Order = tuple[int, ...]
-"""The former place of each column."""
+"""A column order, given as the former index of each column."""
 _Parts = tuple[tuple[int, int | None], ...]
-"""The places of some columns, and how many of their bytes are compared."""
+"""The indexes of some columns, each with the number of its bytes that are compared."""
 
 
 @dataclass(slots=True)
 class Room:
-    """How many more rows and bytes may be remembered, for all tables together."""
+    """The remaining budget of rows and bytes that may be kept in memory, shared by all tables."""
 
     rows: int
     bytes: int = 32 << 20
@@ -44,23 +47,27 @@ class Event(NamedTuple):
 
 @dataclass(slots=True)
 class _Generation:
-    """The rows that were logged under one definition."""
+    """The rows that were logged under one definition of the table."""
 
     table: TableRows
     form: Form
     hashes: set[int] = field(default_factory=set)
     events: list[tuple[bytes, Sequence[int]]] | None = field(default_factory=list)
-    """The events, each with the places of these rows in it; None if there was no room."""
+    """The events, each with the indexes of the tracked rows in it; None if they exceeded the
+    budget.
+    """
     changes: list[ColumnChange] | None = None
     """The column changes since these rows were logged; None if the table was not altered."""
     is_converted: bool = False
-    """Whether CONVERT TO may have widened all of its text columns since."""
+    """Whether a later CONVERT TO CHARACTER SET may have widened all text columns of the table."""
     views: dict[Form, dict[_Parts, set[int]]] = field(default_factory=dict)
-    """The hashes of those parts of the rows that a later form still has."""
+    """For each later column layout, the hashes of the parts of the rows that the layout still
+    has.
+    """
 
 
 class ChangedRows:
-    """Some rows in which the source differs from the restored server."""
+    """A set of rows of one table in which the source differs from the restored server."""
 
     def __init__(self, room: Room) -> None:
         self._room = room
@@ -70,7 +77,9 @@ class ChangedRows:
         return bool(self._generations)
 
     def alter(self, alteration: Alteration) -> None:
-        """Note an ALTER TABLE. Each one counts, since even an index may add a hidden column."""
+        """Record an ALTER TABLE. Every ALTER TABLE counts, because even an index may add a hidden
+        column.
+        """
         for each in self._generations:
             each.changes = [*(each.changes or ()), *alteration.columns]
             each.is_converted |= alteration.converts
@@ -78,7 +87,9 @@ class ChangedRows:
             each.views.clear()
 
     def add(self, event: Event, places: Sequence[int]) -> bool:
-        """Remember these rows as the event leaves them; False if that is not possible."""
+        """Track the event's rows at the indexes `places` in their new state; return False if
+        impossible.
+        """
         images = event.images
         if images.afterwards is None or not self._room.take(len(places)):
             return False
@@ -94,7 +105,9 @@ class ChangedRows:
         return True
 
     def found_by(self, event: Event) -> set[int] | None:
-        """Those of `event.images.found_by` that are among these rows; None if that is unknown."""
+        """Return the hashes in `event.images.found_by` that match tracked rows, or None if
+        unknown.
+        """
         found, form = set[int](), event.images.form
         for each in self._generations:
             if not each.changes and each.form == form:
@@ -113,7 +126,7 @@ class ChangedRows:
     def _view(self, old: _Generation, event: Event) -> dict[_Parts, set[int]]:
         """Hash the old rows by the columns that they share with this event.
 
-        Empty if the rows cannot be recognized in such an event.
+        The result is empty if the rows cannot be recognized in an event with this column layout.
         """
         if old.changes is None or old.events is None:
             return {}
@@ -136,7 +149,9 @@ def _hash(row: Values, parts: _Parts) -> int:
 
 
 def _orders(width: int, changes: Sequence[ColumnChange]) -> set[_Order]:
-    """All column orders that these changes can lead to; none if there are too many."""
+    """Return all column orders that these changes can produce, or an empty set if there are too
+    many.
+    """
     orders = {tuple(range(width))}
     for change in changes:
         following = set(orders) if change.is_conditional else set()
@@ -165,7 +180,9 @@ def _orders_after(order: _Order, change: ColumnChange) -> Iterator[_Order]:
 
 
 def _paired(order: _Order, old: _Generation, event: Event) -> tuple[_Parts, _Parts] | None:
-    """The parts that are equal in a former and a later image; None if the types do not fit."""
+    """Return the comparable parts of a former and a later row image, or None if the types do not
+    fit.
+    """
     had, has = (int.from_bytes(form[1], "little") for form in (old.form, event.images.form))
     modified = sum(bool(change.old and change.spec) for change in old.changes or ())
     parts = list[tuple[int, int, int | None]]()

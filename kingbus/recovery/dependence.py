@@ -1,11 +1,13 @@
-"""Decides which later transactions depend on some that are left out. Pure; events go in, in order.
+"""Decides which later transactions depend on the left-out transactions, given the events in order.
 
-A row event has whole rows, and a server finds a row by its key and writes all of it. So a later
-change of a row brings back what a transaction before it wrote there. Such a change is known by its
-before image, which equals the other's after image; no key has to be known. Where images cannot be
-compared, every change of the table counts. A migration that keeps rows depends on none of them.
+A row event contains whole rows: a server finds a row by its key and writes all of its columns. A
+later change of a row therefore brings back the values that a left-out transaction wrote there. Such
+a change is recognized by its before-image, which equals the left-out change's after-image, so no
+key has to be known. Where images cannot be compared, every change of the table counts as dependent.
+A migration that keeps all rows is not dependent.
 
-Must not know where events come from, or what follows from a dependence.
+This module does no I/O. It must not depend on where events come from, or on how a dependence is
+handled.
 """
 
 from collections.abc import Iterable
@@ -39,28 +41,35 @@ from kingbus.statements.statement import (
 )
 
 ROWS_MAX: Final = 1_000_000
-"""The most rows that are tracked individually, in about 70 MB. Beyond that, every row of their
-table counts."""
+"""The most rows that are tracked individually, which take about 70 MB. Beyond that, every row of
+the table counts as changed.
+"""
 _HELD_BYTES_MAX: Final = 32 << 20
 
 STATEMENT: Final = "statement"
-"""A kind in `Tracer.left_out_changes`, for tables of statements that may change others too."""
+"""The kind of change in `Tracer.left_out_changes` for tables through which a statement may change
+other tables.
+"""
 ANY: Final = Table(ALL_TABLES, ALL_TABLES)
 ONE_OF_MANY: Final = "*"
-"""Stands for GTIDs in `causes`, which each later transaction would otherwise get a copy of."""
+"""A placeholder for many GTIDs in `causes`, which would otherwise be copied for each later
+transaction.
+"""
 
 
 class Dependence(IntEnum):
     NONE = 0
     DOUBTFUL = 1
-    """It is applied to other data than at the source, and may have another result."""
+    """The transaction is applied to different data than at the source, and may have a different
+    result.
+    """
     DEPENDENT = 2
-    """It brings back what is left out, or needs it."""
+    """The transaction brings back the left-out changes, or needs them."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Dependency:
-    """How one transaction depends on those that are left out; `causes` are their GTIDs."""
+    """How one transaction depends on left-out transactions, whose GTIDs are in `causes`."""
 
     dependence: Dependence = Dependence.NONE
     kind: str = ""
@@ -70,17 +79,19 @@ class Dependency:
 
 @dataclass(slots=True, kw_only=True)
 class _Trace:
-    """How a table differs from the source's."""
+    """How a table on the restored server differs from the same table at the source."""
 
     causes: set[str] = field(default_factory=set)
     is_reshaped: bool = False
-    """Its definition or its name differs."""
+    """Whether the table's definition or name differs."""
     is_emptied: bool = False
-    """The source has truncated it, and counts AUTO_INCREMENT from the start."""
+    """Whether the source has truncated the table, which restarts its AUTO_INCREMENT counter."""
     is_blurred: bool = False
-    """Any row may have other values."""
+    """Whether any row may differ, because the changed rows could not be tracked individually."""
     is_vacated: bool = False
-    """The table was renamed. Another one that gets this name may be a copy of it."""
+    """Whether the table with this name was renamed. A new table with the name may be a copy of
+    it.
+    """
     changed: ChangedRows
     """The rows that the source has updated or inserted."""
     removed: ChangedRows
@@ -88,25 +99,27 @@ class _Trace:
 
 
 class Tracer:
-    """Traces the effects of left-out transactions through later ones.
+    """Traces the effects of left-out transactions through later transactions.
 
-    Call `begin` for each transaction, and then `take` for its events.
-
-    Transactions that concern none of `tables` may be passed over, unless they are left out. With
-    `only`, later changes of other tables are not applied, and so depend on nothing.
+    Call `begin` for each transaction, and then `take` for each of its events. A transaction that
+    concerns none of `tables` may be skipped, unless it is left out. With `only`, later changes of
+    other tables are not applied, so they are never dependent.
     """
 
     def __init__(self, only: TablePatterns | None = None) -> None:
         self._only = only
         self.left_out_changes: dict[tuple[str, Table], None] = {}
-        """The kinds and tables of what is left out, also by their later names."""
+        """The kind and table of each left-out change. A renamed table is also listed under its
+        later names.
+        """
         self._traces: dict[Table, _Trace] = {}
         self._by_name: dict[Table, list[_Trace]] = {}
         self._known = Tables()
         self._maps: dict[int, TableRows] = {}
         self._room = Room(ROWS_MAX)
         self._left_out = ""
-        self._read: list[_Trace] = []  # by the statement whose rows follow
+        # The traces of the tables read by the statement whose row events follow.
+        self._read: list[_Trace] = []
         self._finding = Dependency()
 
     @property
@@ -115,16 +128,18 @@ class Tracer:
         return list(self._traces)
 
     def begin(self, *, left_out: str = "") -> Dependency:
-        """Begin a transaction and return its finding, which `take` fills in.
+        """Begin a transaction, and return its `Dependency`, which `take` fills in.
 
-        `left_out` is its GTID if it is left out.
+        `left_out` is the transaction's GTID if it is left out, and otherwise empty.
         """
         self._left_out, self._finding, self._read = left_out, Dependency(), []
         self._maps.clear()
         return self._finding
 
     def take(self, event: bytes, *, is_whole: bool = True) -> None:
-        """The next event, without its checksum; of a very large one, the beginning."""
+        """Process the next event, without its checksum. For a very large event, pass only its
+        beginning.
+        """
         type_ = event[4]
         try:
             if type_ == EventType.TABLE_MAP:
@@ -202,7 +217,8 @@ class Tracer:
             found = self._judge_rows(trace, kind, images() if is_asked else None)
             self._note(found, kind, name, trace)
         for trace in self._read:
-            if not any(trace is own for own in traces):  # computed from what the source had
+            # The rows were computed from a table that differs from the source's.
+            if not any(trace is own for own in traces):
                 self._note(Dependence.DOUBTFUL, kind, name, trace)
 
     def _leave_out_rows(self, trace: _Trace, kind: str, event: Event | None) -> None:
@@ -215,7 +231,8 @@ class Tracer:
         if trace.is_reshaped:
             return Dependence.DEPENDENT
         if kind == INSERT:
-            # Another row with the same key stops the server, so only the same row can go unnoticed.
+            # A different row with the same key stops replication, so only an identical row can go
+            # unnoticed.
             is_back = event is not None and trace.removed.found_by(event)
             return Dependence.DEPENDENT if is_back else otherwise
         found = None if event is None else trace.changed.found_by(event)
@@ -264,7 +281,7 @@ class Tracer:
                 self._note(
                     Dependence.DEPENDENT if needs else Dependence.DOUBTFUL, found.kind, name, trace
                 )
-        # Through RENAME or a copy, other tables differ too.
+        # A RENAME or a copy makes other tables differ too.
         for trace in (*read, *(written if found.kind == DDL else ())):
             for name in found.tables:
                 if self._traces.get(name) is not trace:
@@ -273,7 +290,9 @@ class Tracer:
                     other.is_reshaped |= trace.is_reshaped
 
     def _migrate(self, found: Statement) -> bool:
-        """Follow DDL if it keeps the rows of all tables that differ; returns whether it does."""
+        """Follow a DDL statement if it keeps the rows of all differing tables, and return whether
+        it does.
+        """
         names = [name for name in self._traces if found.may_name(name)]
         is_migration = found.verb in {"ALTER", "RENAME"} or found.object in {"INDEX", "TRIGGER"}
         if not (names and is_migration) or ANY in self._traces:
@@ -290,7 +309,8 @@ class Tracer:
                 continue
             new = history.name_at(name, 0, 1)
             if self._traces[name].is_reshaped or new is None or any(map(name.meets, arrivals)):
-                return False  # the copy of an online schema change has the rows of the source
+                # The shadow table of an online schema change brings the source's rows with it.
+                return False
             moves[name] = next(filter(new.meets, (name, *names, *arrivals)), new)
         if any(any(map(name.meets, arrivals)) for name in set(names) - set(moves.values())):
             return False
@@ -299,7 +319,7 @@ class Tracer:
         return True
 
     def _move(self, moves: dict[Table, Table], alteration: Alteration) -> None:
-        """Give tables their names and columns after a migration."""
+        """Update the traced tables with their new names and columns after a migration."""
         for kind, name in list(self.left_out_changes):
             self.left_out_changes[kind, moves.get(name, name)] = None
         traces = {new: self._traces[name] for name, new in moves.items()}
@@ -312,7 +332,7 @@ class Tracer:
         self._by_name.clear()
 
     def _note_untraced(self, found: Statement, *, is_whole: bool) -> None:
-        """Note through what a statement that is left out may have changed other tables."""
+        """Record the tables through which a left-out statement may have changed other tables."""
         reach = reach_of(found)
         for name in (*(found.tables if found.kind != DDL else ()), *reach.sources):
             self.left_out_changes[STATEMENT, name] = None
@@ -320,7 +340,9 @@ class Tracer:
             self.left_out_changes[STATEMENT, ANY] = None
 
     def _call(self) -> None:
-        """Note a stored program that runs again, and may read and write any table that differs."""
+        """Record a call of a stored program, which runs again and may read or write any differing
+        table.
+        """
         for name, trace in self._traces.items():
             self._note(_judge_write(trace, UPDATE), UPDATE, name, trace)
             trace.is_blurred |= bool(trace.changed)
@@ -337,16 +359,17 @@ class Tracer:
             trace.is_blurred = True
 
     def _read_by(self, text: str, sql_mode: int = 0) -> list[_Trace]:
-        """The traces of tables that a statement seems to read, in whatever schema."""
+        """Return the traces of the tables that a statement seems to read, in any schema."""
         names = {table.name.casefold() for table in self._traces if table.name != ALL_TABLES}
         names = read_among(names, text, sql_mode=sql_mode)
         return [trace for table, trace in self._traces.items() if table.name.casefold() in names]
 
 
 class ChainTracer(Tracer):
-    """Leaves out each dependent transaction too, and so finds those that depend on it in turn.
+    """A tracer that also leaves out each dependent transaction, and so finds indirect dependents.
 
-    It misses some if it got only part of a transaction, or could not hold all of it.
+    It can miss dependents if it receives only part of a transaction, or if a transaction is too
+    large to buffer.
     """
 
     def __init__(self, only: TablePatterns | None = None) -> None:
@@ -379,9 +402,10 @@ def _judge_statement(trace: _Trace, found: Statement) -> Dependence:
 
 
 def _judge_write(trace: _Trace, kind: str) -> Dependence:
-    """How a change that is logged as a statement depends on what is left out.
+    """Decide how a change that is logged as a statement depends on the left-out transactions.
 
-    The server runs a statement again, so it does not carry any rows of the source.
+    The server runs the statement again, so the statement does not bring any of the source's rows
+    with it.
     """
     if trace.is_reshaped or kind == DDL:
         return Dependence.DEPENDENT

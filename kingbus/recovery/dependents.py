@@ -1,6 +1,7 @@
-"""Reads log and archive for the transactions that depend on some that are left out.
+"""Searches the log and the archive for transactions that depend on the left-out transactions.
 
-Only transactions that concern the same tables are read event by event; `dependence` decides.
+Only transactions that concern the same tables are read event by event. The module `dependence`
+makes the decisions.
 """
 
 import time
@@ -35,7 +36,9 @@ from kingbus.search.scanner import TURN, events_in
 from kingbus.statements.statement import ALL_TABLES, DDL, Table
 
 TABLES_MAX: Final = 20
-"""With more tables, reading every transaction is cheaper than looking for each table."""
+"""The number of tables above which reading every transaction is cheaper than searching for each
+table.
+"""
 _CHAIN_SECONDS_MAX: Final = 60.0
 
 _Gtid = tuple[bytes, str, int]
@@ -43,7 +46,9 @@ _Gtid = tuple[bytes, str, int]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Later:
-    """A transaction that is not independent. `time` is in microseconds."""
+    """A later transaction that is dependent or doubtful. `time` is its commit time in
+    microseconds.
+    """
 
     gtid: str
     time: int
@@ -52,7 +57,10 @@ class Later:
 
 @dataclass(slots=True, kw_only=True)
 class Dependents:
-    """All dependent transactions by their `Dependence`, and the first of each kind in log order."""
+    """The GTIDs of all dependent and all doubtful transactions.
+
+    `listed` has details of the first few of each kind, in log order.
+    """
 
     dependent: GtidSet = field(default_factory=GtidSet)
     doubtful: GtidSet = field(default_factory=GtidSet)
@@ -68,9 +76,9 @@ async def find_dependents(
     listed_max: int,
     only: TablePatterns | None = None,
 ) -> Dependents:
-    """Find the transactions up to `end` that depend on those left out.
+    """Find the transactions up to `end` that depend on the transactions `left_out`.
 
-    Those up to the end. Raises PurgedWhileReadingError, InstallingError and StoreError.
+    Raises PurgedWhileReadingError, InstallingError and StoreError.
     """
     reader = _Reader(left_out, end.executed, listed_max, Tracer(only))
     await read_from(log, left_out, end, reader.needs, reader.take)
@@ -86,14 +94,18 @@ async def find_chain(
     *,
     may_have_ddl: bool = True,
 ) -> GtidSet:
-    """The dependents, their dependents and so on; none if they are too many or take too long."""
+    """Find the direct and indirect dependents of `left_out`.
+
+    Return an empty set if there are too many, or if the search takes too long.
+    """
     chain = GtidSet()
 
     def needs(gtids: GtidSet, contents: Contents | None) -> bool:
         return not is_many(reader.found.dependent) and reader.needs(gtids, contents)
 
     with trio.move_on_after(_CHAIN_SECONDS_MAX):
-        while not is_many(chain):  # usually twice: the second reading finds nothing
+        # This loop usually runs twice, and the second pass finds nothing new.
+        while not is_many(chain):
             reader = _Reader(left_out.union(chain), end.executed, LEFT_OUT_MAX, ChainTracer(only))
             await read_from(log, left_out, end, needs, reader.take)
             reader.finish()
@@ -115,7 +127,11 @@ async def read_from(
     needs: Needs,
     take: Callable[[FileRow, Sequence[tuple[Row, ServedBatch]]], None],
 ) -> None:
-    """Give `take`, in a thread, what it `needs` from the first of these transactions to the end."""
+    """Read the log from the first of `gtids` to `end`, and pass the parts that match `needs` to
+    `take`.
+
+    `take` runs in a worker thread.
+    """
     if not gtids:
         return
     state, has_begun = log.state, False
@@ -135,7 +151,9 @@ async def read_from(
 
 
 class _Reader:
-    """Gives the tracer the transactions that concern it. Only computes, so it runs in a thread."""
+    """Feeds the tracer the transactions that concern it. It only computes, so it can run in a
+    thread.
+    """
 
     def __init__(
         self, left_out: GtidSet, applied: GtidSet, listed_max: int, tracer: Tracer
@@ -148,7 +166,8 @@ class _Reader:
         self._tracer = tracer
         self._crc_bytes = 0
         self._payload: PayloadReader | None = None
-        self._last: tuple[_Gtid, int] | None = None  # of the batch before, with its time
+        # The last transaction of the previous batch, with its commit time.
+        self._last: tuple[_Gtid, int] | None = None
         self._open: tuple[_Gtid, int, Dependency] | None = None
 
     def needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
@@ -158,7 +177,9 @@ class _Reader:
         return any(may_match(each, contents) for each in wanted)
 
     def _wanted(self) -> list[Criteria] | None:
-        """What finds the transactions that may concern the tracer; None if all may."""
+        """Return search criteria for the transactions that may concern the tracer, or None if all
+        may.
+        """
         tables = self._tracer.tables
         if len(tables) > TABLES_MAX or any(each.schema == ALL_TABLES for each in tables):
             return None
@@ -175,7 +196,11 @@ class _Reader:
         self.found.left_out_changes = list(self._tracer.left_out_changes)
 
     def _take(self, file: FileRow, batch: ServedBatch, count: int) -> None:
-        """Part 0 continues the transaction of the batch before; the others begin one each."""
+        """Feed the relevant transactions of one batch to the tracer.
+
+        Part 0 of a batch continues the last transaction of the previous batch. Every other part
+        begins a transaction.
+        """
         starts: list[int] = batch.transaction_packets[batch.transaction_packets < count].tolist()
         bounds, times = [0, *starts, count], commit_times(batch, count, file=file).tolist()
 
@@ -188,7 +213,8 @@ class _Reader:
             known = len(self._tracer.tables)
             for turn, part in enumerate(self._parts(batch, count, starts, after=done)):
                 if turn % TURN == 0:
-                    time.sleep(0)  # otherwise the event loop waits 5 ms for the interpreter
+                    # Release the GIL, for which the event loop would otherwise wait 5 ms.
+                    time.sleep(0)
                 if (begun := transaction(part)) is not None and self._enter(*begun):
                     self._read(batch, bounds[part], bounds[part + 1])
                 done = part
@@ -197,7 +223,7 @@ class _Reader:
         self._last = transaction(len(starts))
 
     def _parts(self, batch: ServedBatch, count: int, starts: list[int], *, after: int) -> list[int]:
-        """The parts of a batch that may concern the tracer."""
+        """List the numbers of the batch's parts after `after` that may concern the tracer."""
         wanted = self._wanted()
         if wanted is None:
             return list(range(after + 1, len(starts) + 1))
@@ -220,7 +246,7 @@ class _Reader:
             part += last - first + 1
 
     def _enter(self, gtid: _Gtid, committed: int) -> bool:
-        """Whether the transaction is to be read."""
+        """Make this the current transaction, and return whether its events should be read."""
         if self._open is not None and self._open[0] == gtid:
             return True
         self._close()

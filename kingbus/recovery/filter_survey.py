@@ -1,7 +1,8 @@
-"""Reads the statements of a recovery beforehand, to see what a table filter will make of them.
+"""Reads a recovery's statements in advance, to predict what a table filter will do with them.
 
-Rows are passed over, and so are MySQL's compressed transactions, which have only rows. The dump's
-own filter still decides; this lets a recovery refuse early, and name what it leaves out.
+Row events are skipped, and so are MySQL's compressed transactions, which contain only rows. The
+dump's own filter still makes the decisions. The survey lets a recovery refuse early, and report
+what it leaves out.
 """
 
 import time
@@ -49,33 +50,43 @@ class Survey:
     """
 
     unseen: set[str]
-    """The patterns whose tables no CREATE, ALTER or RENAME names."""
+    """The patterns whose tables appear in no CREATE, ALTER or RENAME statement."""
     refused: dict[str, Ruling] = field(default_factory=dict)
     definitions: dict[str, str] = field(default_factory=dict)
-    """What is not applied, such as `view shop.totals`, and the last transaction that changes it."""
+    """Maps each object whose changes are not applied, such as `view shop.totals`, to its last
+    change's GTID.
+    """
     parents: dict[str, bool] = field(default_factory=dict)
-    """The patterns of the other tables for whose foreign keys transactions are refused, and whether
-    these transactions create them."""
+    """The unlisted parent tables whose foreign keys make the filter refuse a transaction. Each
+    pattern maps to whether the surveyed transactions create that table.
+    """
     other_names: dict[str, tuple[str, bool]] = field(default_factory=dict)
-    """The patterns outside the list that a listed table is renamed from or to, each with the first
-    such transaction, and whether a server can do without a table of that name at the start."""
+    """The unlisted names from or to which a listed table is renamed. Each pattern maps to the GTID
+    of the first such rename, and to whether the server may lack a table of that name at the start.
+    """
     names_at_end: dict[str, str] = field(default_factory=dict)
-    """For listed names that were given up on the way, what their tables are called at the end."""
+    """Maps each table name that is renamed before the end to the table's name at the end, if either
+    is listed.
+    """
     later_names: dict[str, str] = field(default_factory=dict)
-    """Today's names of tables that were renamed after the end, if either name is listed."""
+    """Maps each table name that is renamed after the end to the table's current name, if either is
+    listed.
+    """
     names_doubt: str = ""
     """Why `names_at_end` and `later_names` may be incomplete."""
     new_schemas: set[str] = field(default_factory=set)
-    """The schemas that are created on the way, in lower case."""
+    """The schemas that the surveyed transactions create, in lower case."""
     checksum_tables: dict[str, str] = field(default_factory=dict)
-    """The tables older than the survey to which pt-table-checksum writes, each with the first
-    such transaction. These are left out, which is only right if the table has no trigger."""
+    """Maps each existing table to which pt-table-checksum writes to the GTID of the first such
+    write. These writes are left out, which is correct only if the table has no trigger.
+    """
 
 
 async def survey_filter(
     log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
 ) -> Survey:
-    """Judge the statements of these transactions, and follow renames to the end of the log.
+    """Run the filter on the statements of these transactions, and follow renames to the end of the
+    log.
 
     Raises PurgedWhileReadingError, InstallingError and StoreError.
     """
@@ -105,13 +116,16 @@ class _Reader:
         self._patterns = patterns
         self._filter = StatementFilter(patterns)
         self._gtids = gtids
-        self._is_new: dict[str, bool] = {}  # by the first statement with that name
+        # For each table name, whether the first statement with that name makes an existing table
+        # unnecessary.
+        self._is_new: dict[str, bool] = {}
         self._created: set[Table] = set()
         self._new_programs: set[str] = set()
         self._history = TableHistory(ignores_case=patterns.ignore_case)
-        self._renamed: list[tuple[Table, int]] = []  # old names, at points of the history
+        # The old name of each renamed table, with the rename's point in the history.
+        self._renamed: list[tuple[Table, int]] = []
         self._end: int | None = None
-        self._last: tuple[bytes, str, int] | None = None  # of the batch before
+        self._last: tuple[bytes, str, int] | None = None  # The last GTID of the previous batch.
 
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
@@ -120,11 +134,13 @@ class _Reader:
             for packet in relevant.statements(batch, row.row.packets).tolist():
                 if len(self.found.refused) >= REFUSED_MAX:
                     return
-                time.sleep(0)  # otherwise the event loop waits 5 ms for the interpreter
+                # Release the GIL, for which the event loop would otherwise wait 5 ms.
+                time.sleep(0)
                 gtid = batch.transaction_before(packet + 1) or self._last
                 event, _, is_whole = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
                 if is_whole and gtid and gtid[0] and self._gtids.contains_gtid(*gtid):
-                    with suppress(MalformedEventError):  # the dump ends at it
+                    # Ignore a malformed event here, because the dump will stop at it.
+                    with suppress(MalformedEventError):
                         self._statement(format_gtid(*gtid), event, file.start.server_version)
             self._last = batch.transaction_before(row.row.packets) or self._last
 
@@ -141,7 +157,9 @@ class _Reader:
                         self.has_later_rename = True
 
     def pass_end(self, later: GtidSet) -> None:
-        """Go on with these transactions, of which only the renames matter."""
+        """Continue with the transactions after the recovery's end, of which only the renames
+        matter.
+        """
         self._gtids, self._end, self._last = later, self._history.now, None
 
     def follow_renames(self) -> None:
@@ -218,14 +236,15 @@ class _Reader:
         elif own:
             if verdict.loses_keys:
                 self._note(f"a foreign key of {'.'.join(own[0])}", gtid)
-            if statement.verb != "DROP":  # which is logged for a missing table too
+            # A DROP is logged even for a missing table, so it does not prove that the table exists.
+            if statement.verb != "DROP":
                 self.found.unseen.intersection_update(patterns.unmatched(own))
 
     def _note_program(self, what: str, gtid: str, statement: Statement) -> None:
-        """Note a change of a view or stored program.
+        """Record a change of a view or stored program.
 
-        One that is both created and dropped on the way, like a trigger of an online schema change,
-        is forgotten.
+        A program that the surveyed transactions both create and drop, such as a trigger of an
+        online schema change, is forgotten.
         """
         definitions = self.found.definitions
         is_new = statement.verb == "CREATE" and not statement.options and what not in definitions

@@ -1,7 +1,8 @@
-"""Sets of transactions that are left out, as requests and messages have them. Pure.
+"""Formats sets of left-out transactions for requests and messages. This module does no I/O.
 
-Up to `LEFT_OUT_MAX` are named one by one. A job among other work has an interval for each of its
-transactions, and the text of that set may be longer than a request, so it is packed.
+Up to `LEFT_OUT_MAX` transactions are listed individually. A job that ran alongside other work has a
+separate GTID interval for each of its transactions. The text of such a set may be too long for a
+request, so it is compressed.
 """
 
 import zlib
@@ -26,29 +27,32 @@ def is_many(gtids: GtidSet) -> bool:
 
 
 def pieces(gtids: GtidSet) -> list[GtidSet]:
-    """Each transaction alone, or all together if they are many."""
+    """Split a GTID set into single transactions, or keep it whole if it has too many."""
     return [gtids] if is_many(gtids) else list(map(one_transaction, each_gtid(gtids)))
 
 
 def named(gtids: GtidSet) -> str:
-    """For a message."""
+    """Format a GTID set for a message, abbreviating it if it has many transactions."""
     if is_many(gtids):
         return f"{next(each_gtid(gtids))} and {gtids.count() - 1:,} more"
     return ", ".join(each_gtid(gtids))
 
 
 def listed(gtids: GtidSet) -> list[str]:
-    """For a list of the API, whose items `transactions` reads."""
+    """Format a GTID set as a list for the API, whose items `transactions` can parse."""
     return [text_for_search(gtids)] if is_many(gtids) else list(each_gtid(gtids))
 
 
 def for_request(gtids: GtidSet) -> list[str]:
-    """The same for `from_request`. A node of an earlier version refuses many."""
+    """Format a GTID set like `listed`, but compress long items. `from_request` parses the result.
+
+    A node of an earlier version refuses a set with many transactions.
+    """
     return [packed(text, transactions) for text in listed(gtids)]
 
 
 def from_request(texts: list[str]) -> GtidSet:
-    """Raises MalformedGtidSetError."""
+    """Parse the result of `for_request` into a GTID set. Raises MalformedGtidSetError."""
     found = GtidSet()
     for text in texts:
         found.update(unpacked(text, transactions))
@@ -56,17 +60,22 @@ def from_request(texts: list[str]) -> GtidSet:
 
 
 def packed(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> str:
-    """A set's text, which `parse` reads, or a shorter one for `unpacked`."""
+    """Compress the text of a GTID set if it is long, for `unpacked` to read. `parse` reads the
+    text.
+    """
     if len(text) <= _PLAIN_CHARS_MAX:
         return text
     data = np.frombuffer(parse(text).encode(), np.uint8)
-    steps = data.copy()  # an interval differs little from the one before it
+    # Store differences, which compress well because each interval resembles the previous one.
+    steps = data.copy()
     steps[_INTERVAL_BYTES:] -= data[:-_INTERVAL_BYTES]
     return _PACKED + b64encode(zlib.compress(steps.tobytes())).decode()
 
 
 def unpacked(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> GtidSet:
-    """`parse` reads a text that is not packed. Raises MalformedGtidSetError."""
+    """Parse the result of `packed`, using `parse` for uncompressed text. Raises
+    MalformedGtidSetError.
+    """
     if not text.startswith(_PACKED):
         return parse(text)
     stream = zlib.decompressobj()

@@ -1,7 +1,7 @@
-"""Checks whether log and archive can bring a backup to a chosen end, and what has to be applied.
+"""Checks whether the log and the archive can bring a backup to a chosen end, and what to apply.
 
-Pure: the state of the log, the backup's GTID set and the end go in. A recovery that is impossible
-is an error, except for missing transactions, which the plan lists.
+This module does no I/O: its inputs are the state of the log, the backup's GTID set and the end. An
+impossible recovery raises an error, except that missing transactions are only listed in the plan.
 """
 
 from collections.abc import Sequence
@@ -22,12 +22,17 @@ from kingbus.state.gaps import before_files
 from kingbus.texts import plain
 
 LEFT_OUT_MAX: Final = 100
-"""The most transactions that are left out one by one, each with a stop and statements in the plan.
-More are left out as a set."""
+"""The most transactions that are left out individually, each with its own stop and statements in
+the plan. Larger numbers are left out as one set.
+"""
 TRANSACTIONS_A_SECOND: Final = 2000
-"""Small transactions that a server with two processors and durable settings applies in parallel."""
+"""How many small transactions a server with two processors and durable settings applies per
+second.
+"""
 BYTES_A_SECOND: Final = 20 << 20
-"""The rate for large transactions. Both are only for an estimate before anything is measured."""
+"""The bytes of large transactions applied per second. Both rates serve only for an initial
+estimate.
+"""
 
 
 class PlanError(KingbusError):
@@ -35,7 +40,7 @@ class PlanError(KingbusError):
 
 
 class State(Protocol):
-    """The part of `served_rows.ServedState` that is used."""
+    """The part of `served_rows.ServedState` that planning uses."""
 
     @property
     def files(self) -> Sequence[FileRow]: ...
@@ -52,7 +57,10 @@ class State(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """What to apply of one file, by its served name: `size` bytes before `until`."""
+    """The part of one file that a recovery applies: about `size` bytes before the position `until`.
+
+    `file` is the name under which the relay serves the file.
+    """
 
     file: str
     size: int
@@ -62,10 +70,10 @@ class Part:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """A recovery from what the backup contains, `start`, to `end`.
+    """A recovery from the backup's GTID set `start` to `end`.
 
-    `missing` transactions are needed, but in neither log nor archive. `left_out` ones are not
-    applied.
+    The transactions in `missing` are needed, but are in neither the log nor the archive. The
+    transactions in `left_out` are not applied.
     """
 
     start: GtidSet
@@ -88,14 +96,14 @@ class Plan:
 
 
 def flavor_of(gtids: GtidSet) -> str:
-    """`mysql` or `mariadb`; "" for an empty set."""
+    """Return the flavor of a GTID set, `mysql` or `mariadb`, or "" for an empty set."""
     if not gtids:
         return ""
     return MARIADB if any(map(is_key, gtids.uuids())) else MYSQL
 
 
 def one_transaction(text: str) -> GtidSet:
-    """The set with this GTID alone. Raises MalformedGtidSetError."""
+    """Parse a single GTID into a set. Raises MalformedGtidSetError."""
     found = transactions(text)
     if found.count() != 1:
         raise MalformedGtidSetError(f"{text[:100]!r} is not the GTID of one transaction")
@@ -103,9 +111,10 @@ def one_transaction(text: str) -> GtidSet:
 
 
 def lacking(had: GtidSet, target: GtidSet) -> GtidSet:
-    """The part of `target` that a server with `had` lacks.
+    """Return the part of `target` that a server with the GTID set `had` lacks.
 
-    In a MariaDB domain a server has everything up to its last number, from any server.
+    A MariaDB server has everything in a domain up to its last sequence number, whichever server
+    wrote it.
     """
     if flavor_of(had) != MARIADB:
         return target.subtract(had)
@@ -118,7 +127,7 @@ def lacking(had: GtidSet, target: GtidSet) -> GtidSet:
 
 
 def text_of(gtids: GtidSet) -> str:
-    """A set as its server writes it: for MariaDB the last GTID of each domain."""
+    """Format a GTID set as its server would, which for MariaDB is the last GTID of each domain."""
     return str(Position.of(gtids)) if flavor_of(gtids) == MARIADB else str(gtids)
 
 
@@ -164,10 +173,10 @@ def plan_recovery(
 
 
 def _unknown(backup: GtidSet, state: State) -> GtidSet:
-    """The part of the backup that was never in the log.
+    """Return the backup's transactions that were never in the log.
 
-    A MariaDB position names one transaction of each domain. It is unknown whether one that is older
-    than the log was there.
+    A MariaDB position names one transaction of each domain. If that transaction is older than the
+    log, it cannot be checked and is accepted.
     """
     if flavor_of(backup) != MARIADB:
         return backup.subtract(state.executed)
@@ -180,7 +189,9 @@ def _unknown(backup: GtidSet, state: State) -> GtidSet:
 
 
 def _beyond(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
-    """The part of the backup after the end; of a MariaDB position, the transactions it names."""
+    """Return the backup's transactions after the end; for MariaDB, only those that its position
+    names.
+    """
     if flavor_of(backup) != MARIADB:
         return backup.subtract(end)
     found, highest, later = GtidSet(), Position.of(end), executed.subtract(end)
@@ -214,7 +225,9 @@ def _check_left_out(backup: GtidSet, target: GtidSet, left_out: GtidSet) -> None
 
 
 def _parts(state: State, needed: GtidSet, end: LogEnd) -> list[Part]:
-    """The parts to apply. A file that also has other transactions counts in proportion."""
+    """List the parts of files to apply. A file that also has other transactions counts in
+    proportion.
+    """
     found: list[Part] = []
     files = [file for file in state.files if file.ordinal <= end.ordinal]
     after = end.executed

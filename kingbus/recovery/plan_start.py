@@ -20,7 +20,7 @@ _OF_ANOTHER: Final = (
 
 
 async def contained_at(log: Readable, name: str, position: int) -> GtidSet:
-    """What was executed before this position of a source's file.
+    """Return the GTID set that the source had executed before this position in one of its files.
 
     Raises PlanError, PurgedWhileReadingError and InstallingError.
     """
@@ -64,7 +64,9 @@ async def _executed_before(log: Readable, file: FileRow, position: int) -> GtidS
 
 
 async def _last_end(scan: FileScan, position: int) -> LogEnd | None:
-    """The end of the last transaction that begins before the position; None if there is none."""
+    """Find the end of the last transaction that begins before the position, or None if there is
+    none.
+    """
     while (row := await scan.next_row()) is not None:
         if row.row.end_position <= position or not begins_transaction(row):
             continue
