@@ -1,4 +1,4 @@
-"""What a statement does to the columns and rows of its table, as far as its text tells."""
+"""Determines from a DDL statement's text what it does to the columns and rows of its table."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -47,7 +47,9 @@ class ColumnChange:
     new: str
     spec: ColumnSpec | None = None
     is_conditional: bool = False
-    """MariaDB logs IF EXISTS and IF NOT EXISTS whether or not they applied."""
+    """Whether the clause has IF EXISTS or IF NOT EXISTS, which MariaDB logs even if nothing
+    changed.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
@@ -58,28 +60,38 @@ class Alteration:
     """
 
     doubt: str = ""
-    """Why rows may not have come through unchanged. New types are not judged here."""
+    """Why the statement may have changed or removed rows, if it may. Changes of type are not judged
+    here.
+    """
     columns: list[ColumnChange] = field(default_factory=list)
     defaults: set[str] = field(default_factory=set)
     """The columns whose default ALTER COLUMN sets or drops, in lower case."""
     adds_constraint: bool = False
-    """Whether other rows could have made it fail: a unique or foreign key, or a check."""
+    """Whether the statement adds a unique key, foreign key or check, which other rows could have
+    violated.
+    """
     changes_key: bool = False
-    """Whether it adds or drops the primary key."""
+    """Whether the statement adds or drops the primary key."""
     reorganizes: bool = False
-    """It gives partitions other lists, which drops the rows that fit none."""
+    """Whether the statement changes the value lists of partitions, which drops the rows that fit no
+    list.
+    """
     charset: str = ""
     """The table's new default character set."""
     converts: bool = False
-    """CONVERT TO. It leaves a doubt unless it names utf8mb4, which may only widen columns."""
+    """Whether the statement has CONVERT TO. That sets `doubt` unless it names utf8mb4, which can
+    only widen columns.
+    """
     is_in_place: bool = False
-    """Its ALGORITHM forbids a copy, so no stored value has changed."""
+    """Whether the statement's ALGORITHM forbids copying the table, so that no stored value has
+    changed.
+    """
     model: Table | None = None
-    """The table after LIKE."""
+    """The table whose definition a CREATE TABLE ... LIKE copies."""
 
     @property
     def hides_columns(self) -> bool:
-        """Whether it may change columns that it does not name."""
+        """Whether the statement may change columns that it does not name."""
         return self.doubt in {UNREADABLE, _CONVERTS}
 
 
@@ -174,7 +186,8 @@ class _Clauses:
                 found.defaults.add(name)
         elif reader.take_all("CONVERT", "TO"):
             self._options()
-            found.converts = found.adds_constraint = True  # keys may collide in the new collation
+            # Unique keys may collide in the new collation.
+            found.converts = found.adds_constraint = True
             found.doubt = found.doubt if found.charset == "utf8mb4" else _CONVERTS
         elif reader.take("ORDER"):
             reader.finish()
@@ -184,7 +197,8 @@ class _Clauses:
     def _partitions(self) -> None:
         reader = self._reader
         if (verb := reader.advance()) == "REORGANIZE":
-            while reader.has_more:  # new ranges must cover the old ones, but new lists need not
+            # New RANGE partitions must cover the old ranges, but new LIST partitions need not.
+            while reader.has_more:
                 self._found.reorganizes |= reader.advance() == "IN"
         elif verb not in _OF_PARTITIONS:
             self._found.doubt = f"{verb} PARTITION removes or replaces rows"
@@ -207,7 +221,9 @@ class _Clauses:
                 found.doubt = f"{key} may change rows"
 
     def _takes_other(self) -> bool:
-        """Take the next element unless it is a column."""
+        """Consume the next element if it is a key, a constraint or another non-column; return
+        whether it was.
+        """
         reader = self._reader
         if reader.key() not in _NO_COLUMNS and (
             (reader.key(), reader.key(1)) not in _NO_COLUMN_PAIRS

@@ -13,10 +13,10 @@ _CHECKSUM_RESULTS: Final = ("CHUNK_TIME", "MASTER_CRC", "MASTER_CNT", "SOURCE_CR
 
 
 class Bookkeeping(Enum):
-    """Each kind writes one table."""
+    """The kinds of internal statements. Each kind writes to exactly one table."""
 
     EMPTYING = auto()
-    """A server has lost the rows of a MEMORY table."""
+    """A server logs that it has lost the rows of a MEMORY table, as happens at a restart."""
     RDS = auto()
     """Amazon RDS writes plain values to a table in `mysql`, which cannot have triggers."""
     CHECKSUM = auto()
@@ -26,7 +26,10 @@ class Bookkeeping(Enum):
 def bookkeeping_of(
     reader: StatementReader, statement: Statement, *, was_not_run: bool
 ) -> Bookkeeping | None:
-    """Classify the change that `reader` has parsed. `was_not_run` is that of its `Query`."""
+    """Classify the statement that `reader` has parsed, or return None for an ordinary statement.
+
+    `was_not_run` is the result of `Query.was_not_run` for the statement's event.
+    """
     if statement.is_unreadable or len(statement.names) != 1:
         return None
     (name,), verb = statement.names, statement.verb
@@ -52,9 +55,9 @@ def _has_only_values(reader: StatementReader) -> bool:
 
 
 def _is_checksum(reader: StatementReader, verb: str) -> bool:
-    """Whether the statement writes results of pt-table-checksum.
+    """Tell whether the statement writes the results of pt-table-checksum.
 
-    Goes by the columns, because `--replicate` gives the table any name.
+    The statement is recognized by its columns, because `--replicate` can give the table any name.
     """
     if verb == "REPLACE":
         return reader.take_all("(", "DB", ",", "TBL", ",", "CHUNK", ",")

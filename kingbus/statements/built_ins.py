@@ -1,7 +1,8 @@
-"""The words that can stand before a parenthesis without calling a stored function.
+"""Lists the words that can precede a parenthesis without calling a stored function.
 
-A word that is missing here only causes a needless warning or refusal. Functions that only MySQL
-or only MariaDB ever had are left out: at MySQL, NEXTVAL is a common name for a stored one.
+A word that is missing here only causes a needless warning or refusal. Functions that only MySQL or
+only MariaDB ever had are omitted: in MySQL, for example, NEXTVAL is a common name for a stored
+function.
 """
 
 from typing import Final
@@ -52,9 +53,15 @@ _UNLESS_SPACED: Final = _words(
     SUM SYSDATE SYSTEM_USER TRIM VARIANCE VAR_POP VAR_SAMP
     """
 )
-"""With a space before the parenthesis, servers may take these for stored functions."""
+"""The built-in functions that a server may treat as stored functions if a space precedes the
+parenthesis.
+"""
 
 
 def is_built_in(key: str, *, is_spaced: bool) -> bool:
-    """`key` is an unquoted word in upper case, without a schema."""
+    """Tell whether a word before a parenthesis is SQL syntax or a built-in function.
+
+    `key` is an unquoted word in upper case, without a schema. `is_spaced` says whether a space
+    precedes the parenthesis.
+    """
     return key in _SYNTAX or key in _FUNCTIONS or (key in _UNLESS_SPACED and not is_spaced)

@@ -24,46 +24,52 @@ _CONSTANT: Final = re.compile(
 )
 _NOW: Final = re.compile(r"(\(*)(?:CURRENT_TIMESTAMP|NOW|LOCALTIME(?:STAMP)?)(?:\((\d?)\))?\)*")
 _SIZE_DIGITS_MAX: Final = 20
-"""No server accepts a longer size, and `int` fails for thousands of digits."""
+"""The most digits in a type's size. No server accepts more, and `int` fails for thousands of
+digits.
+"""
 _EMPTY_JSON: Final = {"JSON_OBJECT": "'{}'", "JSON_ARRAY": "'[]'"}
 _INTRODUCERS: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4", "_LATIN1", "_ASCII")
 _DATE: Final = re.compile(r"'?(?:\d{1,8}|\d+[-/.]\d+[-/.]\d+(?: [0:]+)?)'?")
 _TIME: Final = re.compile(r"'?[-/\d]+(?:[ T]\d+)?(?::\d+)*(?:\.(\d*?)0*)?'?")
 _REAL_AS_FLOAT: Final = 1
 _EMPTY_STRING_IS_NULL: Final = 1 << 32
-"""In MariaDB. MySQL uses this bit of `sql_mode` for something else."""
+"""MariaDB's `sql_mode` bit for EMPTY_STRING_IS_NULL. MySQL uses this bit for something else."""
 _ESCAPES: Final = dict(zip("0bnrtZ%_", [*"\0\b\n\r\t\x1a", r"\%", r"\_"], strict=True))
 _PLAIN: Final = re.compile(r"[\w .,:/@+-]*", re.ASCII)
 
 
 @dataclass(slots=True, kw_only=True)
 class ColumnSpec:
-    """A column as a statement defines it. `type` is a word as in `information_schema`."""
+    """A column as a DDL statement defines it. `type` is a type name as in `information_schema`."""
 
     name: str
     type: str
     sizes: list[int] = field(default_factory=list)
     members: list[str | None] = field(default_factory=list)
-    """The members of an ENUM or a SET; None for one that is not written as a string."""
+    """The members of an ENUM or a SET, with None for a member that is not written as a string."""
     is_unsigned: bool = False
     is_nullable: bool | None = None
     charset: str = ""
-    """Empty if the column uses the table's default."""
+    """The column's character set, or an empty string if the column uses the table's default."""
     default: str | None = ""
-    """A constant in SQL; empty without a default, and None if the text does not tell its value."""
+    """The default as an SQL constant; empty if there is no default, and None if its value is
+    unknown.
+    """
     is_stamped: bool = False
-    """Its default is NOW(), with as many digits as the column has."""
+    """Whether the default is NOW(), with as many fractional digits as the column has."""
     is_generated: bool = False
     is_numbered: bool = False
-    """AUTO_INCREMENT."""
+    """Whether the column is AUTO_INCREMENT."""
     constraints: set[str] = field(default_factory=set)
     """Which of PRIMARY, UNIQUE, CHECK and REFERENCES the definition has."""
     after: str | None = None
-    """The column that it is put after; empty for FIRST."""
+    """The column named after AFTER; an empty string for FIRST, and None if no position is given."""
 
 
 def clause_keys(reader: StatementReader) -> Iterator[str]:
-    """Take the rest of a list's element, and yield its keys outside of parentheses."""
+    """Consume the rest of a list element, and yield the keys of its tokens outside of
+    parentheses.
+    """
     while reader.has_more and reader.key() not in {",", ")"}:
         if (key := reader.advance()) == "(":
             reader.skip_past(")")
@@ -72,7 +78,7 @@ def clause_keys(reader: StatementReader) -> Iterator[str]:
 
 
 def read_column(reader: StatementReader) -> ColumnSpec:
-    """Take a name and its definition. Raises RefusedStatementError."""
+    """Read a column's name and definition. Raises RefusedStatementError."""
     spec = _read_type(reader, reader.name().table)
     for key in clause_keys(reader):
         match key:
@@ -103,7 +109,9 @@ def read_column(reader: StatementReader) -> ColumnSpec:
 
 
 def take_charset(reader: StatementReader, key: str) -> str:
-    """Take the character set that this word introduces; empty if it introduces none."""
+    """Read the character set that the keyword `key` introduces, or return "" if it introduces
+    none.
+    """
     if key in {"CHARSET", "COLLATE"} or (key in {"CHARACTER", "CHAR"} and reader.take("SET")):
         reader.take("=")
         name = (_take_string(reader) or reader.identifier()).lower().partition("_")[0]
@@ -158,17 +166,23 @@ def _read_default(reader: StatementReader, spec: ColumnSpec) -> None:
 
 
 def _is_portable(constant: str, spec: ColumnSpec) -> bool:
-    """Whether inserting it gives the default's value in any session, also in a wider column."""
+    """Tell whether inserting the constant gives the default's value in any session and any wider
+    column.
+    """
     if constant == "NULL":
         return True
     if constant.startswith("_") and re.search("binary|blob|bit", spec.type + spec.charset):
-        return bytes.fromhex(constant.split("'")[1]).isascii()  # it got the client's own bytes
+        # A binary default stores the bytes of the client's character set, which are known only for
+        # ASCII.
+        return bytes.fromhex(constant.split("'")[1]).isascii()
     match spec.type:
-        case "enum" | "set":  # a number is a member's name to MySQL, and its index to MariaDB
+        # MySQL reads a number as a member's name, and MariaDB as a member's index.
+        case "enum" | "set":
             return constant.startswith(("'", "_"))
         case "date":
             return bool(_DATE.fullmatch(constant))
-        case "time" | "datetime" | "timestamp":  # the session decides on offsets and rounding
+        # Time zone offsets and rounding depend on the session.
+        case "time" | "datetime" | "timestamp":
             found = _TIME.fullmatch(constant)
             return found is not None and len(found[1] or "") <= sum(spec.sizes)
     is_exact = spec.type.endswith(("int", "decimal"))
@@ -182,7 +196,7 @@ def _next_text(reader: StatementReader) -> str:
 
 
 def _take_string(reader: StatementReader) -> str | None:
-    """Take strings that stand side by side, which make one."""
+    """Read adjacent string literals as one string, or return None if no string is next."""
     parts = []
     while (text := _next_text(reader)).startswith(("'", '"')):
         reader.advance()
@@ -194,9 +208,12 @@ def _take_string(reader: StatementReader) -> str | None:
 
 
 def _take_constant(reader: StatementReader) -> str | None:
-    """Take a default, and spell it without escapes and in ASCII."""
+    """Read a default value, and return it as an ASCII literal without escapes, or None if
+    impossible.
+    """
     if reader.take("("):
-        is_name = _next_text(reader).startswith('"')  # with ANSI_QUOTES
+        # With ANSI_QUOTES, double quotes enclose a column name.
+        is_name = _next_text(reader).startswith('"')
         inner = None if is_name or reader.key() == "(" else _take_constant(reader)
         is_all = reader.key() == ")"
         reader.skip_past(")")

@@ -1,4 +1,4 @@
-"""What happened to one table, and to each of its columns, between two points of the log."""
+"""Describes the schema history of one table, and of its columns, between two points of the log."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -12,7 +12,7 @@ from kingbus.texts import plain
 
 @dataclass(frozen=True)
 class Step:
-    """A statement in a history. `point` is the number of statements before it."""
+    """One DDL statement in a schema history. `point` is the number of statements before it."""
 
     point: int
     label: str
@@ -26,39 +26,47 @@ class Step:
         return alteration_of(self.statement)
 
     def doubt(self, reason: str) -> str:
-        """Say that this step has altered a table, in words that follow the table's name."""
+        """Return a phrase, to follow a table's name, that says that this step altered the table and
+        how.
+        """
         how = "may have been" if self.statement.is_unreadable else "was"
         return f"{how} altered since, by {self} ({reason})"
 
 
 @dataclass(slots=True, eq=False)
 class Lineage:
-    """One column. `old` is empty if it was added, and `new` if it was dropped."""
+    """The history of one column, from its `old` name to its `new` name.
+
+    `old` is empty if the column was added, and `new` is empty if it was dropped.
+    """
 
     old: str
     new: str
     specs: list[tuple[Step, ColumnSpec]] = field(default_factory=list)
     displaced_by: Step | None = None
-    """The step that moved or dropped it."""
+    """The step that moved or dropped the column."""
 
 
 def lineages(
     steps: Iterable[Step], names: Sequence[str] | None = None, guesses: Iterable[bool] = ()
 ) -> list[Lineage]:
-    """Follow columns through these steps. The result is in the table's order, dropped ones last.
+    """Follow columns through these steps, and return them in table order, with dropped columns
+    last.
 
-    Without the `names` at the start, it has only the columns that the steps change, in no order.
-    Then `guesses` say which of the conditions applied that nothing decides; by default all did.
+    Without the `names` of the columns at the start, the result has only the columns that the steps
+    change, in no particular order. In that case, `guesses` says for each undecidable IF [NOT]
+    EXISTS clause whether it applied. By default, all did.
     """
     columns, dropped = [Lineage(name, name) for name in names or ()], list[Lineage]()
     seen, guess = set[str](), iter(guesses)
     for step in steps:
-        # All clauses of a statement refer to the names before it.
+        # All clauses of a statement refer to the column names from before the statement.
         before = {each.new.lower(): each for each in columns}
         placed: list[tuple[Lineage, str | None]] = []
         for change in _applied(step, before, seen if names is None else None, guess):
             column = before.get(change.old.lower())
-            if column is None and change.old == change.new:  # MariaDB's MODIFY of a new column
+            # MariaDB lets a statement MODIFY a column that the same statement adds.
+            if column is None and change.old == change.new:
                 column = next(
                     (it for it, _ in placed if it.new.lower() == change.old.lower()), None
                 )
@@ -98,7 +106,9 @@ def _applied(
 
 
 def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
-    """The columns that these steps define, with their last names."""
+    """Return the final definitions of the columns that these steps define, under their final
+    names.
+    """
     charsets, charset = {}, ""
     for step in steps:
         charset = charsets[step.point] = step.alteration.charset or charset
@@ -119,39 +129,45 @@ def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Copy:
-    """The copy of an online schema change, which has taken its table's place."""
+    """The shadow table of an online schema change, which has replaced the original table."""
 
     shadow: Table
     created: int
-    """The point of its CREATE TABLE."""
+    """The point in the history of the shadow table's CREATE TABLE."""
     swap: Step
     is_by_tool: bool
-    """Whether the log shows that a known tool made it, which copies values unchanged."""
+    """Whether the log shows that a known tool made the copy. Such tools copy values unchanged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Course:
-    """What became of a table. `table` is its name at the end, or None if it was dropped."""
+    """The schema history of a table. `table` is its name at the end, or None if it was dropped."""
 
     table: Table | None
     names: tuple[Table, ...] = ()
     copies: tuple[Copy, ...] = ()
-    """The copies of online schema changes that took its place. Their steps count as its own."""
+    """The shadow tables of online schema changes that replaced the table. Their steps count as its
+    own.
+    """
     namesakes: tuple[tuple[Step, Table], ...] = ()
-    """The tables that have taken a name that it had left, with their names at the end."""
+    """The other tables that took one of this table's former names, each with its name at the
+    end.
+    """
     steps: tuple[Step, ...] = ()
     doubts: tuple[str, ...] = ()
-    """Why its rows may not have come through unchanged, in words that follow its name."""
+    """Reasons why DDL may have changed the table's rows, each as a phrase to follow the table's
+    name.
+    """
     needs_earlier: bool = False
-    """Whether statements from before the history's start might settle something."""
+    """Whether DDL from before the start of the history might resolve an uncertainty."""
     former: tuple[ColumnSpec, ...] | None = None
-    """All columns at the start, if the history has the CREATE TABLE."""
+    """All columns at the start, or None if the history lacks the table's CREATE TABLE."""
     known: Mapping[str, ColumnSpec] = field(default_factory=dict)
-    """The columns at the start that any statement defines, by their names in lower case."""
+    """The columns at the start whose definitions the history shows, by lower-case name."""
 
     @property
     def shadows(self) -> tuple[Table, ...]:
-        """The names of its copies."""
+        """The names of the shadow tables that replaced the table."""
         return tuple(dict.fromkeys(copy.shadow for copy in self.copies))
 
     @property
@@ -159,10 +175,12 @@ class Course:
         return any(step.alteration.columns or step.alteration.converts for step in self.steps)
 
     def column(self, name: str) -> str | None:
-        """A column's name at the end; None if it was dropped."""
+        """Return a column's name at the end of the history, or None if the column was dropped."""
         found = (each.new for each in lineages(self.steps) if each.old.lower() == name.lower())
         return next(found, name) or None
 
     def columns(self, names: Sequence[str]) -> list[str]:
-        """The names of all columns at the end, from those at the start."""
+        """Return the names of all columns at the end of the history, given their names at the
+        start.
+        """
         return [each.new for each in lineages(self.steps, names) if each.new]

@@ -1,7 +1,7 @@
 """Follows tables through the logged DDL: renames, alterations and online schema changes.
 
-A point is the number of statements that a history had at some moment. A table that no statement
-creates is taken to have been there from the start.
+A point is a position in the history, given as the number of statements before it. A table that no
+statement creates is assumed to have existed from the start.
 """
 
 import re
@@ -22,15 +22,17 @@ _MIRROR: Final = re.compile(
     r"(?is)\bAFTER\s+INSERT\s+ON\b.*?\b((?:REPLACE|INSERT)\s[^(]+)(?:\(([^)]*)\)\s*VALUES\s*)?"
     r"\(((?:\s*NEW\.(?:`[^`]+`|\w+)\s*,?)+)\)"
 )
-"""A trigger that copies each new row unchanged."""
+"""Matches a trigger that copies each new row unchanged into another table."""
 
 
 @dataclass(eq=False)
 class _Life:
-    """One stored table, from its creation until it is dropped."""
+    """One physical table, from its creation until it is dropped, across any renames."""
 
     names: list[tuple[int, Table | None]] = field(default_factory=list)
-    """Its names, each with the point from which it applies."""
+    """The table's names, each with the point from which it applies. None means that it was
+    dropped.
+    """
     steps: list[Step] = field(default_factory=list)
     created: Step | None = None
     presumed: Step | None = None
@@ -38,10 +40,10 @@ class _Life:
     model: "_Life | None" = None
     mirrors: "list[_Life]" = field(default_factory=list)
     successor: "tuple[Step, _Life] | None" = None
-    """The swap of an online schema change, and the copy that it put in this table's place."""
+    """The swap of an online schema change, and the shadow table that replaced this table."""
     predecessor: "tuple[Step, _Life] | None" = None
     rivals: "list[tuple[Step, _Life]]" = field(default_factory=list)
-    """The other tables that took a name that this one had left."""
+    """The other tables that took one of this table's former names."""
 
     def name_at(self, point: int) -> Table | None:
         return next((name for start, name in reversed(self.names) if start <= point), None)
@@ -51,9 +53,9 @@ class _Life:
 
 
 def is_shadow_name(shadow: Table, table: Table) -> bool:
-    """Whether `shadow` has a name that an online schema change gives its copy of `table`.
+    """Tell whether `shadow` has a name that an online schema change gives its copy of `table`.
 
-    It knows pt-online-schema-change, gh-ost, Spirit and LHM.
+    The names of pt-online-schema-change, gh-ost, Spirit and LHM are recognized.
     """
     forms = [f"_{table.name}_gho", f"lhmn_{table.name}"]
     forms += [f"{'_' * count}{table.name}_new" for count in range(1, 11)]
@@ -72,7 +74,8 @@ class TableHistory:
         self._unreadable: list[Step] = []
         self._dropped_schemas: dict[str, list[Step]] = defaultdict(list)
         self._temporary: set[Table] = set()
-        self._ambiguous: set[int] = set()  # points of statements that may mean a temporary table
+        # The points of the statements that may refer to a temporary table.
+        self._ambiguous: set[int] = set()
         self._new_schemas: set[str] = set()
 
     # -- statements -------------------------------------------------------------------------
@@ -184,7 +187,7 @@ class TableHistory:
         return next((each for _, each in reversed(self._holders.get(table, ())) if each), None)
 
     def _existing(self, table: Table, step: Step) -> _Life:
-        """The table that a statement names, even if its creation was not logged."""
+        """Return the table that a statement names, even if its creation was not logged."""
         life = self._holder(table, self.now)
         return life or self._name(_Life(), table, min(self._holders[table][-1][0], step.point + 1))
 
@@ -203,7 +206,10 @@ class TableHistory:
         return life
 
     def name_at(self, table: Table, at: int, point: int) -> Table | None:
-        """What the table with this name at `at` is called at an earlier or later point."""
+        """Return the name at `point` of the table that was named `table` at the point `at`.
+
+        `point` may be earlier or later than `at`. Return None if the table did not exist then.
+        """
         life = self._asked(table, at)
         while life and life.successor and at <= life.successor[0].point < point:
             life = life.successor[1]
@@ -212,11 +218,15 @@ class TableHistory:
         return life.name_at(point) if life else None
 
     def names(self, table: Table) -> set[Table]:
-        """All names of the tables that ever had this name, except those of shadow copies."""
+        """Return all names of the tables that ever had this name, except the names of shadow
+        tables.
+        """
         return {name for name, _, _ in self.spans(table)} | {self._key(table)}
 
     def spans(self, table: Table) -> list[tuple[Table, int, int | None]]:
-        """The `names` of a table, each with the points at which it began and ceased to apply."""
+        """List the `names` of a table, each with the points at which it began and ceased to
+        apply.
+        """
         lives = [life for _, life in self._holders.get(self._key(table), ()) if life]
         found: list[tuple[Table, int, int | None]] = []
         for life in lives:
@@ -240,14 +250,16 @@ class TableHistory:
         return any(point <= start <= swap.point and each == name for start, each in life.names)
 
     def shadows(self, table: Table, at: int) -> set[Table]:
-        """The copies that online schema changes of a table have at this point."""
+        """Return the shadow tables that online schema changes of a table have at the point `at`."""
         life, table = self._asked(table, at), self._key(table)
         copies = [self._holder(each, at) for each in self._holders if is_shadow_name(each, table)]
         copies += life.mirrors if life else ()
         return {name for each in copies if each and (name := each.name_at(at))}
 
     def follow(self, table: Table, since: int, until: int | None = None) -> Course:
-        """What became of the table that had this name at `since`."""
+        """Return the schema history, up to `until`, of the table that had this name at the point
+        `since`.
+        """
         until = self.now if until is None else until
         life = self._asked(table, since) or self._unlogged(self._key(table), since)
         specs, is_whole = self._specs(life, since)
@@ -307,9 +319,11 @@ class TableHistory:
         )
 
     def _is_by_tool(self, life: _Life, shadow: Table) -> bool:
-        """Tell whether a copy has gh-ost's name, Spirit's checkpoints, or triggers of a tool.
+        """Tell whether a shadow table has gh-ost's name, Spirit's checkpoint table, or a tool's
+        triggers.
 
-        pt-online-schema-change and LHM give their triggers these prefixes.
+        The triggers of pt-online-schema-change and LHM are recognized by the prefixes of their
+        names.
         """
         checkpoints = Table(shadow.schema, f"{shadow.name.removesuffix('_new')}_chkpnt")
         triggers = (it.statement for it in life.steps if _TOOLS_TRIGGER.search(it.statement.text))
@@ -320,7 +334,9 @@ class TableHistory:
         )
 
     def _unlogged(self, table: Table, since: int) -> _Life:
-        """A table that the caller has seen although the statements say that there was none."""
+        """Build the history of a table that the caller has seen, although the DDL says it did not
+        exist.
+        """
         life = _Life(names=[(since, table)])
         for point, other in self._holders.get(table, ()):
             if point > since and other:
@@ -330,7 +346,9 @@ class TableHistory:
         return life if life.steps else _Life(names=[(since, table)])
 
     def _specs(self, life: _Life, point: int) -> tuple[list[ColumnSpec], bool]:
-        """The columns that earlier statements define, and whether these are all, in order."""
+        """Return the columns that DDL before `point` defines, and whether the list is complete and
+        ordered.
+        """
         steps, end = life.between(0, point), point
         while life.created and life.model:
             end, life = life.created.point, life.model
@@ -345,7 +363,9 @@ class TableHistory:
         return specs_after(seen, is_whole=is_whole), is_whole
 
     def _may_be_copy(self, rival: _Life, life: _Life, point: int) -> bool:
-        """Whether `rival` was created LIKE the table, or later and with most of its columns."""
+        """Tell whether `rival` was created LIKE the table, or after it and with most of its
+        columns.
+        """
         if rival.model is life or (life.predecessor and life.predecessor[1] is rival):
             return True
         if not rival.created or (life.created and life.created.point > rival.created.point):
@@ -354,9 +374,10 @@ class TableHistory:
         return not (own and other) or 2 * len(own & other) > len(own)
 
     def _is_created_alike(self, life: _Life, copy: _Life, created: Step) -> bool:
-        """Whether a copy whose CREATE TABLE lists its columns began with those of the table.
+        """Tell whether a shadow table whose CREATE TABLE lists its columns began with the table's
+        columns.
 
-        Their types are judged later, by the table maps.
+        The column types are checked later, against the table maps.
         """
         own, is_whole = self._specs(life, created.point)
         copied = {it.name.lower(): it for it in self._specs(copy, created.point + 1)[0]}
@@ -364,13 +385,16 @@ class TableHistory:
             return False
         if is_whole:
             return [each.name.lower() for each in own] == list(copied)
-        # Tools repeat SHOW CREATE TABLE and then alter the copy. People edit the definition.
+        # Tools replay SHOW CREATE TABLE and then alter the copy, whereas people edit the definition
+        # directly.
         early = [each for each in copy.steps if not self._is_in_service(copy, each.point + 1)]
         is_shown = "\n) ENGINE=" in created.statement.text or copy in life.mirrors
         return is_shown and any(each.statement.verb == "ALTER" for each in early)
 
     def _doubt_of_swap(self, life: _Life, copy: _Life, swap: Step) -> str:
-        """Why the copy may differ from the table by more than its ALTER TABLE says."""
+        """Return why the shadow table may differ from the table beyond its ALTER TABLE, or "" if it
+        cannot.
+        """
         shadow, table = copy.name_at(swap.point), copy.name_at(swap.point + 1)
         if copy.created is None or not shadow or not table:
             return f"the log does not show how {shadow} was created"
@@ -385,7 +409,7 @@ class TableHistory:
 
 
 def _reads_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
-    """Whether the same bytes of a row image mean the same value in both."""
+    """Tell whether the same bytes of a row image mean the same value in both column definitions."""
     if copied is None:
         return False
     is_text = own.type.endswith(("char", "text"))
@@ -397,7 +421,8 @@ def _reads_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
 
 
 def _unclear_columns(steps: list[Step]) -> Iterator[str]:
-    """The columns of a shadow copy for which its DDL does not show what was copied into them.
+    """Yield the columns of a shadow table for which the DDL does not show what was copied into
+    them.
 
     Tools copy columns by name, and follow a rename only if it is written as CHANGE.
     """
@@ -409,7 +434,8 @@ def _unclear_columns(steps: list[Step]) -> Iterator[str]:
         name = each.new.lower()
         if name != each.old.lower() and name in left:
             yield each.new
-        elif name and not each.old:  # rows get the default of the moment when they are copied
+        # Each row gets the default that applies when the row is copied.
+        elif name and not each.old:
             defaults = {(spec.default, spec.is_nullable) for _, spec in each.specs}
             if len(defaults) > 1 or any(name in step.alteration.defaults for step in steps):
                 yield each.new

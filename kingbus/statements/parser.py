@@ -1,4 +1,4 @@
-"""The grammar of logged SQL, as far as it tells a statement's verb, object, tables and effect."""
+"""Parses logged SQL just far enough to find a statement's verb, object, tables and effect."""
 
 from collections.abc import Container
 from enum import IntEnum, auto
@@ -7,11 +7,11 @@ from typing import Final
 from kingbus.statements.reader import Name, StatementReader, unreadable
 
 ALL_TABLES: Final = "*"
-"""The name of the table if a statement changes a whole schema."""
+"""The table name that stands for all tables, used if a statement changes a whole schema."""
 PROGRAMS: Final = frozenset(
     {"VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "PACKAGE", "LIBRARY"}
 )
-"""The objects that hold SQL: views and stored programs."""
+"""The kinds of objects that contain SQL: views and stored programs."""
 SERVER_OBJECTS: Final = frozenset(
     {"USER", "ROLE", "SERVER", "INSTANCE", "RESOURCE", "REFERENCE", "MASKING"}
     | {"TABLESPACE", "LOGFILE"}
@@ -23,7 +23,9 @@ _NO_CHANGE: Final = frozenset(
     {"", "BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "XA", "USE"}
 )
 _MODIFIERS: Final = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "IGNORE", "INTO")
-"""Reserved words, so no table has such a name without quotes."""
+"""The modifiers of DML statements. They are reserved words, so no unquoted table name matches
+them.
+"""
 _DML: Final = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT"})
 _CALLS: Final = frozenset({"SELECT", "DO", "CALL"})
 _ADMINISTRATION: Final = frozenset({"GRANT", "REVOKE", "FLUSH", "INSTALL", "UNINSTALL"})
@@ -39,11 +41,15 @@ _PROGRAM_OPTIONS: Final = frozenset(
 )
 _DATABASE_OPTIONS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE", "READ"})
 _UNRESERVED_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
-"""Options of a database. They can also be its name; then an option follows, not a value."""
+"""The database options that can also be a database's name. A name is followed by an option, not a
+value.
+"""
 _INDEXES: Final = frozenset({"INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"})
 _AFTER_TABLES: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT"})
 _AFTER_SOURCES: Final = _AFTER_TABLES | {"GROUP", "HAVING", "SELECT", "UPDATE"}
-"""Only words that all servers reserve: any other may be an alias or a column."""
+"""The words that end a FROM list. All servers reserve them; any other word may be an alias or a
+column.
+"""
 _OF_QUERIES: Final = frozenset({"SELECT", "ORDER", "LIMIT"})
 _AFTER_NAME: Final = frozenset({",", "UPDATE", "DROP"})
 _JOINS: Final = frozenset({"JOIN", "STRAIGHT_JOIN"})
@@ -51,28 +57,29 @@ _SUBQUERIES: Final = frozenset({"SELECT", "WITH", "VALUES", "TABLE"})
 
 
 class Effect(IntEnum):
-    """What a statement does to its tables. Of two effects, the greater one allows for more."""
+    """What a statement does to its tables. A greater value means that the statement may do more."""
 
     NONE = auto()
-    """It begins or ends a transaction, or marks a place in one."""
+    """The statement begins or ends a transaction, or sets a savepoint."""
     ADMINISTERS = auto()
-    """It changes accounts, caches or statistics, and no definition or row."""
+    """The statement changes accounts, caches or statistics, but no definition or row."""
     DEFINES = auto()
-    """It changes definitions, but not the columns or rows of a table that exists."""
+    """The statement changes definitions, but not the columns or rows of an existing table."""
     WRITES = auto()
     EMPTIES = auto()
     ALTERS = auto()
-    """It may change names, columns or rows."""
+    """The statement may change table names, columns or rows."""
     CALLS = auto()
-    """It runs a stored program, which may read and write the rows of any table."""
+    """The statement runs a stored program, which may read and write the rows of any table."""
     UNREADABLE = auto()
-    """It may do anything, also to tables that were not found."""
+    """The statement could not be parsed, so it may do anything to any table."""
 
 
 class Parser:
-    """Reads one statement. Any method may raise RefusedStatementError; what was found stays.
+    """Parses one statement into the attributes that `Statement` describes.
 
-    `Statement` describes the attributes.
+    Any method may raise RefusedStatementError. The attributes then keep what was found up to that
+    point.
     """
 
     def __init__(self, reader: StatementReader) -> None:
@@ -83,8 +90,8 @@ class Parser:
         self.subject: Name | None = None
         self.drops_constraint = False
         self._reader = reader
-        self._common: set[str] = set()  # names of common table expressions
-        self._depth = 0  # open parentheses in a list of tables
+        self._common: set[str] = set()  # The names of the statement's common table expressions.
+        self._depth = 0  # The number of open parentheses in a list of tables.
 
     def effect(self) -> Effect:
         """Read as much of the statement as it takes to tell what it does."""
@@ -125,7 +132,9 @@ class Parser:
     # -- tokens -----------------------------------------------------------------------------
 
     def _advance(self) -> str:
-        """Take the next token and return its key; a variable or a host has none."""
+        """Consume the next token and return its key. After `@`, also skip the variable or host
+        name.
+        """
         key = self._reader.advance()
         if key == "@" and self._reader.has_name:
             self._reader.advance()
@@ -136,7 +145,9 @@ class Parser:
             pass
 
     def _take_next(self, keys: Container[str]) -> str:
-        """Skip to one of these outside of parentheses, and take it; "" if there is none."""
+        """Consume tokens through the first of `keys` outside of parentheses, and return that key or
+        "".
+        """
         depth = 0
         while self._reader.has_more:
             key = self._advance()
@@ -156,14 +167,15 @@ class Parser:
     # -- verbs ------------------------------------------------------------------------------
 
     def _read_verb(self) -> str:
-        """Take the word that says what the statement does, after whatever wraps it."""
+        """Read the statement's verb, skipping wrappers such as SET STATEMENT, EXPLAIN and WITH."""
         reader = self._reader
         while reader.take_all("SET", "STATEMENT"):
             reader.skip_past("FOR")
         if reader.has_more:
-            self.verb = self._advance() or "?"  # a name or a value
+            # The verb is "?" if the statement starts with a quoted name or a value.
+            self.verb = self._advance() or "?"
         if self.verb in {"ANALYZE", "EXPLAIN", "DESCRIBE", "DESC"}:
-            # These run the statement that they measure; otherwise they would not be logged.
+            # These verbs are logged only if they run the statement that they measure.
             reader.take("ANALYZE")
             if reader.take_all("FORMAT", "="):
                 reader.advance()
@@ -180,16 +192,20 @@ class Parser:
     # -- changes of rows --------------------------------------------------------------------
 
     def _take_from(self) -> bool:
-        """Take a DELETE up to its FROM; True if it names no tables before that."""
+        """Consume a DELETE through its FROM, and return whether it names no tables before the
+        FROM.
+        """
         self._skip(*_MODIFIERS, "QUICK", "HISTORY")
         is_next = self._reader.key() == "FROM"
         self._take_next({"FROM"})
         return is_next
 
     def _take_references(self, *, may_return: bool) -> None:
-        """Take a list of tables with joins, however nested, up to what comes after it.
+        """Read a list of tables with arbitrarily nested joins, up to the clause that follows the
+        list.
 
-        RETURNING ends only MariaDB's DELETE from one table. For MySQL it is a name like any other.
+        RETURNING ends the list only in MariaDB's single-table DELETE. In MySQL it is an ordinary
+        name.
         """
         reader = self._reader
         self._skip(*_MODIFIERS)
@@ -200,26 +216,30 @@ class Parser:
             if key == "RETURNING" and may_return:
                 return
             may_return &= key not in {",", "USING", *_JOINS}
-            if key == "(":  # a condition, or a list of columns, indexes or partitions
+            if key == "(":  # Skip a condition, or a list of columns, indexes or partitions.
                 self._take_next({")"})
             elif key == ")":
                 self._depth -= 1
-            elif key in _OF_QUERIES:  # the rest of a derived table: ((SELECT …) UNION …)
+            # Skip the rest of a derived table, as in ((SELECT …) UNION …).
+            elif key in _OF_QUERIES:
                 self._close()
-            elif key == "FOR":  # an index hint: FOR JOIN, FOR ORDER BY
+            elif key == "FOR":  # Skip an index hint such as FOR JOIN or FOR ORDER BY.
                 self._advance()
-            elif key == "USING" and not is_joined:  # DELETE FROM aliases USING tables
+            # In `DELETE FROM aliases USING tables`, the real tables follow USING.
+            elif key == "USING" and not is_joined:
                 self.names = self._factor()
             elif key == "," or key in _JOINS:
                 is_joined |= key in _JOINS
                 self.names += self._factor()
 
     def _factor(self) -> list[Name]:
-        """Take the table that begins an element of such a list; empty for a derived one."""
+        """Read the table that begins an element of a table list. Return no name for a derived
+        table.
+        """
         reader = self._reader
         while opening := reader.take("(", "{"):
             if opening == "{":
-                reader.advance()  # ODBC's OJ
+                reader.advance()  # Skip the OJ of ODBC's outer join syntax.
                 continue
             self._depth += 1
             if reader.key() in _SUBQUERIES:
@@ -229,20 +249,23 @@ class Parser:
             return []
         name = reader.name()
         is_common = len(name.parts) == 1 and name.table.casefold() in self._common
-        return [] if is_common or reader.key() == "(" else [name]  # LATERAL (…), JSON_TABLE(…)
+        # A name before a parenthesis is not a table, as in LATERAL (…) or JSON_TABLE(…).
+        return [] if is_common or reader.key() == "(" else [name]
 
     def _close(self) -> None:
         self._take_next({")"})
         self._depth -= 1
 
     def sources(self, *, may_nest: bool) -> list[Name]:
-        """Read the statement for the names after FROM, JOIN, LIKE and TABLE.
+        """Return the names that follow FROM, JOIN, LIKE and TABLE in the statement.
 
-        Unless it `may_nest` a query, it is read only up to the VALUES of an INSERT.
+        Unless `may_nest` says that there may be a subquery, an INSERT is read only up to its
+        VALUES.
         """
         reader, names = self._reader, list[Name]()
         is_dml = reader.key() in _DML
-        has_own_table = is_dml  # in DDL, the first TABLE is the statement's own
+        # In DDL, the first TABLE introduces the statement's own table, which is not a source.
+        has_own_table = is_dml
         in_list, is_next = [False], False
         while reader.has_more and not (is_dml and not may_nest and reader.key() == "VALUES"):
             if is_next and reader.has_name and reader.key() not in _SUBQUERIES:
@@ -277,19 +300,20 @@ class Parser:
         elif (verb, what) == ("RENAME", "TABLE"):
             self._take_renames()
         elif (verb, what) == ("ALTER", "TABLE"):
-            # With IGNORE, a unique index deletes the rows that are in its way.
+            # With IGNORE, adding a unique index deletes duplicate rows.
             is_of_indexes = self._take_clauses(self._take_table()) and "IGNORE" not in options
         elif what in _NAMED_TABLES:
             first = self._take_table()
             self.subject = first if what in PROGRAMS else None
-            # UPDATE and DROP begin the columns of a histogram.
+            # In ANALYZE TABLE, UPDATE and DROP introduce the columns of a histogram.
             while verb not in {"CREATE", "ALTER"} and self._take_next(_AFTER_NAME) == ",":
                 self._take_table()
         elif what in PROGRAMS:
             self.subject = self._reader.name()
             if (verb, what) == ("CREATE", "TRIGGER"):  # DROP TRIGGER does not name the table
                 self._reader.skip_past("ON")
-                self._take_table(self.subject.db)  # not the current schema
+                # The table is in the trigger's schema, not in the current schema.
+                self._take_table(self.subject.db)
         if what in {"USER", "ROLE"} or verb in {"ANALYZE", "OPTIMIZE"}:
             return Effect.ADMINISTERS
         keeps_rows = {
@@ -300,14 +324,14 @@ class Parser:
         return Effect.DEFINES if keeps_rows.get(verb) or "TEMPORARY" in options else Effect.ALTERS
 
     def _read_object(self) -> str:
-        """Take the options after the verb, and the word for what the statement works on."""
+        """Read the options after the verb, and return the kind of object, such as TABLE or VIEW."""
         reader = self._reader
         while option := reader.take(*_OPTIONS):
             self.options.add(option)
         key = reader.advance()
         if key in _PROGRAM_OPTIONS:
             while (key := self._advance()) not in PROGRAMS:
-                if key == "=":  # a definer may be named like a keyword
+                if key == "=":  # Skip the value, because a definer may be named like a keyword.
                     reader.advance()
         key = _SYNONYMS.get(key, key)
         if key not in _OBJECTS:
@@ -341,13 +365,16 @@ class Parser:
             raise unreadable()
 
     def _take_clauses(self, table: Name) -> bool:
-        """Take the rest of an ALTER TABLE; True if it only changes indexes or adds partitions."""
+        """Read the rest of an ALTER TABLE, and return whether it only changes indexes or adds
+        partitions.
+        """
         reader, keeps_rest = self._reader, True
         reader.skip_wait()
         while reader.has_more:
             first, second = reader.key(), reader.key(1)
             if reader.take_all("REORGANIZE", "PARTITION"):
-                # New ranges must cover the old ones. New lists need not, and then rows are lost.
+                # New RANGE partitions must cover the old ranges. New LIST partitions need not, and
+                # then rows are lost.
                 self._take_next({"INTO"})
                 keeps_rest &= (reader.key(3), reader.key(4)) == ("VALUES", "LESS")
             else:
@@ -359,7 +386,7 @@ class Parser:
             while (word := self._take_next({",", "DROP", "RENAME", "TABLE"})) not in {",", ""}:
                 if word == "DROP":
                     self.drops_constraint |= reader.key() in {"FOREIGN", "CONSTRAINT"}
-                elif word == "TABLE":  # it trades rows with a partition
+                elif word == "TABLE":  # This table exchanges its rows with a partition.
                     self._take_table()
                 elif reader.key() not in {"COLUMN", "INDEX", "KEY"}:
                     self._skip("TO", "AS", "=")

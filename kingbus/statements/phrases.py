@@ -1,7 +1,7 @@
-"""Compares part of a statement, as somebody types it, with statements as servers log them.
+"""Matches part of a statement, as an operator types it, against statements as servers log them.
 
 Servers rewrite some statements, and nobody remembers the exact spelling of the others. So case,
-quotes, spacing, comments and optional words do not count, and a name matches with or without its
+quotes, spacing, comments and optional words are ignored, and a name matches with or without its
 schema. A statement that contains the typed text literally always matches.
 """
 
@@ -13,7 +13,7 @@ from kingbus.statements.reader import without_comments
 from kingbus.statements.statement import Statement, Table, read_statement
 
 COMPARED_CHARS_MAX: Final = 256 << 10
-"""Beyond this part of a statement, only the literal text is found."""
+"""How many characters of a statement are normalized. Beyond them, only literal text is found."""
 
 _WORD: Final = re.compile(r"[\w$]+")
 _DEFINITION: Final = (
@@ -36,32 +36,40 @@ _REWRITES: Final = tuple(
         (_DEFINITION, r"\1 "),
     )
 )
-"""In this order they make the plain form, which has a space only between two words."""
+"""The replacements that normalize a statement, in order. The result has spaces only between
+words.
+"""
 _REWRITTEN_WORDS: Final = frozenset({"table", "tables", "database", "schema"})
 _ANY_SCHEMA: Final = r"(?:[\w$-]++\.)?"
 _QUOTES: Final = ("`", "'", '"')
 
 
 class Phrase:
-    """What was typed. Every matching statement has all of `words`, which are lower-case ASCII."""
+    """A search phrase that an operator has typed.
+
+    Every matching statement contains all of `words`, which are lower-case ASCII.
+    """
 
     def __init__(self, text: str) -> None:
         self._literal = text.casefold()
         self._plain = _plain(self._literal)
         self._patterns: dict[str, re.Pattern[str]] = {}
-        # A name in quotes is meant as a whole.
+        # A quoted name must match a whole word.
         self._before = r"(?<![\w$])" if text.startswith((*_QUOTES, " ")) else ""
         self._after = r"(?![\w$])" if text.endswith((*_QUOTES, " ", ";")) else ""
         typed = read_statement(text, "")
         self._drop = _drop_of(typed)
         self._dropped = typed.tables if self._drop else ()
-        # A schema's name may be missing in the log, and it may have hyphens.
+        # Schema names are not required words, because the log may omit them. They may contain
+        # hyphens.
         needed = "drop" if self._dropped else re.sub(r"(?<![\w$-])[\w$-]++\.", " ", self._plain)
         words = set(_WORD.findall(needed)) & set(_WORD.findall(text.lower()))
         self.words = sorted(filter(str.isascii, words - _REWRITTEN_WORDS))
 
     def is_in(self, statement: str, schema: str) -> bool:
-        """Whether it is part of a statement that ran with this current schema."""
+        """Tell whether the phrase occurs in a statement that ran with `schema` as its default
+        schema.
+        """
         folded = statement.casefold()
         if self._literal in folded:
             return True
@@ -94,7 +102,10 @@ class Phrase:
         return self._patterns[own]
 
     def _drops_the_same(self, logged: tuple[Table, ...]) -> bool:
-        """Whether one list has the other: a server may log a DROP in parts, or in another order."""
+        """Tell whether the typed DROP's tables include those of the logged DROP, or the reverse.
+
+        A server may log a DROP in several parts, or list its tables in another order.
+        """
         pairs = [
             (typed, table)
             for typed in self._dropped
@@ -109,7 +120,7 @@ class Phrase:
 
 @lru_cache(maxsize=16)
 def phrase_of(text: str) -> Phrase:
-    """The phrase, which a search needs for each transaction."""
+    """Return the `Phrase` for a text, cached because a search needs it for each transaction."""
     return Phrase(text)
 
 
@@ -120,6 +131,8 @@ def _plain(folded: str) -> str:
 
 
 def _drop_of(statement: Statement) -> tuple[str, bool] | None:
-    """The object of a DROP that takes a list, and whether it is temporary; otherwise None."""
+    """For a DROP of tables, views or sequences, return the kind and whether it is TEMPORARY; else
+    None.
+    """
     is_drop = statement.verb == "DROP" and statement.object in {"TABLE", "VIEW", "SEQUENCE"}
     return (statement.object, "TEMPORARY" in statement.options) if is_drop else None

@@ -28,13 +28,14 @@ _WITHOUT_QUOTING: Final = str.maketrans(dict.fromkeys("'\"`[#/*-", "+"))
 
 
 def may_write(body: str | None) -> bool:
-    """Whether a body, as `information_schema` shows it, may change rows; None if it is hidden.
+    """Tell whether a stored program's body, as `information_schema` shows it, may change rows.
 
-    An unknown function may be a stored one, which may write. A sequence is a row, too.
+    `body` is None if the user may not see it. An unknown function counts as a write, because it may
+    be a stored function. Advancing a sequence counts too.
     """
     if not body or _OF_SEQUENCE.search(body):
         return True
-    # MySQL shows strings without their escapes, so what looks like a string may be code.
+    # MySQL shows strings without their escapes, so text that looks like a string may be code.
     texts = [body] if _QUOTES.isdisjoint(body) else [body, body.translate(_WITHOUT_QUOTING)]
     try:
         return any(
@@ -45,7 +46,9 @@ def may_write(body: str | None) -> bool:
 
 
 def tables_used(body: str | None, schema: str) -> set[Table] | None:
-    """The tables that a body changes, and those that its changes read; None if it does not tell."""
+    """Return the tables that a body changes and that its changes read, or None if that is
+    unknown.
+    """
     if not body or _OF_SEQUENCE.search(body):
         return None
     code = without_comments(body)
@@ -58,7 +61,7 @@ def tables_used(body: str | None, schema: str) -> set[Table] | None:
         head = piece[: starts[0]] if starts else piece
         if len(starts) > _CHANGES_MAX or (head and may_write(head)):
             return None
-        for start in starts:  # each, since the first may be a word in a string
+        for start in starts:  # Try every match, because the first may be a word inside a string.
             statement = read_statement(piece[start:], schema)
             reach = reach_of(statement)
             if reach.is_unknown or reach.functions:

@@ -1,6 +1,6 @@
-"""Takes QUERY events apart, and puts them together without the names of other databases.
+"""Decodes QUERY events, and encodes them again without the names of other databases.
 
-All events here are without their checksum.
+All events in this module are without their checksum.
 """
 
 import re
@@ -29,13 +29,19 @@ _GTID_FLAGS: Final = 130
 _START_OR_ROLLBACK_ALTER: Final = 2 | 8
 _CHARSETS_BYTES: Final = 6
 _ANY_DATABASE: Final = bytes((_DATABASES, 254))
-"""In place of a list of databases: a parallel replica applies the statement alone."""
+"""The status variable that replaces a list of databases, and makes a parallel replica apply the
+statement alone.
+"""
 _NO_VARIABLE: Final = b"\xff"
-"""A server reads no status variables after one that it does not know."""
+"""An unknown status variable code, used as padding. A server stops reading status variables
+there.
+"""
 
 
 class Frame(IntEnum):
-    """What a statement means for its transaction."""
+    """The role of a statement in its transaction: it begins it, is a marker inside it, ends it, or
+    none.
+    """
 
     NONE = 0
     BEGINS = 1
@@ -45,7 +51,7 @@ class Frame(IntEnum):
 
 _XID: Final = rb" X'[0-9a-fA-F]*',X'[0-9a-fA-F]*',-?\d+"
 _COMPLETION: Final = re.compile(rb"XA (?:COMMIT|ROLLBACK)(%b)" % _XID)
-# Servers write these themselves, so there are no comments in them.
+# Servers generate these statements themselves, so they contain no comments.
 _FRAMES: Final = re.compile(
     rb"(BEGIN|XA START%b)|(XA END%b)"
     rb"|(COMMIT|ROLLBACK|XA (?:COMMIT|ROLLBACK)%b(?: ONE PHASE)?)" % (_XID, _XID, _XID)
@@ -54,7 +60,9 @@ _FRAMES: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A QUERY, QUERY_COMPRESSED or EXECUTE_LOAD_QUERY event; the last can only be read."""
+    """A QUERY, QUERY_COMPRESSED or EXECUTE_LOAD_QUERY event. The last kind cannot be encoded
+    again.
+    """
 
     head: bytes
     status: bytes
@@ -80,19 +88,21 @@ class Query:
         return self.head[EVENT_TYPE_AT] == EventType.QUERY_COMPRESSED
 
     def text(self) -> bytes:
-        """The statement. Raises MalformedEventError."""
+        """Return the statement's text, decompressed if necessary. Raises MalformedEventError."""
         if self._is_compressed:
             return uncompressed(self.stored_text, 0, bytes_max=TEXT_BYTES_MAX, strict=True)
         return self.stored_text
 
     @property
     def has_failed(self) -> bool:
-        """Whether it was logged with an error, which a replica expects to get too."""
+        """Whether the statement was logged with an error code, which a replica expects to get
+        too.
+        """
         return any(self.head[QUERY_SCHEMA_LENGTH + 1 : QUERY_STATUS_LENGTH])
 
     @property
     def is_unfinished(self) -> bool:
-        """Whether it starts or rolls back an ALTER that MariaDB logs in two phases."""
+        """Whether the event starts or rolls back an ALTER that MariaDB logs in two phases."""
         return bool(self._number(_GTID_FLAGS, 1) & _START_OR_ROLLBACK_ALTER)
 
     @property
@@ -130,10 +140,12 @@ class Query:
         return tuple(name.decode(errors="surrogateescape") for name in names)
 
     def was_not_run(self, server_version: str) -> bool:
-        """For a change: whether MySQL 5 has only logged it, as it does to empty a MEMORY table.
+        """Tell whether MySQL 5 logged a change without running it, as it does to empty a MEMORY
+        table.
 
-        It lists the databases of every change that it runs, somewhere after the character sets.
-        The bytes are searched because an unknown variable would hide that list.
+        For every change that it runs, MySQL 5 logs a list of databases somewhere after the
+        character sets. The raw bytes are searched, because an unknown status variable would hide
+        that list.
         """
         if version_of(server_version).series not in {(5, 6), (5, 7)}:
             return False
@@ -145,12 +157,17 @@ class Query:
         return 0 if at is None else int.from_bytes(self.status[at : at + size], "little")
 
     def as_frame(self, *, pads: bool) -> bytes:
-        """The event without any name of a database or account. With `pads` it keeps its length."""
+        """Encode the event without any database or account name. With `pads`, it keeps its
+        length.
+        """
         status = _replaced(_replaced(self.status, _DATABASES, b""), _INVOKER, b"")
         return self._encode(status, b"", self.stored_text, pads=pads)
 
     def as_statement(self, text: bytes | None, *, database: bytes, pads: bool) -> bytes:
-        """The event with another text, if there is one. With `pads` it gets no shorter."""
+        """Encode the event with this `database` and, unless it is None, a new `text`.
+
+        With `pads`, the event is padded so that it does not get shorter.
+        """
         if text is None:
             text = self.stored_text
         elif self._is_compressed:
@@ -170,19 +187,23 @@ class Query:
 
 
 def frame_of(text: bytes) -> Frame:
-    """What this statement means for its transaction."""
+    """Tell whether a statement begins a transaction, ends it, is a marker inside it, or is none of
+    these.
+    """
     found = _FRAMES.fullmatch(text)
     return Frame(found.lastindex or 0) if found else Frame.NONE
 
 
 def completed_xid(text: bytes) -> bytes:
-    """The id of the prepared XA transaction that this statement ends; empty for all others."""
+    """Return the ID of the prepared XA transaction that this statement ends, or b"" if there is
+    none.
+    """
     found = _COMPLETION.fullmatch(text)
     return found[1] if found else b""
 
 
 def bare_query(text: bytes, size: int = 0) -> bytes:
-    """What follows the header of a QUERY event with only this text, padded to `size` bytes."""
+    """Build the body of a QUERY event that has only this text, padded to `size` bytes."""
     head = bytes(QUERY_STATUS_LENGTH - HEADER_BYTES)
     status = _NO_VARIABLE * (size - len(head) - len(text) - 3)
     return head + len(status).to_bytes(2, "little") + status + b"\0" + text

@@ -1,7 +1,9 @@
-"""Finds what may take a logged change to tables that it does not name, besides its own tables.
+"""Finds the functions and views through which a logged change may affect tables that it does not
+name.
 
-Those are the functions that it calls, and the views that it reads, which may call functions too.
-Unlike `statement`, this reads the values as well, so ask only where the answer matters.
+These are the functions that the statement calls, and the views that it reads, which may call
+functions too. Unlike the module `statement`, this module also reads the statement's values. That is
+slower, so use it only where the answer matters.
 """
 
 import re
@@ -23,25 +25,33 @@ from kingbus.statements.reader import (
 from kingbus.statements.statement import Statement, Table, parse
 
 _UP_TO_LAST_LEAD: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|select|table)")
-"""No call or query begins after this, so most rows of a long INSERT need no tokens."""
+"""Matches up to the last possible start of a call or subquery, so most rows of a long INSERT are
+not tokenized.
+"""
 _NAMES: Final = frozenset({"word", "name", "quoted"})
 _BEFORE_ALIAS: Final = frozenset({"AS", "WITH", "RECURSIVE", ")"})
-"""After these, a name with a parenthesis is a type, or an alias with its columns."""
+"""The tokens after which a name with a parenthesis is a type, or an alias with its columns."""
 _NO_TOKEN: Final = Token("", "", 0, 0)
 
 
 @dataclass(slots=True)
 class Reach:
-    """`functions` may be stored ones. `sources` may be views, tables, or no object at all."""
+    """The objects that a statement calls and reads.
+
+    `functions` lists names that may be stored functions. `sources` lists names that may be views,
+    tables, or no object at all.
+    """
 
     functions: dict[Table, None] = field(default_factory=dict)
     sources: dict[Table, None] = field(default_factory=dict)
     is_unknown: bool = False
-    """The text does not tell."""
+    """Whether the statement's text does not reveal what it calls and reads."""
 
 
 def reach_of(statement: Statement) -> Reach:
-    """What a statement reads and calls; empty if it computes no rows."""
+    """Find what a statement reads and calls. The result is empty if the statement computes no
+    rows.
+    """
     reach = Reach(is_unknown=statement.has_unknown_tables)
     is_creation = (statement.verb, statement.object) == ("CREATE", "TABLE")
     if not reach.is_unknown and (is_creation or statement.effect is Effect.WRITES):
@@ -55,7 +65,7 @@ def reach_of(statement: Statement) -> Reach:
 
 
 def reach_in(reader: StatementReader) -> Reach:
-    """The reach of a change in one dialect. Raises RefusedStatementError."""
+    """Find what a change reads and calls, in the reader's dialect. Raises RefusedStatementError."""
     reach = Reach()
     _read(reader.data, reader.database, reader.dialect, reach)
     return reach
@@ -68,7 +78,8 @@ def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
     if lead is None or not statement.names:
         return
     after_table = statement.names[0].end
-    # Definitions of columns and of a file's format have parentheses, but cannot call anything.
+    # Column definitions and the format clauses of LOAD DATA have parentheses, but cannot call
+    # anything.
     may_call, has_query = verb not in {"CREATE", "LOAD"}, False
     before = deque([_NO_TOKEN] * 3, maxlen=3)
     for number, token in enumerate(tokens_of(data, dialect)):
@@ -91,7 +102,9 @@ def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
 
 
 def _called(opening: Token, first: Token, second: Token, name: Token) -> slice | None:
-    """Where the name before this parenthesis is, if it may be that of a stored function."""
+    """Return the byte range of the name before a parenthesis, if it may be a stored function's
+    name.
+    """
     if name.kind not in _NAMES or second.key in _BEFORE_ALIAS:
         return None
     if second.key == ".":

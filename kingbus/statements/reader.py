@@ -1,6 +1,7 @@
-"""Reads a logged statement as the source did: in its character set and with its `sql_mode`.
+"""Tokenizes a logged statement as the source did, using its character set and `sql_mode`.
 
-It keeps the positions of bytes, so that parts can be cut out, and gives up wherever it is unsure.
+Tokens keep their byte positions, so that parts of the statement can be cut out. Wherever the text
+is ambiguous, the reader raises an error instead of guessing.
 """
 
 import functools
@@ -15,12 +16,12 @@ from kingbus.errors import KingbusError
 
 ANSI_QUOTES: Final = 1 << 2
 MSSQL: Final = 1 << 10
-"""In this mode MariaDB takes `[name]` for a quoted name."""
+"""The `sql_mode` bit with which MariaDB treats `[name]` as a quoted name."""
 NO_BACKSLASH_ESCAPES: Final = 1 << 20
 UTF8: Final = 45
 
 TOKENS_MAX: Final = 150_000
-"""A reader keeps this many. To go back further, it reads the text again."""
+"""The most tokens that a reader keeps. To go back further, it tokenizes the text again."""
 _GENERATED: Final = (b"CREATE ", b"DROP ", b"TRUNCATE ", b"DELETE ")
 
 _DOUBLE_BYTE: Final = re.compile(rb"(?:[\x81-\xfe][\x40-\x7e\x80-\xfe])++")
@@ -32,9 +33,12 @@ _WIDE_CHARACTERS: Final = {
     "shift_jis": _SHIFT_JIS,
     "cp932": _SHIFT_JIS,
 }
-"""In these character sets, a second byte can look like a backslash or a backtick."""
+"""Patterns for the two-byte characters of the character sets whose second byte can look like a
+backslash or backtick.
+"""
 
-# A source that skips a versioned comment logs it with a space for the "!", so all others were run.
+# A source that skips a versioned comment logs it with a space in place of the "!". All other
+# versioned comments were therefore executed.
 _TOKEN: Final = r"""
     \s*+ (?:
     (?P<unsure> /\*M?[ ]\d{5} (?:(?!\*/).)*? /\* )      # skipped comments nest, others do not
@@ -52,7 +56,10 @@ _TOKEN: Final = r"""
 
 
 class RefusedStatementError(KingbusError):
-    """A statement can be neither sent nor left out. The message quotes nothing of other tables."""
+    """A table filter can neither send a statement nor safely leave it out.
+
+    The message reveals nothing about tables outside the filter.
+    """
 
 
 def unreadable() -> RefusedStatementError:
@@ -61,7 +68,7 @@ def unreadable() -> RefusedStatementError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dialect:
-    """What decides how a text falls into tokens."""
+    """The settings that determine how a statement is split into tokens."""
 
     sql_mode: int
     charset: int
@@ -71,7 +78,11 @@ class Dialect:
 
 
 class Token(NamedTuple):
-    """`key` is a sign, or a possible keyword in upper case; otherwise it is empty."""
+    """One token of a statement, with its byte range.
+
+    `key` is a punctuation mark or a possible keyword in upper case, and is empty for all other
+    tokens.
+    """
 
     kind: str
     key: str
@@ -80,7 +91,9 @@ class Token(NamedTuple):
 
 
 class Name(NamedTuple):
-    """A table's name, the bytes of its one or two parts, and the numbers of its tokens."""
+    """A table's name in a statement, with the raw bytes of its one or two parts and its range of
+    tokens.
+    """
 
     db: str
     table: str
@@ -109,11 +122,10 @@ def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
 
 
 def _may_have_space(word: bytes, charset: int) -> bool:
-    """Whether a word may contain a space that is not ASCII.
+    """Tell whether a word may contain a non-ASCII space.
 
-    Some character sets have a space above ASCII, which would hide a keyword or change a name.
-
-    A byte that could not be decoded may have been one too.
+    Some character sets have such a space, which would hide a keyword or change a name. A byte that
+    cannot be decoded may be a space too.
     """
     text = charsets.decode(word, charset)
     return text is None or bool(re.search(r"[\s\ufffd]", text))
@@ -151,7 +163,8 @@ def dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
     yield stated
     if b"/*M!" in text:
         yield replace(stated, is_mariadb=False)
-    # After SET STATEMENT, the event has the new mode, but the text was read in the old one.
+    # After SET STATEMENT, the event has the new `sql_mode`, but the source parsed the text with the
+    # old mode.
     if b"\\" in text and _may_set_mode(text, stated):
         brackets = stated.sql_mode & MSSQL
         for mode in (0, ANSI_QUOTES, NO_BACKSLASH_ESCAPES):
@@ -159,12 +172,13 @@ def dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
 
 
 def logged_dialects(text: bytes, sql_mode: int, charset: int) -> Iterator[Dialect]:
-    """Like `dialects`, for the undecoded text of an event. `charset` is 0 if unknown."""
+    """Yield the possible dialects of an event's undecoded text. `charset` is 0 if it is unknown."""
     stated = Dialect(
         sql_mode=sql_mode, charset=UTF8 if charset in {0, charsets.BINARY} else charset
     )
     yield from dialects(text, stated)
-    # What a server writes itself can be UTF-8, whatever the client speaks.
+    # A statement that the server generates itself can be UTF-8, whatever the client's character
+    # set.
     is_foreign = not text.isascii() and charsets.codec_of(charset) != "utf-8"
     if is_foreign and text.startswith(_GENERATED) and charsets.decode(text, UTF8):
         yield replace(stated, charset=UTF8)
@@ -192,7 +206,7 @@ def without_comments(text: str) -> str:
 
 
 class StatementReader:
-    """Reads no more tokens than are asked for. Any method may raise RefusedStatementError."""
+    """Reads a statement token by token, on demand. Any method may raise RefusedStatementError."""
 
     def __init__(self, text: bytes, database: str, dialect: Dialect) -> None:
         self.database = database
@@ -202,7 +216,7 @@ class StatementReader:
         self.data = text
         self._unread = tokens_of(text, dialect)
         self._tokens: list[Token] = []
-        self._first = 0  # the number of the first token that is kept
+        self._first = 0  # The number of the first token that is still kept.
 
     def _token(self, index: int) -> Token | None:
         if index < self._first:
@@ -237,12 +251,14 @@ class StatementReader:
         return token is not None and token.kind in {"word", "name", "quoted"}
 
     def key(self, ahead: int = 0) -> str:
-        """The key of the next token, or of one that far from it."""
+        """Return the key of the token `ahead` places from the next token, or "" if there is no such
+        token.
+        """
         token = self._token(self.index + ahead)
         return token.key if token else ""
 
     def advance(self) -> str:
-        """Take the next token, which must exist; returns its key."""
+        """Consume the next token, which must exist, and return its key."""
         token = self._token(self.index)
         if token is None:
             raise unreadable()
@@ -250,11 +266,15 @@ class StatementReader:
         return token.key
 
     def take(self, *keys: str) -> str:
-        """Take the next token if it is one of these; "" if not."""
+        """Consume the next token if its key is one of `keys`. Return the key, or "" if it is
+        not.
+        """
         return self.advance() if self.key() in keys else ""
 
     def take_all(self, *keys: str) -> bool:
-        """Take these tokens if all of them are next, in order."""
+        """Consume the next tokens if their keys are exactly `keys`, and return whether they
+        were.
+        """
         if any(self.key(ahead) != key for ahead, key in enumerate(keys)):
             return False
         self.index += len(keys)
@@ -265,17 +285,17 @@ class StatementReader:
             raise unreadable()
 
     def skip_past(self, key: str) -> None:
-        """Take everything up to and including this token, outside of parentheses."""
+        """Consume tokens up to and including the first `key` outside of parentheses."""
         depth = 0
         while (taken := self.advance()) != key or depth:
             depth += (taken == "(") - (taken == ")")
 
     def condition(self) -> bool:
-        """Take IF EXISTS or IF NOT EXISTS."""
+        """Consume IF EXISTS or IF NOT EXISTS, and return whether either was there."""
         return self.take_all("IF", "EXISTS") or self.take_all("IF", "NOT", "EXISTS")
 
     def skip_wait(self) -> None:
-        """Take MariaDB's WAIT with its number, or NOWAIT."""
+        """Consume MariaDB's WAIT with its number, or NOWAIT, if present."""
         if self.take("WAIT", "NOWAIT") == "WAIT":
             self.advance()
 
@@ -288,7 +308,7 @@ class StatementReader:
         return text[1:-1].replace(text[-1] * 2, text[-1]) if token.kind == "quoted" else text
 
     def name(self, database: str = "") -> Name:
-        """Take a table's name; `database` replaces the statement's default one."""
+        """Read a table's name. If given, `database` replaces the statement's default database."""
         start = self.index
         self.take(".")  # older servers accept `.table`
         first = self.index
@@ -305,19 +325,19 @@ class StatementReader:
         return self.key() == "." and self.key(1) != "*"
 
     def names(self) -> list[Name]:
-        """Take names that are separated by commas."""
+        """Read a comma-separated list of table names."""
         names = [self.name()]
         while self.take(","):
             names.append(self.name())
         return names
 
     def finish(self) -> None:
-        """Take all remaining tokens."""
+        """Consume all remaining tokens."""
         while self.has_more:
             self.index += 1
 
     def text(self, start: int, end: int) -> bytes:
-        """The tokens with these numbers, without comments."""
+        """Return the text of the tokens numbered from `start` up to `end`, without comments."""
         text, position = bytearray(), 0
         for token in filter(None, map(self._token, range(start, end))):
             if text and token.start > position:

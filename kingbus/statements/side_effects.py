@@ -1,4 +1,6 @@
-"""Remembers logged views and triggers, which take a change to tables that it does not name."""
+"""Tracks logged views and triggers, through which a change can affect tables that it does not
+name.
+"""
 
 from typing import Final
 
@@ -8,35 +10,41 @@ from kingbus.statements.statement import ALL_TABLES, Statement
 PROGRAMS_MAX: Final = 100_000
 """The most views and triggers to remember. With more, every table counts as having a trigger."""
 WORDS: Final = (b"trigger", b"view", b"rename", b"drop")
-"""Each statement that matters has one of these. Only the first two create something."""
+"""Every relevant statement contains one of these words. Only the first two can create something."""
 
 _VIEW: Final = ""
-"""Stands among the triggers of a name that is a view."""
+"""The placeholder trigger name that marks a name as a view."""
 
 
 class SideEffects:
-    """Takes statements in the order of the log.
+    """Tracks which names are views or have triggers. Pass the statements to `take` in log order.
 
-    The server may or may not ignore case. So a name is looked up in any spelling, but is only
-    forgotten in its own.
+    The server may or may not ignore the case of names. To be safe, a lookup ignores case, but a
+    DROP removes only the exact spelling.
     """
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, str], set[tuple[str, str, str]]] = {}
-        """By folded name: the schema and table as they were written, and a trigger."""
+        """Maps each case-folded table name to entries of the schema and table as written, and a
+        trigger name.
+        """
         self._count = 0
 
     @property
     def words(self) -> tuple[bytes, ...]:
-        """Those of `WORDS` that matter now."""
+        """The subset of `WORDS` that can currently change the tracked state."""
         return WORDS if self._known else WORDS[:2]
 
     def of_writing(self, db: str, table: str) -> bool:
-        """Whether this is a view, or a table with a trigger."""
+        """Tell whether writing to this name may have side effects, because it is a view or has a
+        trigger.
+        """
         return self._count >= PROGRAMS_MAX or _folded(db, table) in self._known
 
     def of_reading(self, db: str, table: str) -> bool:
-        """Whether this is a view, which may call functions."""
+        """Tell whether reading this name may have side effects, because it is a view that may call
+        functions.
+        """
         return any(trigger == _VIEW for _, _, trigger in self._known.get(_folded(db, table), ()))
 
     def take(self, statement: Statement) -> None:
@@ -63,7 +71,7 @@ class SideEffects:
             self._count += 1
 
     def _forget(self, name: Name, only: str | None = None, *, keeps_view: bool = False) -> None:
-        """Forget what a table or schema has, or `only` one trigger."""
+        """Forget the triggers and views of a table or schema, or only the trigger named `only`."""
         key, is_schema = _folded(name.db, name.table), name.table == ALL_TABLES
         for each in [it for it in self._known if it[0] == key[0]] if is_schema else [key]:
             own = self._known.get(each, set())

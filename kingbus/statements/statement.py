@@ -1,7 +1,8 @@
 """Tells what a logged statement does, and to which tables.
 
-A statement is read only as far as that takes, so the size of the rest does not matter. Tables that
-a trigger, a function or a view changes are not found; `reach` tells what may lead to them.
+A statement is parsed only as far as needed, so the size of the rest does not matter. Tables that
+are changed through a trigger, a function or a view are not found. The module `reach` finds the
+functions and views that may lead to them.
 """
 
 import unicodedata
@@ -56,7 +57,9 @@ class Table:
         return f"{self.schema}.{self.name}"
 
     def meets(self, other: "Table") -> bool:
-        """Whether they can be the same table, ignoring case."""
+        """Tell whether two names can refer to the same table, ignoring case and matching
+        ALL_TABLES.
+        """
         return self.schema.casefold() == other.schema.casefold() and (
             ALL_TABLES in {self.name, other.name} or self.name.casefold() == other.name.casefold()
         )
@@ -64,37 +67,45 @@ class Table:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Statement:
-    """A logged statement. If it is unreadable, the fields have what was found up to there."""
+    """A parsed logged statement. If parsing failed, the fields have what was found up to that
+    point.
+    """
 
     text: str
     schema: str
     sql_mode: int
     verb: str
     object: str
-    """The word for what it works on, such as TABLE, USER or SAVEPOINT; after XA, the next word."""
+    """The kind of object, such as TABLE, USER or SAVEPOINT. For an XA statement, the word after
+    XA.
+    """
     options: frozenset[str]
     """Words such as TEMPORARY and REPLACE before the object, and EXISTS for a condition."""
     effect: Effect
     names: tuple[Name, ...]
-    """The tables that it changes, in the order and the spelling of the text."""
+    """The tables that the statement changes, in the order and spelling of its text."""
     renames: tuple[tuple[Name, Name], ...]
-    """Those of `names` that are an old and a new name."""
+    """The pairs of an old and a new table name, both of which are also in `names`."""
     subject: Name | None
-    """The database, view or stored program that it defines."""
+    """The database, view or stored program that the statement defines."""
     label: str
     """The name of a savepoint, or the id of an XA transaction."""
     may_drop_constraint: bool
     is_unfinished: bool = False
-    """It changes no table: see `Query.is_unfinished`."""
+    """Whether the statement starts or rolls back a two-phase ALTER of MariaDB, and so changes no
+    table.
+    """
 
     @property
     def tables(self) -> tuple[Table, ...]:
-        """The tables that it changes, each once."""
+        """The tables that the statement changes, without duplicates."""
         return tuple(dict.fromkeys(Table(name.db, name.table) for name in self.names))
 
     @property
     def savepoint(self) -> str | None:
-        """The savepoint that it names, without case and accents, which servers ignore."""
+        """The name of the statement's savepoint, normalized because servers ignore case and
+        accents.
+        """
         if self.object != "SAVEPOINT":
             return None
         letters = unicodedata.normalize("NFD", self.label)
@@ -111,23 +122,27 @@ class Statement:
 
     @property
     def has_unknown_tables(self) -> bool:
-        """Whether it may change any table, and not only `tables`."""
+        """Whether the statement may change any table, and not only those in `tables`."""
         return self.effect in {Effect.CALLS, Effect.UNREADABLE}
 
     def may_name(self, table: Table) -> bool:
-        """Whether it is about this table, or its text does not tell."""
+        """Tell whether the statement changes this table, or may do so because its tables are
+        unknown.
+        """
         return self.has_unknown_tables or any(map(table.meets, self.tables))
 
     def may_alter(self, table: Table) -> bool:
-        """Whether it may change the table in another way than by writing rows."""
+        """Tell whether the statement may change the table other than by writing rows, as DDL
+        does.
+        """
         alters = self.effect in {Effect.EMPTIES, Effect.ALTERS, Effect.UNREADABLE}
         return alters and self.may_name(table)
 
 
 def is_begin(event: bytes) -> bool:
-    """Whether an event of `QUERIES` is a BEGIN.
+    """Tell whether a query event is a BEGIN, without parsing it.
 
-    Parsing it would take longer than all else in a small transaction.
+    Parsing the BEGIN would take longer than everything else in a small transaction.
     """
     return (
         event.endswith(b"\0BEGIN")
@@ -137,14 +152,15 @@ def is_begin(event: bytes) -> bool:
 
 
 def statement_of(event: bytes) -> Statement:
-    """Read one of `QUERIES`, without its checksum. Raises MalformedEventError."""
+    """Parse the statement in a query event without its checksum. Raises MalformedEventError."""
     type_, plain = event[4], event
     if type_ == EventType.EXECUTE_LOAD_QUERY:
         plain = event[:QUERY_POST_HEADER] + event[QUERY_POST_HEADER + LOAD_BYTES :]
     head, data = QueryHead.decode(plain, crc_bytes=0), query_text(plain, crc_bytes=0)
     if type_ == EventType.QUERY_COMPRESSED:
         data = uncompressed(data, 0, bytes_max=UNPACKED_BYTES_MAX, head=EVENT_BYTES_MAX)
-    # The mode decides what a backslash and a bracket mean, and the types and defaults of columns.
+    # `sql_mode` determines the meaning of backslashes and brackets, and for DDL the columns' types
+    # and defaults.
     sql_mode = Query.decode(event).sql_mode if b"\\" in data or b"[" in data else 0
     text, schema = charsets.text_of(data, head.collation), head.schema.decode(errors="replace")
     found = read_statement(text, schema, sql_mode=sql_mode)
@@ -155,7 +171,7 @@ def statement_of(event: bytes) -> Statement:
 
 
 def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
-    """Read decoded text. `schema` is the current one, for names without a schema."""
+    """Parse a decoded statement. `schema` is the default schema for unqualified names."""
     data = text.encode(errors="replace")
     found, *others = (
         parse(StatementReader(data, schema, dialect), text=text)
@@ -167,7 +183,9 @@ def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
 
 
 def parse(reader: StatementReader, *, text: str = "") -> Statement:
-    """Read a statement in one dialect. The reader keeps the tokens, so it can be rewritten."""
+    """Parse a statement in one dialect. The reader keeps the tokens, so that the text can be
+    rewritten.
+    """
     found, effect = Parser(reader), Effect.UNREADABLE
     with suppress(RefusedStatementError):
         effect = found.effect()
@@ -188,7 +206,7 @@ def parse(reader: StatementReader, *, text: str = "") -> Statement:
 
 
 def _either(one: Statement, other: Statement) -> Statement:
-    """Combine two readings of a text into a statement that does what either does."""
+    """Combine two possible parses of a text into a statement that has the effects of both."""
     is_alike = other.verb in {one.verb, ""}
     return replace(
         one,
@@ -199,9 +217,10 @@ def _either(one: Statement, other: Statement) -> Statement:
 
 
 def read_among(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
-    """Those of these case-folded table names that a statement may read, in whatever schema."""
+    """Return those of the case-folded table `names` that a statement may read, in any schema."""
     folded = text.casefold()
-    # Most statements need no tokens. A quote in a name is written twice.
+    # A substring test avoids tokenizing most statements. It cannot rule out a name with a quote,
+    # which is written twice.
     names = {name for name in names if name in folded or not set(name).isdisjoint('`"]')}
     if not names or not any(word in folded for word in ("from", "join", "like", "table")):
         return set()

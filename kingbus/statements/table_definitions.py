@@ -10,29 +10,33 @@ _SEQUENCE_FUNCTIONS: Final = frozenset({"NEXTVAL", "LASTVAL", "SETVAL"})
 
 @dataclass(frozen=True, slots=True)
 class ForeignKey:
-    """`start` and `end` are the numbers of the tokens to cut out to be rid of it."""
+    """A foreign key in a statement. Cutting the tokens from `start` to `end` removes the key."""
 
     parent: Name
     changes_rows: bool
     name: bytes
-    """Without quotes and in lower case; empty if the server chooses it."""
+    """The constraint's name, unquoted and in lower case, or empty if the server generates the
+    name.
+    """
     start: int
     end: int
 
     @property
     def is_numbered(self) -> bool:
-        """Its name is the server's choice, or looks like it, and so affects those of later keys."""
+        """Whether the key's name is or looks generated, and so affects the generated names of later
+        keys.
+        """
         return not self.name or self.name.isdigit() or b"_ibfk_" in self.name
 
 
 @dataclass(slots=True)
 class Definition:
-    """What follows the table's name."""
+    """The part of a CREATE TABLE or ALTER TABLE that follows the table's name."""
 
     start: int
-    """The number of its first token."""
+    """The number of the first token after the table's name."""
     needs: list[Name] = field(default_factory=list)
-    """The model of LIKE, and the sequences of default values."""
+    """The objects that must exist: the table after LIKE, and the sequences in default values."""
     merged: list[Name] = field(default_factory=list)
     """The tables whose rows a MERGE table shows."""
     foreign_keys: list[ForeignKey] = field(default_factory=list)
@@ -40,7 +44,9 @@ class Definition:
 
 
 def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> Definition:
-    """Read what follows the name, to the end or to the query that fills the table."""
+    """Read a statement from after the table's name to its end, or to the query that fills the
+    table.
+    """
     reader.index = table.end
     reader.skip_wait()
     found = Definition(reader.index)
@@ -65,7 +71,8 @@ def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> De
 
 def _begins_sequence(reader: StatementReader, key: str) -> bool:
     if key in _SEQUENCE_FUNCTIONS:
-        # An index may have such a name too, and so may a column of which a prefix is indexed.
+        # An index may also be named like a sequence function, and so may a column with an indexed
+        # prefix.
         is_index = reader.key(-2) in {"KEY", "INDEX", "UNIQUE"} or reader.key(1).isdigit()
         return not is_index and bool(reader.take("("))
     return key in {"NEXT", "PREVIOUS"} and reader.take_all("VALUE", "FOR")
@@ -96,10 +103,11 @@ def _bare(name: bytes) -> bytes:
 
 
 def only_renews(reader: StatementReader, keys: list[ForeignKey], body: int) -> bool:
-    """Whether all that an ALTER TABLE does is to drop each key and add it with other underscores.
+    """Tell whether an ALTER TABLE only drops foreign keys and adds them again under similar names.
 
-    So pt-online-schema-change points a child at the new copy of its parent. `body` is the number
-    of the first token after the table's name.
+    The names may differ only in their leading underscores. This is how pt-online-schema-change
+    points a child table at the new copy of its parent. `body` is the number of the first token
+    after the table's name.
     """
     start = body
     for key in keys:
@@ -114,7 +122,7 @@ def only_renews(reader: StatementReader, keys: list[ForeignKey], body: int) -> b
 
 
 def text_without(reader: StatementReader, keys: list[ForeignKey], body: int) -> bytes:
-    """The statement without these foreign keys; b"" if it has nothing else.
+    """Return the statement's text without these foreign keys, or b"" if nothing else remains.
 
     `body` is the number of the first token after the table's name.
     """
