@@ -1,7 +1,7 @@
-"""Whether a table is still defined as a table map describes it.
+"""Checks whether a table is still defined as a table map describes it.
 
-Everything that the map says is compared. Names and members are only in it with
-`binlog_row_metadata=FULL`, signs and character sets with `MINIMAL` too.
+Everything in the table map is compared. The map has column names and ENUM or SET members only with
+`binlog_row_metadata=FULL`. It has signs and character sets with `MINIMAL` too.
 """
 
 import re
@@ -81,7 +81,7 @@ def check_agreement(table: MappedTable, defined: Sequence[Definition]) -> None:
 
 
 def difference_of(column: Column, now: Definition) -> str:
-    """How a logged column differs from a definition of a supported type; empty if it does not."""
+    """Describe how a logged column differs from a definition of a supported type, or return ""."""
     if column.is_named and column.name.lower() != now.name.lower():
         return f"stands where {column.name} was"
     if column.type not in LOGGED_AS[now.type]:
@@ -116,20 +116,23 @@ def _has_same_size(column: Column, now: Definition) -> bool:
 
 
 def members_of(column: Definition) -> list[str]:
-    """The members of an ENUM or a SET."""
+    """Return the members of an ENUM or a SET column."""
     found = _MEMBER.findall(column.declared)
     return [_ESCAPE.sub(lambda escape: _ESCAPED[escape[0]], each) for each in found]
 
 
 def has_same_members(column: Column, now: Definition) -> bool:
-    """Members added at the end leave the numbers of the others as they were."""
+    """Tell whether the logged members of an ENUM or SET still have their numbers.
+
+    Members that were added at the end are allowed, because they do not change the other numbers.
+    """
     members = members_of(now)
     if len(members) < len(column.members):
         return False
     is_unicode = now.charset.startswith(("utf", "ucs", "latin1"))
     for logged, member in zip(column.members, members, strict=False):
         text = charsets.decode(logged, column.collation or 0)
-        # Python and the server map a few characters of the other sets differently.
+        # Python and the server map a few characters of other character sets differently.
         if text is None or not (is_unicode or text.isalnum()):
             continue
         # information_schema shows question marks for characters beyond U+FFFF.

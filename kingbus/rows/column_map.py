@@ -1,4 +1,4 @@
-"""How to decode the rows of a table that was altered since."""
+"""Describes how to decode the rows of a table that was altered after the rows were logged."""
 
 import re
 from collections.abc import Callable
@@ -16,19 +16,22 @@ class Unknown(StrEnum):
     SIGN = "sign"
     CHARACTER_SET = "character set"
     PADDING = "type, CHAR or BINARY,"
-    """Both are logged without their padding, but a conversion keeps the zeros of a BINARY."""
+    """Whether the type was CHAR or BINARY. Both are logged without padding, but a conversion keeps
+    a BINARY's zeros.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnknownDefinition:
-    """A redefined column that is decoded by today's definition, because the log lacks the former.
+    """A redefined column that is decoded with its current definition, because the log lacks the old
+    one.
 
     Only values that are the same under both definitions may be used.
     """
 
     what: Unknown
     place: int
-    """The column's number in today's definition."""
+    """The column's index in the current table definition."""
     then: Definition
     step: Step
     """The first statement that may have changed the stored values."""
@@ -45,13 +48,17 @@ class ColumnMap:
     then: tuple[Definition, ...] = ()
     """The types as they were logged, with today's names. Dropped columns are hidden."""
     places: tuple[int | None, ...] = ()
-    """The numbers in today's definition; None for a dropped or hidden column."""
+    """The index of each logged column in the current table, or None for a dropped or hidden
+    column.
+    """
     wideners: dict[int, Callable[[str], str]] = field(default_factory=dict)
     """By logged column, a function that rewrites a literal for the column's present type."""
     added: dict[str, str] = field(default_factory=dict)
     """The constant that existing rows got in each added column that is not generated."""
     unknown: dict[str, str] = field(default_factory=dict)
-    """For the other added columns, why their values cannot be told."""
+    """For each added column that is not in `added`, the reason why its values are unknown."""
     lost_values: list[tuple[int, re.Pattern[str], str]] = field(default_factory=list)
-    """A logged column, the literals that a statement would have changed, and the refusal."""
+    """The values that later DDL changed, each as a logged column's index, a pattern for the
+    literals, and a refusal message.
+    """
     unknown_definitions: list[UnknownDefinition] = field(default_factory=list)

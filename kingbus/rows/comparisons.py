@@ -1,7 +1,7 @@
-"""SQL that compares a column with a literal, or with another column of its type.
+"""Builds SQL that compares a column exactly with a literal, or with another column of its type.
 
-`=` is not exact: it ignores case, accents, trailing spaces and the sign of zero, and takes 1 and
-1.0 in JSON for the same. It is only good for looking a row up.
+`=` is not exact: it ignores case, accents, trailing spaces and the sign of zero, and treats 1 and
+1.0 in JSON as equal. It is only good for looking a row up.
 """
 
 from kingbus.rows.definitions import Definition
@@ -9,7 +9,7 @@ from kingbus.rows.sessions import FLOAT_MINUS_ZERO
 
 
 class ExactColumn:
-    """A column that SQL can name."""
+    """A visible column of a table, with the SQL that compares its values exactly."""
 
     def __init__(self, defined: Definition) -> None:
         self.name = defined.name
@@ -22,7 +22,10 @@ class ExactColumn:
         self._exact = _exact_form(defined.type)
 
     def exact(self, expression: str) -> str:
-        """An operand for `<=>` that is equal only for the same stored value. It may be a row."""
+        """Wrap an expression so that `<=>` is true only for identical stored values.
+
+        The result may be a row constructor.
+        """
         return self._exact.format("-0e0" if expression == FLOAT_MINUS_ZERO else expression)
 
 
@@ -33,7 +36,7 @@ def _exact_form(type_: str) -> str:
         case "bit" | "year" | "enum" | "set":
             return "CAST({0} AS UNSIGNED)"
         case "float" | "double":
-            return "({0} + 0e0, ATAN2({0}, -1) < 0)"  # the angle tells 0 from -0
+            return "({0} + 0e0, ATAN2({0}, -1) < 0)"  # ATAN2 distinguishes 0 from -0.
         case "json":
             return "({0}, CAST({0} AS BINARY))"
         case _:

@@ -1,7 +1,8 @@
 """Decodes the rows of row events, for display only.
 
-Keeps a file's table maps and knows the layout of row events; `row_values` decodes values. An event
-that cannot be decoded is shown with the reason, and the others are still decoded.
+This module keeps a file's table maps and knows the layout of row events, while `row_values` decodes
+the values. An event that cannot be decoded is shown with the reason, and the other events are still
+decoded.
 """
 
 from collections.abc import Sequence
@@ -20,7 +21,7 @@ from kingbus.rows.rows_events import decode_rows_event
 from kingbus.rows.table_maps import Bytes, MappedTable, decode_table_map
 
 ROWS_MAX: Final = 1000
-"""Rows shown per event, which can have millions."""
+"""The most rows that are shown for one event, which can have millions."""
 _UNPACKED_BYTES_MAX: Final = 64 << 20
 _CHECKSUM: Final = 4
 
@@ -36,14 +37,19 @@ class RowDecoder:
         self._tables: dict[int, MappedTable] = {}
 
     def decode(self, event: bytes) -> Decoded | None:
-        """The changes of a row event; `{"error": ...}` if undecodable, None for another event."""
+        """Decode the changes of a row event, or return None for another kind of event.
+
+        An event that cannot be decoded produces an item `{"error": ...}`.
+        """
         body = memoryview(event)[: len(event) - _CHECKSUM * self._crc]
         if event[4] == EventType.TRANSACTION_PAYLOAD:
             return self._decode_transaction(bytes(body))
         return self._decode(body)
 
     def _decode_transaction(self, payload: bytes) -> Decoded:
-        """The changes of a compressed transaction, up to the limits of a single event."""
+        """Decode the changes of a compressed transaction, within the same limits as for a single
+        event.
+        """
         reader, size = PayloadReader(), 0
         shown: Decoded = []
         try:
@@ -108,7 +114,9 @@ def _changes(event: memoryview, table: MappedTable) -> Decoded:
 def _image(
     body: Bytes, table: MappedTable, present: Sequence[bool], *, may_be_partial: bool = False
 ) -> dict[str, Any]:
-    """The columns of a row image; with `binlog_row_image=MINIMAL` not all of them."""
+    """Decode one row image by column name. With `binlog_row_image=MINIMAL`, some columns are
+    absent.
+    """
     changed_in_part: list[bool] = []
     if may_be_partial and body.packed() & PARTIAL_JSON:
         changed_in_part = body.bits(sum(each.type == FIELD_TYPE.JSON for each in table.columns))

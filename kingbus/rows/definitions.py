@@ -1,4 +1,4 @@
-"""A table's columns as a server defines them now, from `information_schema`."""
+"""Reads a table's current column definitions from a server's `information_schema`."""
 # ruff: noqa: S608 - the statements are made of constants
 
 from collections.abc import Callable, Iterable, Sequence
@@ -25,7 +25,8 @@ _HASHES: Final = (
     f"SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS {_OF_TABLE}"
     " AND INDEX_TYPE = 'HASH' AND NON_UNIQUE = 0"
 )
-# From MariaDB 10.10 on, COLLATIONS lacks the numbers of those that several character sets share.
+# From MariaDB 10.10 on, COLLATIONS lacks the IDs of the collations that several character sets
+# share.
 _COLLATIONS: Final = (
     "SELECT ID, CHARACTER_SET_NAME FROM information_schema.COLLATIONS /*M!101001 UNION SELECT ID,"
     " CHARACTER_SET_NAME FROM information_schema.COLLATION_CHARACTER_SET_APPLICABILITY */"
@@ -34,7 +35,9 @@ _COLLATIONS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Definition:
-    """One column. `type` is a word such as `int`; `declared` is all of `int(10) unsigned`."""
+    """A column's definition. `type` is a name such as `int`, and `declared` the full `int(10)
+    unsigned`.
+    """
 
     name: str
     type: str
@@ -42,7 +45,9 @@ class Definition:
     is_nullable: bool = True
     is_generated: bool = False
     is_hidden: bool = False
-    """Kept by the server for an index. SQL cannot name it, but row images may have it."""
+    """Whether the server keeps this column only for an index. SQL cannot name it, but row images
+    may have it.
+    """
     updates_itself: bool = False
     charset: str = "binary"
     collation: str = "binary"
@@ -52,7 +57,9 @@ class Definition:
     precision: int = 0
     scale: int | None = None
     mysql_version: tuple[int, ...] = ()
-    """The server's, which decides what SQL can write. Empty for MariaDB."""
+    """The MySQL server's version, which determines the values that SQL can write. Empty for
+    MariaDB.
+    """
     has_bit_literals: bool = False
     """Whether a hexadecimal literal is a BIT inside JSON, as it is in MySQL 5.7."""
 
@@ -62,7 +69,11 @@ class Definition:
 
 
 def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[Definition]:
-    """The columns in order, hidden ones last; none without such a table. Raises InexactError."""
+    """Read a table's columns in order, with hidden columns last.
+
+    The list is empty if the table does not exist. Raises InexactError if it is not an ordinary
+    table.
+    """
 
     def rows(statement: str, *arguments: str) -> list[list[Any]]:
         return [
@@ -101,7 +112,7 @@ def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[D
                 mysql_version=() if is_mariadb else version_of(version).series,
             )
         )
-    if engine != "MEMORY":  # whose hash indexes need no column
+    if engine != "MEMORY":  # The hash indexes of a MEMORY table need no hidden column.
         hidden = rows(_HASHES if is_mariadb else _EXPRESSIONS, schema, name)
         found += [Definition(name=index, type="", is_hidden=True) for (index,) in hidden]
     return found

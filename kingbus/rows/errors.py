@@ -1,4 +1,4 @@
-"""Why logged rows cannot be turned into exact SQL."""
+"""Defines the errors for logged rows that cannot be turned into exact SQL."""
 
 from kingbus.errors import KingbusError
 

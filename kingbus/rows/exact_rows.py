@@ -1,7 +1,7 @@
-"""The rows of row events as SQL literals that store the same values again.
+"""Converts the rows of row events into SQL literals that store exactly the same values.
 
-An event is first cut into values, which are then written a column at a time: that keeps the work
-for each value small. The literals need the settings of `sessions`.
+An event is first split into values, which are then formatted one column at a time to keep the work
+per value small. The literals require the session settings in the module `sessions`.
 """
 
 from bisect import bisect_right
@@ -35,7 +35,9 @@ _Values = list[bytes | None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rows:
-    """An event's rows in order. An insert has nothing `before`, a delete nothing `after`."""
+    """The row images of one event, in order. `before` is empty for an insert, and `after` for a
+    delete.
+    """
 
     kind: str
     before: list[Image]
@@ -56,12 +58,15 @@ def stored_values(table: MappedTable, event: BytesLike) -> list[list[dict[int, b
 
 
 class ExactTable:
-    """Decodes the rows of a table map into images of the columns that are `defined` now."""
+    """Decodes the rows of one table map into images of the table's current columns."""
 
     def __init__(
         self, table: MappedTable, defined: Sequence[Definition], mapping: ColumnMap | None = None
     ) -> None:
-        """Without a `mapping` the two must agree. Raises AlteredError or InexactError."""
+        """Set up the decoder. Without a `mapping`, the table map must match the columns `defined`.
+
+        Raises AlteredError or InexactError.
+        """
         if mapping is None:
             check_agreement(table, defined)
         self.columns = [ExactColumn(each) for each in defined if not each.is_hidden]
@@ -69,7 +74,9 @@ class ExactTable:
         places = mapping.places if mapping else present
         self._sources = {place: at for at, place in enumerate(places) if place in present}
         self.added = set(present).difference(self._sources)
-        """The columns that the table has got since, which are ABSENT in all images."""
+        """The indexes of the columns added since the rows were logged, which are ABSENT in all
+        images.
+        """
         self.unknown_definitions = mapping.unknown_definitions if mapping else []
         self.dropped = [at for at, place in enumerate(places) if place is None]
         self.has_lost_updates = False
@@ -82,7 +89,9 @@ class ExactTable:
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
 
     def default(self, place: int) -> str:
-        """The SQL for what rows got in an added column. Raises AlteredError."""
+        """Return the SQL for the value that existing rows got in an added column. Raises
+        AlteredError.
+        """
         assert self._mapping is not None
         name = self.columns[place].name
         if name not in self._mapping.added:
@@ -93,7 +102,8 @@ class ExactTable:
     def decode_all(self, events: Sequence[BytesLike]) -> list[Rows]:
         """Decode row events without their checksums.
 
-        Small ones are several times faster together. Raises MalformedEventError or InexactError.
+        Decoding small events together is several times faster than one by one. Raises
+        MalformedEventError or InexactError.
         """
         alike: dict[object, list[tuple[int, RowsEvent]]] = {}
         found: dict[int, Rows] = {}
@@ -103,7 +113,7 @@ class ExactTable:
             if 0 < len(rows.data) <= len(event):
                 form = rows.kind, rows.is_partial, rows.present
                 alike.setdefault(form, []).append((number, rows))
-            else:  # a row without bytes, or compressed ones
+            else:  # An event without row data, or with compressed rows, is decoded alone.
                 found[number] = self._decode(rows, [])
         for group in alike.values():
             ends: list[int] = []
@@ -145,7 +155,9 @@ class ExactTable:
     def _take_patched(
         self, before: dict[int, _Values], after: dict[int, _Values], partial: dict[int, int]
     ) -> list[tuple[int, int, str]]:
-        """Take partial updates out of `after`; returns row, column and whole value of each."""
+        """Remove partial JSON updates from `after`, and return the row, column and full value of
+        each.
+        """
         patched = []
         for row, bits in partial.items():
             for bit, at in enumerate(self._json):
@@ -180,7 +192,11 @@ class ExactTable:
 def _cut(
     rows: RowsEvent, sizes: Sequence[tuple[int, int]], documents: int, ends: list[int]
 ) -> tuple[int, list[dict[int, _Values]], dict[int, int]]:
-    """The number of rows, each image's values by column, and by row its partial JSON bits."""
+    """Split an event's rows into values.
+
+    Return the number of rows, each image's values by column, and each row's bitmap of partial JSON
+    updates.
+    """
     sides: list[dict[int, _Values]] = [
         {at: [] for at, is_there in enumerate(present) if is_there} for present in rows.present
     ]
@@ -224,7 +240,9 @@ def _cut(
 
 
 def _partial_bits(data: bytes, at: int, documents: int) -> tuple[int, int]:
-    """A bit for each JSON column that holds changes instead of a value, and the next offset."""
+    """Read the bitmap of the JSON columns that have partial updates, and return it with the next
+    offset.
+    """
     options = int.from_bytes(data[at : at + 1])
     if options & ~PARTIAL_JSON:
         raise MalformedEventError(f"a row has the unknown options {options}")

@@ -1,7 +1,7 @@
-"""The sizes of many row images at once, with numpy.
+"""Computes the sizes of many row images at once, with numpy.
 
-Between two columns of variable length lie columns of fixed length, any of which can be NULL. Their
-sum is looked up by the NULL bits, eight columns at a time.
+Between two variable-length columns lie fixed-length columns, any of which can be NULL. Their total
+size is looked up in a table indexed by the NULL bits, eight columns at a time.
 """
 
 from collections.abc import Sequence
@@ -15,9 +15,10 @@ _Bytes = npt.NDArray[np.uint8]
 
 
 class ImageSizes:
-    """The sizes of images that have the columns of the bits `present`.
+    """Measures row images that have the columns in the bitmap `present`.
 
-    For each column of the table, `columns` has its size, or the length of its length prefix.
+    For each column of the table, `columns` has its fixed size and the size of its length prefix,
+    one of which is 0.
     """
 
     def __init__(self, columns: Sequence[tuple[int, int]], present: bytes) -> None:
@@ -28,7 +29,9 @@ class ImageSizes:
         ]
         self._null_bytes = (len(there) + 7) // 8
         self._parts: list[tuple[list[tuple[int, Numbers]], int, int]] = []
-        """Sums by NULL-bit byte, then the length of a length prefix, and the column's number."""
+        """For each run of fixed-length columns: its size tables, and the prefix size and number of
+        the next column.
+        """
         fixed: dict[int, int] = {}
         for number, (size, prefix) in enumerate(there):
             if prefix:
@@ -39,7 +42,7 @@ class ImageSizes:
         self._parts.append((_sums(fixed), 0, 0))
 
     def behind(self, data: _Bytes, places: Numbers) -> Numbers:
-        """The places after the images that begin at these places."""
+        """Return the end offsets of the row images that begin at the offsets `places`."""
         nulls = [data[places + at] for at in range(self._null_bytes)]
         places = places + self._null_bytes
         for sums, prefix, number in self._parts:
@@ -56,7 +59,9 @@ class ImageSizes:
 
 
 def _sums(fixed: dict[int, int]) -> list[tuple[int, Numbers]]:
-    """For each relevant byte of the NULL bits, the sum of the sizes by the byte's value."""
+    """Build, for each relevant byte of the NULL bitmap, a table from its value to the columns'
+    total size.
+    """
     found = []
     for at in sorted({number // 8 for number in fixed}):
         sums = np.zeros(256, dtype=np.int64)

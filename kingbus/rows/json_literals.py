@@ -1,7 +1,8 @@
-"""SQL that builds a MySQL JSON document again, with the types of the values in it.
+"""Builds SQL that recreates a MySQL JSON document exactly, including the types of its values.
 
-JSON text cannot say that a value is a decimal or a date, and the server's parser misses the last
-bit of some doubles. The parts of a document that hold such values are built with functions.
+JSON text cannot say that a value is a decimal or a date, and the server's parser gets the last bit
+of some doubles wrong. The parts of a document with such values are therefore built with SQL
+functions.
 """
 
 import json
@@ -17,7 +18,7 @@ from kingbus.rows.json_values import Opaque, Unsigned, decode_changes, decode_js
 
 _PARSED_AS_UNSIGNED: Final = 1 << 32
 _is_short: Final = re.compile(r"(?!-0\.0$)-?[0-9.]{1,16}").fullmatch
-"""Up to 15 digits without an exponent are parsed with a single, exact division."""
+"""Matches numbers of up to 15 digits without an exponent, which the server parses exactly."""
 _is_plain: Final = re.compile(r'[ !"#$&()+-\[\]-~]*').fullmatch
 _to_text: Final = json.JSONEncoder(ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode
 _STEP: Final = re.compile(r'\.("(?:[^"\\]|\\.)*")|\.([^.\["]+)|\[(\d+)\]|\[last(?:-(\d+))?\]')
@@ -35,11 +36,15 @@ _COLUMN_TYPES: Final = {
     FIELD_TYPE.MEDIUM_BLOB: "MEDIUMBLOB",
     FIELD_TYPE.LONG_BLOB: "LONGBLOB",
 }
-"""No cast makes these, only a column, which `JSON_TABLE` supplies."""
+"""The JSON value types that no CAST produces. They must come from a column, which `JSON_TABLE`
+supplies.
+"""
 
 
 def double_literal(value: float) -> str:
-    """With an exponent, or the server would read a decimal. Raises InexactError."""
+    """Format a double with an exponent, so that the server does not read a decimal. Raises
+    InexactError.
+    """
     if not math.isfinite(value):
         raise InexactError(f"the number {value}, which SQL cannot write")
     text = repr(value)
@@ -47,7 +52,9 @@ def double_literal(value: float) -> str:
 
 
 def json_literal(raw: bytes, defined: Definition, changes: bytes = b"") -> str:
-    """The document after the changes of a partial update, if any. Raises InexactError."""
+    """Build the SQL for a binary JSON document, after applying any partial update. Raises
+    InexactError.
+    """
     document = decode_json(raw, is_typed=True)
     for change in decode_changes(changes, is_typed=True) if changes else ():
         try:
@@ -69,7 +76,7 @@ def _parsed(value: Any) -> str:
 
 
 def _built(value: Any, defined: Definition) -> str:
-    """An expression for the value, or "" if JSON text says it exactly."""
+    """Build an SQL expression for a JSON value, or return "" if JSON text represents it exactly."""
     match value:
         case dict() | list():
             return _container(value, defined)
@@ -105,7 +112,7 @@ def _opaque(value: Opaque, defined: Definition) -> str:
         return f"X'{value.data.hex()}'"
     if value.type == FIELD_TYPE.NEWDECIMAL:
         return text if "." in text else f"CAST({text} AS DECIMAL(65))"
-    # Older servers change times of 32 hours and more on their way into JSON.
+    # Servers before MySQL 9.7 alter TIME values of 32 hours and more when casting them to JSON.
     is_long = value.type == FIELD_TYPE.TIME and abs(int(text.partition(":")[0])) >= 32
     if value.type in _CASTS and not (is_long and defined.mysql_version < (9, 7)):
         return f"CAST('{text}' AS {_CASTS[value.type]})"
@@ -122,7 +129,9 @@ def _opaque(value: Opaque, defined: Definition) -> str:
 
 
 def _changed(document: Any, change: dict[str, Any]) -> Any:
-    """Raises LookupError or ValueError if the change does not fit."""
+    """Apply one partial update to a document. Raises LookupError or ValueError if it does not
+    fit.
+    """
     root = [document]
     parent: Any = root
     place: Any = 0

@@ -14,7 +14,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.rows.table_maps import Bytes
 from kingbus.rows.times import clock_text, datetime_text, decode_decimal
 
-_DEPTH_MAX: Final = 100  # the server's own limit
+_DEPTH_MAX: Final = 100  # This is the server's own limit on nesting.
 _SMALL_OBJECT, _LARGE_OBJECT, _SMALL_ARRAY, _LARGE_ARRAY, _LITERAL = range(5)
 _INTEGERS: Final = {
     5: (2, True),
@@ -41,9 +41,12 @@ class Opaque(NamedTuple):
 
 
 def decode_json(data: bytes, *, is_typed: bool = False) -> Any:
-    """With `is_typed`, values may be `Unsigned` or `Opaque`. Raises MalformedEventError."""
+    """Decode a binary JSON document. Raises MalformedEventError.
+
+    With `is_typed`, values may be `Unsigned` or `Opaque`.
+    """
     if not data:
-        return None  # what an UPDATE IGNORE may leave
+        return None  # An UPDATE IGNORE may leave an empty value, which stands for JSON null.
     try:
         return _value(data[0], memoryview(data)[1:], _DEPTH_MAX, is_typed=is_typed)
     except (IndexError, struct.error, ValueError, KeyError) as error:
@@ -51,7 +54,9 @@ def decode_json(data: bytes, *, is_typed: bool = False) -> Any:
 
 
 def decode_changes(data: bytes, *, is_typed: bool = False) -> list[dict[str, Any]]:
-    """The changes of a partial update, in order: `op`, `path`, and maybe `value`."""
+    """Decode the changes of a partial JSON update, each with `op`, `path` and, unless removed,
+    `value`.
+    """
     changes = []
     parts = Bytes(memoryview(data))
     while parts.left:
@@ -90,7 +95,7 @@ def _value(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
 
 
 def _counted(data: memoryview) -> memoryview:
-    """Bytes with their length before them, which has seven bits per byte."""
+    """Read bytes that are preceded by their length, which is encoded with seven bits per byte."""
     size = shift = at = 0
     while True:
         size |= (data[at] & 0x7F) << shift
@@ -103,7 +108,9 @@ def _counted(data: memoryview) -> memoryview:
 
 
 def _container(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
-    """An object or array: count and size, the keys' offsets, and the values' types and offsets."""
+    """Decode an object or array, stored as count, size, key offsets, and value types and
+    offsets.
+    """
     is_small = type_ in {_SMALL_OBJECT, _SMALL_ARRAY}
     is_object = type_ in {_SMALL_OBJECT, _LARGE_OBJECT}
     width = 2 if is_small else 4
@@ -122,7 +129,7 @@ def _container(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> A
     values = []
     for _ in range(count):
         inner = number(at, 1)
-        # Small values are in the entry itself.
+        # Small values are stored inline instead of at an offset.
         is_here = inner == _LITERAL or _INTEGERS.get(inner, (9, False))[0] <= width
         start = at + 1 if is_here else number(at + 1)
         values.append(_value(inner, data[start:], depth - 1, is_typed=is_typed))
@@ -131,7 +138,7 @@ def _container(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> A
 
 
 def opaque_text(value: Opaque) -> str:
-    """The value as a server prints it."""
+    """Format an opaque JSON value as a server prints it."""
     type_, data = value
     match type_:
         case FIELD_TYPE.NEWDECIMAL:

@@ -29,10 +29,10 @@ ROW_EVENTS: Final[dict[int, str]] = {
 }
 """Event types with rows, and what they do to the rows."""
 COMPRESSED: Final = range(EventType.WRITE_ROWS_COMPRESSED_V1, EventType.DELETE_ROWS_COMPRESSED + 1)
-"""MariaDB's types, with `log_bin_compress`."""
+"""The types of MariaDB's compressed row events, which it writes with `log_bin_compress`."""
 PARTIAL: Final = int(EventType.PARTIAL_UPDATE_ROWS)
 PARTIAL_JSON: Final = 1
-"""The option of a partial update after which come bits for the JSON columns."""
+"""The option flag of a partial update that announces a bitmap of the JSON columns."""
 _WITHOUT_EXTRA_DATA: Final = frozenset(
     {EventType.WRITE_ROWS_V1, EventType.UPDATE_ROWS_V1, EventType.DELETE_ROWS_V1}
     | {EventType.WRITE_ROWS_COMPRESSED_V1, EventType.UPDATE_ROWS_COMPRESSED_V1}
@@ -40,21 +40,26 @@ _WITHOUT_EXTRA_DATA: Final = frozenset(
 )
 
 _FIXED: Final = {1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 6: 0, 8: 8, 9: 3, 10: 3, 13: 1, 14: 3}
-"""Bytes of a value, by the column's type: integers, floats and dates."""
+"""The size in bytes of each fixed-size column type: integers, floats and dates."""
 _TIMES: Final = {17: 4, 18: 5, 19: 3}
-"""TIMESTAMP2, DATETIME2 and TIME2, without their fractions."""
+"""The sizes in bytes of TIMESTAMP2, DATETIME2 and TIME2, without their fractions."""
 _OLD_TIMES: Final = {7: (4, 5, 5, 6, 6, 7, 7), 11: (3, 4, 4, 5, 5, 5, 6), 12: (8, 6, 6, 7, 7, 7, 8)}
-"""TIMESTAMP, TIME and DATETIME by the digits of their fraction, in MariaDB 5.3's format."""
+"""The sizes of TIMESTAMP, TIME and DATETIME in MariaDB 5.3's format, by the number of fraction
+digits.
+"""
 _VARCHARS: Final = frozenset({15, 253, 141})
 _BLOBS: Final = frozenset({249, 250, 251, 252, 255, 245, 242, 140})
-"""The blobs, GEOMETRY, JSON, VECTOR and MariaDB's compressed blob; the metadata has the length of
-the length."""
+"""The BLOB types, GEOMETRY, JSON, VECTOR and MariaDB's compressed BLOB. Their metadata is the size
+of their length prefix.
+"""
 _BIT, _ENUM, _SET, _DECIMAL, _STRING = 16, 247, 248, 246, 254
 DIGIT_BYTES: Final = (0, 1, 1, 2, 2, 3, 3, 4, 4, 4)
-"""Bytes for this many digits of a decimal; nine take four bytes."""
+"""The number of bytes that store N digits of a decimal, indexed by N. Nine digits take four
+bytes.
+"""
 
 Size: TypeAlias = tuple[int, int]
-"""The bytes of a value, or else those of the length that precedes it; the other is 0."""
+"""A value's fixed size in bytes and the size of its length prefix, one of which is 0."""
 
 
 def head_of(event: BytesLike) -> tuple[int, range]:
@@ -65,7 +70,8 @@ def head_of(event: BytesLike) -> tuple[int, range]:
     """
     type_, at = event[EVENT_TYPE_AT], BODY_AT
     if type_ not in _WITHOUT_EXTRA_DATA:
-        extra = int.from_bytes(event[at : at + 2], "little")  # it counts its own two bytes
+        # The length of the extra data includes its own two bytes.
+        extra = int.from_bytes(event[at : at + 2], "little")
         if extra < 2:
             raise MalformedEventError(TRUNCATED)
         at += extra
@@ -77,15 +83,19 @@ def head_of(event: BytesLike) -> tuple[int, range]:
 
 
 def char_bytes(metadata: int) -> int:
-    """Tell the size of a CHAR or BINARY. Its two highest bits are inverted in those of the type."""
+    """Return the size in bytes of a CHAR or BINARY column from its table map metadata.
+
+    The size's two highest bits are stored, inverted, in the type byte.
+    """
     return ((metadata & 0x30) << 4 ^ 0x300) | metadata >> 8
 
 
 @lru_cache(maxsize=4096)
 def size_of(type_: int, metadata: int, digits: int = 0) -> Size:
-    """Tell how long a column's values are. Raises MalformedEventError.
+    """Return the fixed size or the prefix size of a column's values. Raises MalformedEventError.
 
-    `digits` are those of an old time's fraction, which a table map does not show.
+    `digits` is the number of fraction digits of an old-format time column, which a table map does
+    not show.
     """
     second, first = divmod(metadata, 0x100)
     if type_ in _FIXED:

@@ -1,7 +1,8 @@
-"""For each type of column, the SQL that stores the same bytes again.
+"""Formats the values of each column type as SQL literals that store the same bytes again.
 
-Text is never decoded: unless it is plain ASCII it is written in hexadecimal, which the server
-copies into a column of any character set. ENUMs and SETs are written as their numbers.
+Text is never decoded. Unless it is plain ASCII, it is written in hexadecimal, which the server
+copies unchanged into a column of any character set. ENUM and SET values are written as their
+numbers.
 """
 
 import math
@@ -36,21 +37,26 @@ _PLAIN: Final = frozenset(
 )
 _ALWAYS_HEX: Final = frozenset({"binary", "ucs2", "utf16", "utf16le", "utf32", "swe7"})
 _is_plain: Final = re.compile(rb'[ !"#$&()+-\[\]-}]*').fullmatch
-_number: Final = int.from_bytes  # looking it up costs as much as calling it
+# An alias, because looking the method up costs as much as calling it.
+_number: Final = int.from_bytes
 _ZLIB: Final = 8
 
 
 class Format(NamedTuple):
-    """A value has `size` bytes, or follows its length, which has `prefix` bytes."""
+    """How to read and format a column's values.
+
+    A value either has `size` bytes, or follows a length of `prefix` bytes. `write` turns it into a
+    literal.
+    """
 
     size: int
     prefix: int
     write: Write
     code: str = ""
-    """For integers that `struct` can read, their letter."""
+    """The `struct` format character, for the integer types that `struct` can read."""
 
     def write_all(self, values: list[Any]) -> list[str]:
-        """The literals of values that are bytes or None."""
+        """Format raw values as SQL literals. None becomes NULL."""
         if self.code and all(values):
             return list(map(repr, struct.unpack(f"<{len(values)}{self.code}", b"".join(values))))
         write = self.write
@@ -91,7 +97,8 @@ def _string_writer(column: Column, defined: Definition) -> Write:
         return lambda raw: json_literal(raw, defined)
     if column.type == FIELD_TYPE.STRING and defined.charset == "binary":
         size = column.char_bytes
-        return lambda raw: _hex(raw.ljust(size, b"\0"))  # logged without its trailing zeros
+        # A BINARY value is logged without its trailing zero bytes.
+        return lambda raw: _hex(raw.ljust(size, b"\0"))
     if column.type in {VARCHAR_COMPRESSED, BLOB_COMPRESSED}:
         return lambda raw: write(_uncompressed(raw))
     if column.type not in _PLAIN:
@@ -120,7 +127,10 @@ def _text(raw: bytes) -> str:
 
 
 def _real(layout: struct.Struct, defined: Definition) -> Write:
-    """A FLOAT is written as the double that it equals, so that nothing is rounded twice."""
+    """Return a function that formats FLOAT or DOUBLE values.
+
+    A FLOAT is written as the double that it equals, so that nothing is rounded twice.
+    """
     minus_zero = layout.pack(-0.0)
 
     def unrounded(raw: bytes) -> str:
@@ -136,7 +146,8 @@ def _real(layout: struct.Struct, defined: Definition) -> Write:
     largest = float(10 ** (defined.precision - defined.scale)) - 1 / unit
 
     def write(raw: bytes) -> str:
-        # With (M,D) the server rounds and clips whatever it is given, even what it stored itself.
+        # For a type with (M,D), the server rounds and clips every value, even a value that it
+        # stored itself.
         (value,) = layout.unpack(raw)
         literal, whole = double_literal(value), math.floor(value)
         rounded = whole + round((value - whole) * unit) / unit
@@ -148,7 +159,11 @@ def _real(layout: struct.Struct, defined: Definition) -> Write:
 
 
 def _uncompressed(raw: bytes) -> bytes:
-    """The first byte has the method, whether zlib's header is left out, and the size's length."""
+    """Decompress a value of one of MariaDB's compressed columns.
+
+    The first byte encodes the method, whether zlib's header is omitted, and the length of the size
+    field.
+    """
     if not raw or not raw[0]:
         return raw[1:]
     begin = 1 + (raw[0] & 7)

@@ -17,7 +17,7 @@ from kingbus.rows.layout import COMPRESSED, PARTIAL, PARTIAL_JSON, head_of, size
 _JSON: Final = 245
 
 MANY: Final = 8
-"""With at least this many events, walking through all of them at the same time is faster."""
+"""The number of events from which counting all of them together with numpy is faster."""
 
 _Step = tuple[int, int]
 """Bytes to skip, and the length of the length prefix that follows; 0 for none."""
@@ -25,7 +25,7 @@ _Step = tuple[int, int]
 
 @dataclass(slots=True, kw_only=True)
 class _Body:
-    """The rows of an event from `at` on, and which columns their images have."""
+    """An event whose rows begin at the offset `at`, with the column bitmap of each row image."""
 
     event: bytes
     at: int
@@ -34,17 +34,19 @@ class _Body:
 
 
 Form: TypeAlias = tuple[tuple[_Step, ...], bytes]
-"""The columns of a table, and which of them an image has. Only such images can be compared."""
+"""The column sizes of a table, and the bitmap of an image's columns. Only images of equal form can
+be compared.
+"""
 Values: TypeAlias = dict[int, bytes | None]
 """The bytes of an image's values without their lengths, by column; None for NULL."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Images:
-    """Hashes of the rows of an event, which are equal within one process.
+    """Hashes of the row images of an event, which are comparable only within one process.
 
-    `found_by` are the images by which the rows are found or inserted, `afterwards` those by which a
-    later event would find them; None if that is unknown.
+    `found_by` has the images by which the rows are found or inserted. `afterwards` has the images
+    by which a later event would find the rows, or is None if those are unknown.
     """
 
     form: Form
@@ -56,7 +58,7 @@ class TableRows:
     """Counts the rows of one table, as its TABLE_MAP event describes it."""
 
     def __init__(self, table_map: bytes) -> None:
-        """Raises MalformedEventError."""
+        """Read the table's columns from a TABLE_MAP event. Raises MalformedEventError."""
         table = TableMap.decode(table_map)
         self.schema = table.schema.decode(errors="replace")
         self.name = table.name.decode(errors="replace")
@@ -92,7 +94,9 @@ class TableRows:
             raise MalformedEventError("a row event that does not fit its table") from None
         found_by, written = (int.from_bytes(body.images[at], "little") for at in (0, -1))
         afterwards: list[int] | None = None
-        if not second or not found_by & written:  # a minimal image whose key stays
+        # An insert, a delete, or a minimal update that keeps the key is found by the same image
+        # later.
+        if not second or not found_by & written:
             afterwards = first
         elif found_by == written and not body.is_partial:
             afterwards = second[0]
@@ -100,7 +104,9 @@ class TableRows:
         return Images(form=form, found_by=first, afterwards=afterwards)
 
     def values(self, event: bytes, *, afterwards: bool = False) -> list[Values]:
-        """The images that `images` has hashed for `found_by`, or for `afterwards`."""
+        """Return the values of the images that `images` hashes for `found_by`, or for
+        `afterwards`.
+        """
         body = self._body_of(event)
         data, at, found = body.event, body.at, list[Values]()
         wanted = int(afterwards and body.images[:1] == body.images[1:])
@@ -148,7 +154,7 @@ class TableRows:
     def _count(self, body: "_Body") -> int:
         event, at, end, rows = body.event, body.at, len(body.event), 0
         if not any(map(any, body.images)):
-            # A row of defaults, in a minimal row image: it has no bytes, so only one is certain.
+            # In a minimal row image, a row of defaults has no bytes, so only one row is certain.
             if at < end:
                 raise IndexError
             return 1
@@ -183,7 +189,7 @@ class TableRows:
                 places = image.behind(data, places)
 
     def _after(self, event: bytes, at: int, present: bytes) -> int:
-        """The place after one image of a row."""
+        """Return the offset just past the row image that begins at `at`."""
         size = (int.from_bytes(present, "little").bit_count() + 7) // 8
         nulls = event[at : at + size]
         steps = self._steps.get((present, nulls))
@@ -197,7 +203,7 @@ class TableRows:
         return at
 
     def _after_options(self, event: bytes, at: int) -> int:
-        """The place after the options of a partial update and the bits for its JSON columns."""
+        """Return the offset just past a partial update's options and its bitmap of JSON columns."""
         options, at = packed(event, at)
         return at + (self._json_columns + 7) // 8 if options & PARTIAL_JSON else at
 

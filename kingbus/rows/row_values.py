@@ -39,7 +39,10 @@ def decode_value(column: Column, data: Bytes) -> Any:
 
 
 def text_or_digits(data: bytes, collation: int | None) -> str:
-    """For an unknown or binary character set: text if the bytes are valid UTF-8."""
+    """Decode bytes as text in their character set, or format them in hexadecimal if that fails.
+
+    If the character set is unknown or binary, the bytes are tried as UTF-8.
+    """
     if collation not in {None, charsets.BINARY}:
         text = charsets.decode(data, collation or 0)
         if text is not None:
@@ -67,7 +70,7 @@ def _number(raw: bytes) -> int:
 
 
 def _float(_: Column, raw: bytes) -> float:
-    # The shortest text for this number: 1.1, not 1.100000023841858.
+    # Use the shortest text that gives this FLOAT: 1.1, not 1.100000023841858.
     return float(str(np.frombuffer(raw, "<f4")[0]))
 
 
@@ -107,7 +110,9 @@ def _datetime(column: Column, raw: bytes) -> str:
 
 
 def _time(column: Column, raw: bytes) -> str:
-    """A negative time is stored as the complement of the complete number with its fraction."""
+    """Decode a TIME2 value. A negative time is the complement of the whole number, fraction
+    included.
+    """
     digits = column.metadata
     size = len(raw) - 3
     packed = int.from_bytes(raw) - (_TIME_OFFSET << 8 * size)
@@ -121,7 +126,7 @@ def _timestamp(column: Column, raw: bytes) -> str:
 
 
 def moment_text(seconds: int) -> str:
-    """A timestamp in UTC; 0 is the zero date."""
+    """Format a Unix time as a timestamp in UTC. The value 0 is the zero date."""
     if not seconds:
         return "0000-00-00 00:00:00"
     at = dt.datetime.fromtimestamp(seconds, dt.UTC)
@@ -156,7 +161,8 @@ def _text(column: Column, raw: bytes) -> str:
 
 def _char(column: Column, raw: bytes) -> str:
     if column.collation == charsets.BINARY:
-        raw = raw.ljust(column.char_bytes, b"\0")  # stored without trailing zeros
+        # A BINARY value is logged without its trailing zero bytes.
+        raw = raw.ljust(column.char_bytes, b"\0")
     return text_or_digits(raw, column.collation)
 
 
@@ -165,7 +171,10 @@ def _opaque(_: Column, raw: bytes) -> str:
 
 
 def _enum(column: Column, raw: bytes) -> str | int:
-    """A member, or its number if the names are unknown. 0 is the empty string of invalid values."""
+    """Decode an ENUM value to its member's name, or to its number if the names are unknown.
+
+    The number 0 stands for an invalid value, and is shown as an empty string.
+    """
     number = _number(raw)
     if not number:
         return ""

@@ -1,4 +1,4 @@
-"""Unpacks a row event for the decoders of its values."""
+"""Splits a row event into its column bitmaps and row data, for the modules that decode values."""
 
 from functools import lru_cache
 from typing import NamedTuple
@@ -25,7 +25,10 @@ def _present(bitmaps: bytes, width: int, count: int) -> tuple[tuple[bool, ...], 
 
 
 def decode_rows_event(event: memoryview, columns: int, *, bytes_max: int) -> RowsEvent:
-    """Unpack an event without its checksum, to at most `bytes_max`. Raises MalformedEventError."""
+    """Split a row event without its checksum into its parts. Raises MalformedEventError.
+
+    Compressed rows are decompressed to at most `bytes_max` bytes.
+    """
     type_, (width, bitmaps) = event[4], head_of(event)
     if width != columns:
         raise MalformedEventError(f"{width} columns, but its table has {columns}")

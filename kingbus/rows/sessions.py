@@ -1,12 +1,14 @@
-"""The session in which literals and comparisons mean what they should."""
+"""Defines the session settings under which this package's literals and comparisons are exact."""
 
 from typing import Final
 
 NULL: Final = "NULL"
 FLOAT_MINUS_ZERO: Final = "(-1e-60)"
-"""Becomes -0 in a FLOAT. MariaDB drops the sign of a zero that is written as one."""
+"""A literal that becomes -0 in a FLOAT column. MariaDB drops the sign of a literal -0."""
 LAX_MARK: Final = "/*lax*/"
-"""Follows a value that a table can hold but strict mode refuses, such as ENUM's error value."""
+"""The comment that marks a value that a table can store but strict mode rejects, such as ENUM's
+error value.
+"""
 
 _MODES: Final = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES"
 LAX_MODE: Final = f"SET SESSION sql_mode = '{_MODES}'"
@@ -23,5 +25,7 @@ SESSION: Final = (
 
 
 def needs_lax_mode(statement: str) -> bool:
-    """Whether the statement must run under `LAX_MODE`. No text literal can contain the mark."""
+    """Tell whether the statement must run under `LAX_MODE`. No text literal can contain
+    `LAX_MARK`.
+    """
     return LAX_MARK in statement

@@ -21,7 +21,7 @@ from kingbus.binlog.table_map import (
 from kingbus.rows.layout import char_bytes
 
 VECTOR: Final = 242
-BLOB_COMPRESSED: Final = 140  # MariaDB's compressed columns
+BLOB_COMPRESSED: Final = 140  # These two types are MariaDB's compressed columns.
 VARCHAR_COMPRESSED: Final = 141
 
 _NUMERIC: Final = frozenset(
@@ -65,7 +65,10 @@ class _Optional(IntEnum):
 
 @dataclass(slots=True, kw_only=True)
 class Column:
-    """A column. `metadata` depends on its type and is a little-endian number; unknown is None."""
+    """A column in a table map. Attributes that the map does not show are None.
+
+    `metadata` is a little-endian number whose meaning depends on the column's type.
+    """
 
     type: int
     metadata: int
@@ -86,7 +89,9 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MappedTable:
-    """A table as of one event. Its number changes with its definition."""
+    """A table as one TABLE_MAP event describes it. Its table ID changes when its definition
+    changes.
+    """
 
     schema: str
     name: str
@@ -94,7 +99,7 @@ class MappedTable:
 
 
 class Bytes:
-    """Reads fields in order; raises MalformedEventError after the end."""
+    """Reads binary fields in order, and raises MalformedEventError when reading past the end."""
 
     def __init__(self, data: memoryview) -> None:
         self._data = data
@@ -105,33 +110,33 @@ class Bytes:
         return len(self._data) - self._at
 
     def take(self, size: int) -> bytes:
-        """The next `size` bytes."""
+        """Read the next `size` bytes."""
         if not 0 <= size <= self.left:
             raise MalformedEventError(TRUNCATED)
         self._at += size
         return bytes(self._data[self._at - size : self._at])
 
     def part(self, size: int) -> "Bytes":
-        """A reader for the next `size` bytes."""
+        """Consume the next `size` bytes, and return a separate reader for them."""
         return Bytes(memoryview(self.take(size)))
 
     def number(self, size: int) -> int:
-        """An unsigned little-endian integer."""
+        """Read an unsigned little-endian integer of `size` bytes."""
         return int.from_bytes(self.take(size), "little")
 
     def bits(self, count: int) -> list[bool]:
-        """A bitmap, lowest bit first."""
+        """Read a bitmap of `count` bits, lowest bit first."""
         bits = self.take((count + 7) // 8)
         return [bool(bits[number // 8] & 1 << number % 8) for number in range(count)]
 
     def packed(self) -> int:
-        """A length-encoded integer, as in the protocol."""
+        """Read a length-encoded integer, as in MySQL's protocol."""
         number, end = packed(self._data, self._at)
         self.take(end - self._at)
         return number
 
     def all_packed(self) -> Iterator[int]:
-        """Length-encoded integers up to the end."""
+        """Yield length-encoded integers up to the end of the data."""
         while self.left:
             yield self.packed()
 
@@ -193,7 +198,11 @@ def _of(columns: list[Column], types: Collection[int]) -> list[Column]:
 
 
 def _set_collations(columns: list[Column], values: Bytes, *, by_default: bool) -> None:
-    """A collation per column, or a default and pairs of a column's index and its collation."""
+    """Set the columns' collations from optional metadata.
+
+    The metadata has either one collation per column or, with `by_default`, a default followed by
+    pairs of a column's index and its collation.
+    """
     if by_default:
         default = values.packed()
         others = dict(_pairs(values.all_packed()))

@@ -1,4 +1,4 @@
-"""SQL literals for dates and times, with as many digits as the server prints."""
+"""Formats dates and times as SQL literals, with as many fraction digits as the server prints."""
 
 import functools
 from collections.abc import Callable
@@ -17,7 +17,8 @@ TIME_TYPES: Final = frozenset(
     | {FIELD_TYPE.DATETIME, FIELD_TYPE.DATETIME2, FIELD_TYPE.TIMESTAMP, FIELD_TYPE.TIMESTAMP2}
 )
 
-_number: Final = int.from_bytes  # looking it up costs as much as calling it
+# An alias, because looking the method up costs as much as calling it.
+_number: Final = int.from_bytes
 _DAY: Final = 86400
 _DAYS_KEPT: Final = 1 << 14
 _OLD_TIME_ZERO: Final = 839 * 3600
@@ -26,7 +27,9 @@ _SECONDS: Final = [f"{seconds:02d}" for seconds in range(64)]
 
 
 def time_writer(column: Column, digits: int) -> Write:
-    """What turns the column's bytes into a literal. Timestamps are in UTC."""
+    """Return a function that turns the column's bytes into a literal. Timestamps are written in
+    UTC.
+    """
     match column.type:
         case FIELD_TYPE.DATETIME2:
             return _datetime(digits)

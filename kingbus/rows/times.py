@@ -9,16 +9,18 @@ from kingbus.rows.table_maps import Bytes
 
 
 def decode_decimal(precision: int, scale: int, data: Bytes) -> str:
-    """The next decimal. Raises MalformedEventError."""
+    """Read the next packed decimal, and return it as text. Raises MalformedEventError."""
     size, text = decimal_layout(precision, scale)
     return text(data.take(size))
 
 
 @functools.lru_cache(256)
 def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], str]]:
-    """The size of such decimals, and what turns one into text.
+    """Return the size in bytes of a DECIMAL(precision, scale), and a function that formats its
+    values.
 
-    They are groups of nine digits, counted from the point. The first bit is the inverted sign.
+    A value is stored in groups of nine digits, counted from the decimal point. Its first bit is the
+    inverted sign.
     """
     whole = precision - scale
     if whole < 0 or not precision:
@@ -42,11 +44,11 @@ def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], s
 
 
 def datetime_text(packed: int) -> str:
-    """A date and time without a fraction."""
+    """Format a packed date and time without its fraction."""
     months, days = divmod(packed >> 17, 32)
     return f"{months // 13:04d}-{months % 13:02d}-{days:02d} {clock_text(packed & 0x1FFFF)}"
 
 
 def clock_text(packed: int) -> str:
-    """Hours (up to hundreds), minutes and seconds."""
+    """Format a packed time as hours, minutes and seconds. The hours may have three digits."""
     return f"{packed >> 12:02d}:{packed >> 6 & 63:02d}:{packed & 63:02d}"
