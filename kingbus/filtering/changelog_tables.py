@@ -22,7 +22,7 @@ class WithChangelogTables(TablePatterns):
     __slots__ = ()
 
     def matches(self, db: str, table: str) -> bool:
-        """Tell whether the patterns match the table, or name the table whose changelog it is."""
+        """Return whether the patterns match the table, or name the table whose changelog it is."""
         if super().matches(db, table):
             return True
         changelog = _CHANGELOG.fullmatch(table)

@@ -1,7 +1,8 @@
-"""The rules of the filter, applied to one event after another. All are without their checksum.
+"""Applies the table filter's rules to one event after another. Events have no checksum here.
 
-An event waits here while its fate depends on a later one: a GTID and variables for their statement,
-table maps for the first rows that are kept, and those rows for the end of their statement.
+An event is held back while a later event decides whether it is sent: a GTID and variables wait for
+their statement, table maps wait for the first rows that are kept, and those rows wait for the end
+of their statement.
 """
 
 from typing import Final
@@ -33,11 +34,14 @@ _Held = tuple[bytes, int]
 
 
 class NeedsEarlierLogError(Exception):
-    """The event was not taken, because earlier triggers decide about it. Raised only once."""
+    """The filter must know the triggers in the earlier log before it can process this event.
+
+    The caller looks them up and passes the event again. Each filter raises this only once.
+    """
 
 
 def is_wanted(patterns: TablePatterns, table_map: BytesLike) -> bool:
-    """Whether the user may see the table of this event. Raises UnfilterableError."""
+    """Return whether the user may see the table of a TABLE_MAP event. Raises UnfilterableError."""
     database, table = map(_name, table_names(table_map)[:2])
     if patterns.matches(database, table):
         return True
@@ -51,17 +55,22 @@ def _name(name: bytes) -> str:
 
 
 class EventFilter:
-    """Adds to `out` what the user may see. Raises UnfilterableError and MalformedEventError."""
+    """Adds the events that the user may see to `out`.
+
+    The methods raise UnfilterableError and MalformedEventError.
+    """
 
     def __init__(self, patterns: TablePatterns, out: Outbox) -> None:
         self._patterns = patterns
         self.statements = StatementFilter(patterns)
-        self._has_asked = False  # for the earlier log
+        self._has_asked = False  # whether NeedsEarlierLogError was raised
         self._out = out
         self.is_begun = False
-        """Inside a transaction that ends with an event of its own."""
+        """Whether the filter is inside a transaction that ends with an event of its own, such as
+        XID.
+        """
         self.is_empty = False
-        """Nothing was added after its BEGIN."""
+        """Whether no event of the current transaction was added after its BEGIN."""
         self.emptied: dict[bytes, bool] = {}
         """For prepared XA transactions, whether they were sent as ordinary empty ones."""
         self._begin_end = 0
@@ -81,7 +90,7 @@ class EventFilter:
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether it is between two statements, and no event waits."""
+        """Whether the filter is between two statements, and holds back no event."""
         return not (self._gtid or self._held_bytes or self._xa)
 
     @property
@@ -90,19 +99,27 @@ class EventFilter:
         return self._gtid is not None
 
     def note_run(self, *, ends_any: bool, is_begun: bool, is_empty: bool) -> None:
-        """Whole statements were filtered elsewhere, perhaps with the end of a transaction."""
+        """Update the state after `row_runs` has filtered whole statements in bulk.
+
+        `ends_any` says that a transaction ended among them.
+        """
         self.is_begun, self.is_empty, self._begin_end = is_begun, is_empty, 0
         if ends_any:
             self._savepoints = Savepoints()
 
     def enter_payload(self, start: int, end: int) -> None:
-        """The events up to the transaction's end come from the compressed one at this place."""
+        """Record that the transaction's remaining events come from the compressed event
+        `start`-`end`.
+        """
         if self._out.pads:
             raise NeedsGtidsError("it is compressed")
         self._payload, self._payload_log_pos = range(start, end), 0
 
     def take(self, event: BytesLike, size: int, end: int) -> None:
-        """The next event, of `size` bytes. If this is only its beginning, `out` gets the rest."""
+        """Filter the next event, which has `size` bytes and ends at the position `end`.
+
+        If `event` is only the beginning, the caller passes the rest directly to `out`.
+        """
         kind = kinds.OF_TYPE[event[EVENT_TYPE_AT]]
         if kind == kinds.ROWS:
             self._take_rows(event, size, end)
@@ -293,7 +310,9 @@ class EventFilter:
         return self.statements.judge(query, text, self._out.server_version)
 
     def _add_empty(self, event: BytesLike, end: int) -> None:
-        """An empty transaction in place of a statement that was a transaction by itself."""
+        """Add an empty transaction in place of a dropped statement that was a transaction by
+        itself.
+        """
         if self._gtid is not None and self._gtid[0][EVENT_TYPE_AT] == EventType.GTID_MARIADB:
             self._gtid = as_begin(self._gtid[0]), self._gtid[1]
             self._add_frame(_like(event, EventType.QUERY, COMMIT), end, Frame.ENDS)
@@ -302,7 +321,7 @@ class EventFilter:
         self._add_frame(_like(event, EventType.XID, bytes(_XID_BYTES)), end, Frame.ENDS)
 
     def _add_begin(self, event: BytesLike, end: int) -> None:
-        """BEGIN in place of the first bytes of this event."""
+        """Add a BEGIN event that takes the position of this event's first bytes."""
         self._release_gtid()
         begin = _like(event, EventType.QUERY, bare_query(b"BEGIN"))
         self.is_empty, self._begin_end = True, min(end - len(event) + len(begin), end - 1)
@@ -328,7 +347,7 @@ def _as_last(rows: BytesLike) -> bytearray:
 
 
 def _like(event: BytesLike, type_: int, body: bytes) -> bytearray:
-    """Another event with the time, server and position of this one."""
+    """Build an event of another type and body, with the time, server id and position of `event`."""
     head = bytearray(event[: HEADER_BYTES - 2]) + SUPPRESS_USE
     head[EVENT_TYPE_AT] = type_
     return head + body

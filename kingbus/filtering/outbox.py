@@ -28,15 +28,19 @@ _IGNORABLE: Final = 0x80
 
 
 class UnfilterableError(KingbusError):
-    """A transaction can neither be sent nor left out. The text has nothing of its content."""
+    """A transaction can neither be sent nor left out. The message reveals none of its content."""
 
 
 class NeedsGtidsError(UnfilterableError):
-    """A transaction gets longer, after which a replica by position would resume at a wrong one."""
+    """Filtering makes a transaction longer, so a replica by position would resume at a wrong
+    one.
+    """
 
 
 class WrongTablesError(UnfilterableError):
-    """Skipping the transaction would hide later changes. The text says how to change the list."""
+    """Skipping the transaction would hide later changes. The message says how to change
+    `--tables`.
+    """
 
 
 class NoEventThereError(KingbusError):
@@ -55,13 +59,15 @@ class Packets:
 
 @dataclass(frozen=True, slots=True)
 class Overrun:
-    """A transaction that ends here got longer, so a replica has counted too far."""
+    """A marker that the transaction ending at `position` got longer, so a replica has counted too
+    far.
+    """
 
     position: int
 
 
 def filler(size: int, end: int, *, server_id: int, crc: bool) -> bytes:
-    """An event that MySQL ignores, of this size or of the smallest possible one."""
+    """Build an event that MySQL ignores, of this size or else of the smallest possible size."""
     body = bytes(max(0, size - HEADER_BYTES - CRC_BYTES * crc))
     return build_event(
         EventType.IGNORABLE, body, server_id=server_id, crc=crc, log_pos=end, flags=_IGNORABLE
@@ -69,29 +75,32 @@ def filler(size: int, end: int, *, server_id: int, crc: bool) -> bytes:
 
 
 class Outbox:
-    """Collects events until they are taken. Those that end at or before `start` are left out.
+    """Collects filtered events as packets until `take` is called.
 
-    With `pads`, fillers take the place of what is missing. With `stamps`, each event gets its
-    position, which MariaDB does not always write.
+    Events that end at or before `start` are left out. With `pads`, filler events replace the bytes
+    that were filtered out. With `stamps`, each event gets its position, which MariaDB does not
+    always write.
     """
 
     def __init__(self) -> None:
         self.crc_bytes = 0
         self.server_version = ""
-        """Of the server that wrote the current file."""
+        """The version of the server that wrote the current file."""
         self.pads = False
         self.stamps = False
         self.is_for_mysql = False
-        """A MySQL replica applies a transaction without changes only as BEGIN and COMMIT."""
+        """Whether the client is a MySQL replica, which applies an empty transaction only in the
+        form BEGIN and COMMIT.
+        """
         self.start = 0
         self.position = 0
         """The end of the last event that was added."""
         self.has_grown = False
-        """More bytes may have been added than the positions account for."""
+        """Whether more bytes may have been added than the positions account for."""
         self.size = 0
         """Bytes that wait to be taken, without fillers."""
         self._items: list[tuple[bytearray, int] | range | Packets | Overrun] = []
-        self._whole = 0  # items of complete transactions
+        self._whole = 0  # how many items belong to complete transactions
         self._server_id = 0
         # An event that is added in parts.
         self._packet = bytearray()
@@ -99,17 +108,19 @@ class Outbox:
         self._is_continued = False
 
     def add(self, event: BytesLike, end: int, log_pos: int | None = None) -> None:
-        """Add an event without its checksum, which stands for the stored one that ends at `end`."""
+        """Add an event, given without its checksum, in place of the stored event that ends at
+        `end`.
+        """
         self.begin(event, len(event), end, log_pos)
 
     def add_unchanged(self, event: BytesLike, end: int) -> None:
-        """Add an event with the checksum that it has."""
+        """Add an event that already has its checksum."""
         crc_bytes, self.crc_bytes = self.crc_bytes, 0
         self.add(event, end, _U32.unpack_from(event, _LOG_POS_AT)[0])
         self.crc_bytes = crc_bytes
 
     def begin(self, part: BytesLike, size: int, end: int, log_pos: int | None = None) -> None:
-        """Like `add`, with the first part of an event of `size` bytes."""
+        """Add the first part of an event of `size` bytes, like `add`. Pass the rest to `more`."""
         if end <= self.start:
             return
         if self.pads:
@@ -125,7 +136,9 @@ class Outbox:
         self.more(memoryview(part)[HEADER_BYTES:])
 
     def more(self, part: memoryview) -> None:
-        """The next part of an event, if it was begun. What follows its end is ignored."""
+        """Add the next part of the event that was begun, if any. Bytes after its end are
+        ignored.
+        """
         if not self._packet:
             return
         part = part[: self._left]
@@ -164,21 +177,23 @@ class Outbox:
             raise NoEventThereError("no event starts at this position")
 
     def overrun(self) -> None:
-        """The transaction that has just ended got longer."""
+        """Record that the transaction that has just ended got longer."""
         if self.position > self.start:
             self._items.append(Overrun(self.position))
 
     def mark_whole(self) -> None:
-        """No transaction is open."""
+        """Record that no transaction is open, so `withdraw` keeps everything that was added so
+        far.
+        """
         self._whole = len(self._items)
 
     def withdraw(self) -> None:
-        """Forget what is still here of the open transaction."""
+        """Discard the events of the open transaction that have not been taken yet."""
         del self._items[self._whole :]
         self._packet = bytearray()
 
     def take(self) -> Iterator[Packets | Overrun]:
-        """All that was added."""
+        """Yield and remove everything that was added, joining small packets into chunks."""
         run: list[bytearray] = []
         size = end = 0
         for item in self._with_fillers():

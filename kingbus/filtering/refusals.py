@@ -1,7 +1,7 @@
-"""Writes and reads the error with which a filtered dump ends.
+"""Writes and parses the error message with which a filtered dump ends.
 
-It reaches a recovery only as text, in a MySQL server's Last_IO_Error. Members of released versions
-send the same text, so its words must stay.
+A recovery gets the error only as text, in a MySQL server's Last_IO_Error. Members of released
+versions send the same text, so its words must not change.
 """
 
 import re
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 OPTION: Final = "--tables"
-"""What reasons call the list of tables."""
+"""The option by which error messages refer to the list of tables."""
 
 _HEAD: Final = "Transaction {} cannot be filtered by " + OPTION
 _REASON: Final = " Reason: "
@@ -18,7 +18,10 @@ _TEXT: Final = re.compile(_HEAD.format(r"(\S+)") + rf"\.(.*?){_REASON}(.*)")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Refusal:
-    """`may_skip`: later transactions are filtered correctly without this one."""
+    """A parsed error about a transaction that cannot be filtered.
+
+    `may_skip` says that later transactions are filtered correctly if this one is skipped.
+    """
 
     transaction: str
     reason: str

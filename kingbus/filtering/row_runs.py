@@ -26,17 +26,25 @@ from kingbus.statements.query_events import Frame, Query, frame_of
 EVENT_AT: Final = PACKET_HEADER + 1
 _KINDS: Final = np.frombuffer(kinds.OF_TYPE, np.uint8)
 _TAIL_AT: Final = EVENT_AT + QUERY_SCHEMA_LENGTH
-"""From here on the BEGINs of sessions with the same settings are equal."""
+"""The offset in a packet at which a QUERY event's "tail" begins. The tails of BEGIN events are
+equal for sessions with the same settings.
+"""
 _FRAME_BYTES_MAX: Final = 512
 _SLICE_BYTES: Final = 256
-"""Copying a slice costs as much as masking this many bytes."""
+"""Copying one slice costs as much as masking this many bytes, which decides how kept events are
+gathered.
+"""
 
 Bytes = NDArray[np.uint8]
 Flags = NDArray[np.bool_]
 
 
 class RowRuns:
-    """Packets with one whole event each. `offsets` also has the end of the last one."""
+    """Filters runs of ordinary row transactions in bulk.
+
+    Each packet must hold one whole event. `offsets` has the start of each packet and the end of the
+    last.
+    """
 
     def __init__(
         self, data: memoryview, offsets: Indexes, patterns: TablePatterns, crc_bytes: int
@@ -52,7 +60,9 @@ class RowRuns:
         is_odd |= (self._sizes <= EVENT_AT + BODY_AT + crc_bytes) & (kind != kinds.END)
         is_odd |= types == int(EventType.XA_PREPARE)
         self.is_empty = False
-        """As in `EventFilter`, before and after `filtered`."""
+        """Whether nothing was kept after the current BEGIN, as in `EventFilter`. Set it before
+        `filtered`, and read it afterwards.
+        """
         self.ends_transaction = kind == kinds.END
         self._tails: list[bytes] = []
         self._tail_of = np.full(len(kind), -1)
@@ -67,7 +77,9 @@ class RowRuns:
         self._odd = np.append(np.flatnonzero(is_odd), len(kind))
 
     def _read_frames(self, queries: Indexes) -> Indexes:
-        """What each of these statements is. Notes the new tail of those that change."""
+        """Return the `Frame` of each QUERY event, and record the new tail of those that must
+        change.
+        """
         sizes = self._sizes[queries] - (_TAIL_AT + self._crc_bytes)
         tails, which = _distinct(self._data, self._offsets[queries] + _TAIL_AT, sizes)
         read = [_frame(tail) for tail in tails]
@@ -78,9 +90,11 @@ class RowRuns:
         return np.array([frame for frame, _ in read], np.int64)[which]
 
     def run_from(self, first: int) -> tuple[int, int]:
-        """Where a run from this event ends, and the next event that no run can have.
+        """Return where a run from the event `first` ends, and the next event that no run may
+        contain.
 
-        It ends with a transaction, or with a statement of one that goes on in the next batch.
+        A run ends with a transaction, or with a statement of a transaction that continues in the
+        next batch.
         """
         odd = int(self._odd[self._odd.searchsorted(first)])
         ends = self.ends_transaction[first:odd]
@@ -91,7 +105,9 @@ class RowRuns:
     def filtered(
         self, first: int, last: int, position: int, *, is_for_mysql: bool
     ) -> Packets | None:
-        """What is sent of a run that starts at `position`; None if it is not as usual."""
+        """Filter a run that starts at `position`. Return None if it must be filtered event by
+        event.
+        """
         kind, is_last = self._kinds[first:last], self._is_last[first:last]
         offsets, sizes = self._offsets[first:last], self._sizes[first:last]
         keep = kind <= kinds.QUERY
@@ -117,7 +133,7 @@ class RowRuns:
             is_empty = np.append(self.is_empty, is_begin[:-1])
             commits = np.flatnonzero(is_empty & (kind[kept] == kinds.END))
             if keep[np.maximum(kept[commits] - 1, 0)].any():
-                return None  # COMMIT is longer than an XID, and takes the room of the event before
+                return None  # COMMIT is longer than XID, and needs the space of a dropped event
             tails[commits] = len(self._tails) - 1
         self.is_empty = bool(is_begin[-1])
         changed = np.flatnonzero(tails >= 0)
@@ -141,7 +157,10 @@ class RowRuns:
     def _wanted(
         self, offsets: Indexes, sizes: Indexes, maps: Indexes, rows: Indexes, statement: Indexes
     ) -> tuple[Flags, Flags] | None:
-        """For each table map and each row event, whether its table is one of the user's."""
+        """Return for each table map and each row event whether the user may see its table.
+
+        Return None if the events are unusual, and must be filtered one by one.
+        """
         if not len(maps) or statement[-1] >> 16:
             return None
         data, names_at = self._data, offsets[maps] + (EVENT_AT + BODY_AT)
@@ -171,7 +190,9 @@ class RowRuns:
         return wanted[which], wanted[which[own]]
 
     def _write_commits(self, out: Bytes, places: Indexes, xids: Indexes) -> None:
-        """Each COMMIT up to its tail, with the header of the XID that it replaces."""
+        """Write the start of each COMMIT event, with the header of the XID event that it
+        replaces.
+        """
         size = EVENT_AT + HEADER_BYTES - len(SUPPRESS_USE)
         _unaligned(out, f"V{size}")[places] = _unaligned(self._data, f"V{size}")[xids]
         _unaligned(out, f"S{_TAIL_AT - size}")[places + size] = SUPPRESS_USE
@@ -188,7 +209,7 @@ class RowRuns:
 
 @lru_cache(maxsize=1024)
 def _frame(tail: bytes) -> tuple[int, bytes]:
-    """The `Frame` of a QUERY event with this tail, and the tail that it is sent with."""
+    """Return the `Frame` of a QUERY event with this tail, and the tail to send instead."""
     try:
         query = Query.decode(bytes(QUERY_SCHEMA_LENGTH) + tail)
     except MalformedEventError:
@@ -198,7 +219,7 @@ def _frame(tail: bytes) -> tuple[int, bytes]:
 
 
 def _unaligned(data: Bytes, dtype: str) -> NDArray[Any]:
-    """A value of this type at each byte."""
+    """Return a view of `data` with a value of this type starting at every byte offset."""
     return np.ndarray((len(data) - np.dtype(dtype).itemsize + 1,), dtype, data.data, strides=(1,))
 
 
@@ -209,7 +230,7 @@ def _last_of_each(numbers: Indexes) -> Flags:
 
 
 def _groups(numbers: Indexes) -> Iterator[tuple[int, Indexes]]:
-    """Each number that occurs, and where."""
+    """Yield each distinct number with the indexes at which it occurs."""
     order = numbers.argsort(kind="stable")
     start = 0
     for last in np.flatnonzero(_last_of_each(numbers[order])).tolist():
@@ -218,7 +239,7 @@ def _groups(numbers: Indexes) -> Iterator[tuple[int, Indexes]]:
 
 
 def _distinct(data: Bytes, places: Indexes, sizes: Indexes) -> tuple[list[bytes], Indexes]:
-    """The different strings at these places, and which of them each place has."""
+    """Return the distinct byte strings at these offsets, and for each offset its string's index."""
     found: list[bytes] = []
     which = np.empty(len(places), np.int64)
     for size, group in _groups(sizes):
@@ -236,7 +257,7 @@ def _distinct(data: Bytes, places: Indexes, sizes: Indexes) -> tuple[list[bytes]
 
 
 def _gathered(data: Bytes, starts: Indexes, lengths: Indexes) -> Bytes:
-    """These parts of the data, one after the other."""
+    """Concatenate the parts of `data` that have these starts and lengths."""
     ends = starts + lengths
     breaks = np.flatnonzero(starts[1:] != ends[:-1])
     starts, ends = starts[np.append(0, breaks + 1)], ends[np.append(breaks, -1)]

@@ -1,4 +1,7 @@
-"""Renames savepoints, whose names are the text of any application. A name does not get longer."""
+"""Renames savepoints, because their names may contain any application's data.
+
+A new name is never longer than the old one.
+"""
 
 import hashlib
 from typing import Final
@@ -14,13 +17,15 @@ _HASH_CHARACTERS: Final = 12
 
 
 class Savepoints:
-    """Those of one transaction. Long names are hashed, and short ones numbered."""
+    """Renames the savepoints of one transaction. Long names are hashed, and short ones numbered."""
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
 
     def renamed(self, text: bytes, sql_mode: int = 0) -> bytes | None:
-        """The statement with another name; None if it is not about a savepoint."""
+        """Return the statement with its savepoint renamed, or None if it is not about a
+        savepoint.
+        """
         statement = parse(StatementReader(text, "", Dialect(sql_mode=sql_mode, charset=UTF8)))
         if (key := statement.savepoint) is None:
             return None

@@ -46,7 +46,7 @@ class Action(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Ruling:
-    """What to do with a statement, and what that needs."""
+    """The filter's decision about one statement, with the details that the action needs."""
 
     action: Action
     text: bytes = b""
@@ -54,17 +54,21 @@ class Ruling:
     reason: str = ""
     """Why the transaction is refused. It may be shown to the user."""
     is_lasting: bool = False
-    """Later changes would be missed after skipping it. `reason` says what to do instead."""
+    """Whether later changes would be missed if the refused transaction were skipped. `reason` then
+    says what to do instead.
+    """
     database: str | None = None
     """The default database to send, if the statement's own is not the user's to see."""
     loses_keys: bool = field(default=False, compare=False)
-    """Foreign keys to other tables are cut out."""
+    """Whether foreign keys to tables outside the user's list were cut out of the statement."""
     parents: Sequence[Name] = field(default=(), compare=False, repr=False)
-    """The other tables of the foreign keys for which it is refused. Not for the user to see."""
+    """The parent tables of the foreign keys for which the statement is refused. The user must not
+    see them.
+    """
     other_names: Sequence[Name] = field(default=(), compare=False, repr=False)
-    """The names outside the list that a table is renamed from or to. Not for the user to see."""
+    """The names outside the list that a table is renamed from or to. The user must not see them."""
     assumes_no_trigger: bool = field(default=False, compare=False)
-    """It is left out because the log has shown no trigger on its table."""
+    """Whether the statement is left out only because the log has shown no trigger on its table."""
 
 
 class _LastingError(RefusedStatementError):
@@ -75,7 +79,9 @@ _KEEP: Final = Ruling(Action.KEEP)
 _DROP: Final = Ruling(Action.DROP)
 
 _WITHOUT_ROWS: Final = PROGRAMS | SERVER_OBJECTS
-"""Views and stored programs can quote any table, and what they change is logged as rows."""
+"""The object types whose DDL is left out. Views and stored programs can quote any table, and their
+changes are logged as rows.
+"""
 _AS_STATEMENT: Final = (
     "it has a change that is logged as a statement, which can reach any table through triggers, "
     "views and functions; binlog_format=ROW prevents that, except for MariaDB tables that are "
@@ -151,7 +157,7 @@ def _replacement(*pieces: bytes) -> Ruling:
 
 
 def _alias(name: str) -> bytes:
-    """Stands for a name that the user must not see; the same on every node."""
+    """Return a substitute for a name that the user must not see. It is the same on every node."""
     return b"`_kingbus_%s`" % hashlib.sha256(ascii(name).encode()).hexdigest()[:16].encode()
 
 
@@ -167,7 +173,9 @@ def _tied(own: Name, what: str, patterns: TablePatterns) -> RefusedStatementErro
 
 
 class _Judge:
-    """Judges one reading of one statement. The reader only serves to rewrite it."""
+    """Judges one statement as parsed in one SQL dialect. `reader` serves to rewrite the
+    statement.
+    """
 
     def __init__(
         self, reader: StatementReader, patterns: TablePatterns, side_effects: SideEffects
@@ -263,7 +271,9 @@ class _Judge:
         )
 
     def _moves(self, head: bytes, pairs: Sequence[tuple[Name, Name]]) -> Ruling:
-        """Follow the user's tables through the steps; a swap may pass through any name."""
+        """Judge a rename by following the user's tables through its steps, as a swap may use any
+        name.
+        """
         if all(self._is_own(name) for pair in pairs for name in pair):
             return _KEEP
         away: dict[tuple[str, str], Name] = {}
@@ -285,7 +295,7 @@ class _Judge:
                 away[new.db, new.table] = here
         if not steps:
             return _DROP
-        if len(steps) == len(away):  # to this user, they are simply gone
+        if len(steps) == len(away):  # to this user, the tables are dropped
             is_conditional = self.statement.verb == "RENAME" and "EXISTS" in self.statement.options
             drop = b"DROP TABLE IF EXISTS" if is_conditional else b"DROP TABLE"
             gone = _replacement(drop, b",".join(old.written for old, _ in steps))

@@ -26,20 +26,20 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import Query, completed_xid
 
 RUN_EVENTS_MIN: Final = 40
-"""Fewer events are filtered faster one by one."""
+"""The shortest run that is filtered in bulk. Fewer events are filtered faster one by one."""
 STEP_EVENTS: Final = 256
 """Events that are filtered one by one between two pauses: a millisecond or two."""
 _EVENT_BYTES: Final = 4 << 10
-"""Unpacking this much counts as an event."""
+"""Decompressing this many bytes counts as one event towards STEP_EVENTS."""
 _STATEMENT_BYTES: Final = 16
-"""And so does reading this much of a statement."""
+"""Parsing this many bytes of a statement counts as one event towards STEP_EVENTS."""
 _PAUSES_MAX: Final = 16
 """For how many pauses the start of a transaction is held back, in case the rest is refused."""
 _LONG_STATEMENT_BYTES: Final = 8 << 10
 
 
 class Pause(Enum):
-    """Other work should be done now."""
+    """A step of the filter that asks the caller to let other tasks run."""
 
     SHORT = "the next step is short"
     LONG = "the next step may take long"
@@ -47,7 +47,9 @@ class Pause(Enum):
 
 @dataclass(frozen=True, slots=True)
 class UnknownXid:
-    """The event at `position` ends an XA transaction, which should now be put into `emptied`."""
+    """A request to look up an XA transaction that ends at `position`, and to put it into
+    `emptied`.
+    """
 
     xid: bytes
     position: int
@@ -55,7 +57,7 @@ class UnknownXid:
 
 @dataclass(frozen=True, slots=True)
 class UnknownTriggers:
-    """`statements` should now get the `side_effects` of the log before `position`."""
+    """A request to set `statements.side_effects` from the views and triggers before `position`."""
 
     statements: StatementFilter
     position: int
@@ -65,7 +67,9 @@ Step = Packets | Overrun | Pause | UnknownXid | UnknownTriggers
 
 
 class FilteredStream:
-    """Takes a dump's stored packets in order, from the start of a transaction or file on."""
+    """Filters a dump's stored packets, which must be in order from a transaction's or file's
+    start.
+    """
 
     def __init__(self, patterns: TablePatterns, *, run_events_min: int = RUN_EVENTS_MIN) -> None:
         self.out = Outbox()
@@ -73,7 +77,7 @@ class FilteredStream:
         """The end of the last event that was read, or is being read."""
         self.packet = 0
         """The packet that is being read."""
-        self._start = 0  # of the event that is being read
+        self._start = 0  # the start of the event that is being read
         self._patterns = patterns
         self._run_events_min = run_events_min
         self._events = EventFilter(patterns, self.out)
@@ -81,21 +85,21 @@ class FilteredStream:
         self._work = self._pauses = 0
         self._payload: PayloadReader | None = None
         self._unpacked = bytearray()
-        self._unpacked_left = 0  # of a large event in a payload
+        self._unpacked_left = 0  # bytes still due of a large event in a payload
 
     @property
     def is_in_transaction(self) -> bool:
-        """Whether what was returned so far is known to end inside a transaction."""
+        """Whether the output so far is known to end inside a transaction."""
         return self._events.is_begun and not (self.out.size or self._events.withholds)
 
     @property
     def is_before_transaction(self) -> bool:
-        """Whether all before the current transaction was returned, and nothing of it."""
+        """Whether the output so far ends exactly before the current transaction."""
         return self._events.withholds and not self.out.size
 
     @property
     def emptied(self) -> dict[bytes, bool]:
-        """See `EventFilter`."""
+        """For each prepared XA transaction by XID, whether it was sent as an ordinary empty one."""
         return self._events.emptied
 
     def abandon(self) -> None:
@@ -106,15 +110,18 @@ class FilteredStream:
         self._unpacked, self._unpacked_left = bytearray(), 0
 
     def move_to(self, position: int) -> None:
-        """The next event starts here. The client is told by others if something was skipped."""
+        """Set the position at which the next event starts. The caller tells the client about any
+        skip.
+        """
         if position != self.position:
             self.position = self.out.position = position
-            self.emptied.clear()  # ids are used again
+            self.emptied.clear()  # a skipped part may reuse XIDs
 
     def take(self, data: memoryview, offsets: Indexes, first: int, last: int) -> Iterator[Step]:
-        """What to send for packets `first` to `last` - 1.
+        """Filter packets `first` to `last` - 1, and yield the packets to send and other steps.
 
-        Raises UnfilterableError after the transactions before that one, and NoEventThereError.
+        Raises UnfilterableError after yielding the transactions before the refused one, and
+        NoEventThereError.
         """
         self.packet = first
         sizes = np.diff(offsets[first : last + 1])
@@ -135,7 +142,7 @@ class FilteredStream:
         yield from self.out.take()
 
     def _take_events(self, data: memoryview, offsets: Indexes, stop: int) -> Iterator[Step]:
-        """The packets before `stop`, each of which is a whole event."""
+        """Filter the packets before `stop`, each of which is a whole event."""
         out, base, runs = self.out, self.packet, None
         if stop - base >= self._run_events_min and not out.stamps:
             runs = RowRuns(data, offsets[base : stop + 1], self._patterns, out.crc_bytes)

@@ -1,4 +1,4 @@
-"""Reads a server's answers: a small one whole, and of a stream of them only where it ends."""
+"""Reads a server's answers: parses a small answer, or finds where a stream of answers ends."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -21,7 +21,7 @@ _OF_SESSION: Final = 0x2203
 
 
 def query_command(sql: str) -> bytes:
-    """The payload of COM_QUERY."""
+    """Encode the payload of a COM_QUERY command."""
     return bytes((Command.QUERY,)) + sql.encode()
 
 
@@ -38,10 +38,13 @@ class AnswerReader:
         self._lists_left = 0
         self.payloads: list[bytes] = []
         self.status: ServerStatus | None = None
-        """None if the answer has no status flags."""
+        """The session's status flags after the answer; None if the answer has none."""
 
     def feed(self, data: bytes) -> bool:
-        """Whether the answer is complete. Raises the server's MySQLError, and ProtocolError."""
+        """Add received bytes, and return whether the answer is complete.
+
+        Raises the server's error as a MySQLError, and ProtocolError for a malformed answer.
+        """
         self._size += len(data)
         if self._size > ANSWER_BYTES_MAX:
             raise PacketTooLargeError(self._size, ANSWER_BYTES_MAX)
@@ -98,24 +101,28 @@ def looks_complete(block: bytes) -> bool:
 
 
 class Marker:
-    """A query whose answer shows where all earlier answers end, without a look at their packets.
+    """A query whose answer marks the end of all earlier answers, so that they need not be parsed.
 
-    `name` is a word of up to 62 letters and digits that nobody can guess. The answer comes in the
-    session's `character_set_results`, and so also shows what that is.
+    `name` is a word of up to 62 letters and digits that nobody can guess. The answer arrives in the
+    session's `character_set_results`, and so also shows which character set that is.
     """
 
     _BEFORE_NAMES: Final = 9
-    """The packet with the number of columns, and the header of the next."""
+    """The bytes of the answer before the column's names: the packet with the number of columns, and
+    the header of the next packet.
+    """
 
     def __init__(self, name: str) -> None:
         self.command = query_command(f"SELECT _utf8mb4'' AS `{name}`")
         self._forms = {_column_names(name, charset) for charset in (UTF8, *WIDE)}
         self._held = b""
         self.answer = b""
-        """The beginning of its own answer, once that has come."""
+        """The beginning of the marker's own answer, once that has arrived."""
 
     def earlier(self, data: bytes) -> bytes:
-        """Takes the next bytes, and returns those that are known to belong to earlier answers."""
+        """Take the next received bytes, and return those that are known to belong to earlier
+        answers.
+        """
         data = self._held + data
         found = max(map(data.find, self._forms))
         begin = len(data) - max(map(len, self._forms)) if found < 0 else found

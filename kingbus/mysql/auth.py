@@ -28,7 +28,9 @@ PASSWORD_BYTES_MAX = 256
 """MySQL's limit (MAX_PLAINTEXT_LENGTH). It also limits the cost of hashing in a login."""
 
 _SCRYPT_COST = (1 << 14, 8, 1)
-"""16 MiB and about 50 ms, once per user and process; later logins are fast."""
+"""scrypt's parameters N, r and p. They cost 16 MiB and about 50 ms, once per user and process;
+later logins are fast.
+"""
 
 _SHA2_VERSION = b"\x01"
 
@@ -53,7 +55,7 @@ def _sha256(*parts: bytes) -> bytes:
 
 
 def make_salt(randomness: bytes) -> bytes:
-    """20 salt bytes from 20 random ones, each from 1 to 127, as MySQL sends them."""
+    """Turn 20 random bytes into a salt with bytes from 1 to 127, as MySQL sends it."""
     assert len(randomness) == SALT_SIZE
     return bytes(byte % 127 + 1 for byte in randomness)
 
@@ -62,12 +64,12 @@ def make_salt(randomness: bytes) -> bytes:
 
 
 def native_digest(password: bytes) -> bytes:
-    """SHA1(SHA1(password)), which a server stores for `mysql_native_password`."""
+    """Return SHA1(SHA1(password)), which a server stores for `mysql_native_password`."""
     return _sha1(_sha1(password))
 
 
 def check_native(scramble: bytes, salt: bytes, digest: bytes) -> bool:
-    """Whether a scramble was made with the password of `digest`."""
+    """Return whether a `mysql_native_password` scramble was made with the password of `digest`."""
     if len(scramble) != SHA1_SIZE:
         return False
     stage1 = _xor(scramble, _sha1(salt, digest))
@@ -75,20 +77,20 @@ def check_native(scramble: bytes, salt: bytes, digest: bytes) -> bool:
 
 
 def certificate_proof(digest: bytes, salt: bytes, fingerprint: bytes) -> str:
-    """Proves to MariaDB's clients that the certificate's owner knows the password.
+    """Build the proof for MariaDB's clients that the certificate's owner knows the password.
 
-    `digest` is the one of `mysql_native_password`, `fingerprint` the certificate's SHA-256.
+    `digest` is that of `mysql_native_password`, and `fingerprint` is the certificate's SHA-256.
     """
     return "\x01" + _sha256(digest, salt, fingerprint).hex().upper()
 
 
 def sha2_fast_digest(password: bytes) -> bytes:
-    """SHA256(SHA256(password)), for fast logins."""
+    """Return SHA256(SHA256(password)), which fast logins with `caching_sha2_password` need."""
     return _sha256(_sha256(password))
 
 
 def check_sha2_fast(scramble: bytes, salt: bytes, fast_digest: bytes) -> bool:
-    """Whether a scramble was made with the password of `fast_digest`."""
+    """Return whether a `caching_sha2_password` scramble was made with `fast_digest`'s password."""
     if len(scramble) != SHA256_SIZE:
         return False
     stage1 = _xor(scramble, _sha256(fast_digest, salt))
@@ -107,7 +109,7 @@ class RsaKey(Protocol):
         ...
 
     def decrypt(self, ciphertext: bytes) -> bytes | None:
-        """The plain bytes, or None where this key did not encrypt them."""
+        """Return the decrypted bytes, or None if they were not encrypted with this key."""
         ...
 
 
@@ -124,11 +126,11 @@ class PrivateKey:
 
     @classmethod
     def generate(cls) -> "PrivateKey":
-        """A new key of 2048 bits, the size that MySQL makes for itself."""
+        """Generate a key of 2048 bits, the size that MySQL generates for itself."""
         return cls(rsa.generate_private_key(public_exponent=65537, key_size=2048))
 
     def decrypt(self, ciphertext: bytes) -> bytes | None:
-        """The plain bytes, or None where this key did not encrypt them."""
+        """Return the decrypted bytes, or None if they were not encrypted with this key."""
         try:
             return self._key.decrypt(ciphertext, _oaep())
         except ValueError:
@@ -146,7 +148,9 @@ def _repeated_xor(data: bytes, salt: bytes) -> bytes:
 
 
 def decrypt_password(ciphertext: bytes, salt: bytes, key: RsaKey) -> bytes | None:
-    """The password that a client sent; None if the ciphertext or its content is malformed."""
+    """Decrypt the password that a client sent. Return None if ciphertext or content is
+    malformed.
+    """
     plain = key.decrypt(ciphertext)
     if plain is None:
         return None
@@ -154,7 +158,7 @@ def decrypt_password(ciphertext: bytes, salt: bytes, key: RsaKey) -> bytes | Non
 
 
 def cleartext_password(payload: bytes) -> bytes | None:
-    """The password in a NUL-terminated packet; None if that is malformed or too long."""
+    """Return the password in a NUL-terminated packet, or None if it is malformed or too long."""
     password, nul, rest = payload.partition(b"\0")
     if not nul or rest or not password or len(password) > PASSWORD_BYTES_MAX:
         return None
@@ -173,7 +177,9 @@ class Verifier:
     native: bytes | None = field(repr=False)
 
     def check_password(self, password: bytes) -> bool:
-        """Whether this is the password; takes about 50 ms, so call it off the event loop."""
+        """Return whether this is the password. It takes about 50 ms, so call it off the event
+        loop.
+        """
         return hmac.compare_digest(_scrypt(password, self.salt), self.digest)
 
     @property
@@ -183,9 +189,10 @@ class Verifier:
 
     @classmethod
     def stored(cls, *, sha2: bytes, native: bytes) -> "Verifier":
-        """A verifier read from the log: `sha2` as above, `native` with 20 bytes or none.
+        """Decode a verifier from the log: `sha2` as in that property, and `native` of 20 bytes or
+        none.
 
-        Raises VerifierError, which contains neither.
+        Raises VerifierError, whose message contains neither value.
         """
         if sha2[:1] != _SHA2_VERSION:
             raise VerifierError("the stored verifier of a password has an unknown version")
@@ -206,7 +213,7 @@ def check_password(password: bytes) -> None:
 
 
 def make_verifier(password: bytes, *, salt: bytes, native: bool = True) -> Verifier:
-    """The verifier of a password, with 20 random bytes of salt; takes about 50 ms.
+    """Compute the verifier of a password with 20 random bytes of salt, which takes about 50 ms.
 
     Raises VerifierError for a password that is empty, too long, or has a NUL in it.
     """
@@ -226,11 +233,11 @@ def _scrypt(password: bytes, salt: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Account:
-    """A user during authentication.
+    """A user's account as authentication sees it.
 
-    `fast_digest` is SHA256(SHA256(password)) after a full login, else None. An unknown user gets an
-    account that accepts no password, so that the exchange is the same. `retained` has the password
-    before, if that is valid, too.
+    `fast_digest` is SHA256(SHA256(password)) after a full login, and otherwise None. An unknown
+    user gets an account that accepts no password, so that the exchange is the same. `retained` is
+    the account with the previous password, if that is still valid.
     """
 
     user: str
@@ -240,7 +247,7 @@ class Account:
 
     @property
     def with_retained(self) -> "tuple[Account, ...]":
-        """This one, and the one with the password before."""
+        """This account, followed by the account with the retained previous password, if any."""
         return (self,) if self.retained is None else (self, self.retained)
 
     @property

@@ -12,15 +12,19 @@ from kingbus.mysql.messages import text_of
 from kingbus.mysql.wire import Reader, Writer
 
 QUERY_ATTRIBUTES_MAX = 256
-"""Clients send none or a few. Checked before the null bitmap is read, whose size depends on it."""
+"""The most attributes of one query; clients send none or a few. The limit is checked before the
+null bitmap is read, whose size depends on the count.
+"""
 
 
 GTID_SERVERS_MAX = 4096
-"""Limit for a dump command's GTID set, which has one per server that ever wrote, and one per tag.
-Each costs far more than an interval, whose number is not limited."""
+"""The most servers and tags in a dump command's GTID set, which has an entry for each server that
+ever wrote, and for each tag. An entry costs far more than an interval, so intervals are not
+limited.
+"""
 
 _GTID_SERVER_BYTES = 24
-"""The smallest encoded size of one."""
+"""The smallest encoded size of one server's entry in a GTID set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,7 +152,7 @@ AnyCommand = (
 
 
 def decode_command(payload: bytes, *, capabilities: Capability, charset: int) -> AnyCommand:
-    """The command in a packet.
+    """Decode the command in a client's packet.
 
     `capabilities` are those that client and server share. Raises MalformedPacketError for an empty
     or truncated packet.
@@ -242,7 +246,7 @@ def _register(reader: Reader) -> RegisterReplica:
 
 
 def _file_name(value: bytes) -> str:
-    """A file name as a C string: 5.6 sends NULs in the length of its last file name."""
+    """Decode a file name up to the first NUL. MySQL 5.6 pads it to its previous name's length."""
     return text_of(value.partition(b"\0")[0])
 
 
@@ -269,7 +273,7 @@ def _dump_gtid(reader: Reader) -> BinlogDumpGtid:
 
 
 def _servers_of(gtid_set: bytes) -> int:
-    """The number of servers and tags in an encoded GTID set, limited by its length.
+    """Return the number of servers and tags in an encoded GTID set, capped by the set's length.
 
     The number has 8 bytes. In the form with tags it has 6, between two bytes that mark that form.
     """
@@ -279,7 +283,7 @@ def _servers_of(gtid_set: bytes) -> int:
 
 
 def encode_register(command: RegisterReplica) -> bytes:
-    """COM_REGISTER_SLAVE with an empty user and password, as replicas send it."""
+    """Encode COM_REGISTER_SLAVE with an empty user and password, as replicas send it."""
     return (
         Writer()
         .uint(1, Command.REGISTER_SLAVE)
@@ -295,7 +299,7 @@ def encode_register(command: RegisterReplica) -> bytes:
 
 
 def encode_dump(command: BinlogDump) -> bytes:
-    """COM_BINLOG_DUMP; the position must fit its four bytes."""
+    """Encode COM_BINLOG_DUMP. The position must fit into four bytes."""
     return (
         Writer()
         .uint(1, Command.BINLOG_DUMP)
@@ -308,7 +312,7 @@ def encode_dump(command: BinlogDump) -> bytes:
 
 
 def encode_dump_gtid(command: BinlogDumpGtid) -> bytes:
-    """COM_BINLOG_DUMP_GTID."""
+    """Encode COM_BINLOG_DUMP_GTID."""
     name = command.file.encode()
     return (
         Writer()

@@ -23,15 +23,16 @@ from kingbus.mysql.errors import MalformedPacketError, PacketsOutOfOrderError
 HEADER_SIZE: Final = 7
 
 WORTH_BYTES: Final = 50
-"""The server's MIN_COMPRESS_LENGTH: less is sent uncompressed."""
+"""Data shorter than this is sent uncompressed, like the server's MIN_COMPRESS_LENGTH."""
 
 FRAME_BYTES: Final = 256 << 10
 """Plain bytes per frame: about half a millisecond of work. Larger frames do not compress better."""
 
 ZSTD_LEVEL_DEFAULT: Final = 3
 ZSTD_LEVEL_MAX: Final = 9
-"""Clients may ask for up to 22, at which a single client would use a whole core for 2 MB/s. Frames
-do not show the level."""
+"""The highest zstd level that is used. Clients may ask for up to 22, at which a single client would
+use a whole core for 2 MB/s. Frames do not show the level, so clients do not notice.
+"""
 
 _ZLIB_LEVEL: Final = 1
 
@@ -66,7 +67,8 @@ class ZlibCodec:
     def decompress(self, data: bytes, size: int) -> bytes:
         stream = isal_zlib.decompressobj()
         try:
-            # One byte more, because at the limit it would stop before the end of the stream.
+            # Allow one byte more, because at the limit zlib would stop before the end of the
+            # stream.
             plain: bytes = stream.decompress(data, size + 1)
         except isal_zlib.error as error:  # type: ignore[misc]  # its stub says an instance
             raise MalformedPacketError(f"a compressed packet: {error}") from None
@@ -86,7 +88,7 @@ class ZstdCodec:
 
     def decompress(self, data: bytes, size: int) -> bytes:
         try:
-            # Otherwise the size in the frame's own header would be the limit.
+            # Check the size in the zstd frame's header, which would otherwise override the limit.
             said = zstandard.frame_content_size(data)
             if said not in {-1, size}:
                 raise _wrong_size(size)
@@ -103,7 +105,7 @@ def _wrong_size(size: int) -> MalformedPacketError:
 
 
 def algorithm_of(capabilities: Capability) -> Algorithm | None:
-    """The algorithm that both sides support; zlib is preferred, as by MySQL."""
+    """Return the algorithm that both sides support, or None. zlib is preferred, as by MySQL."""
     if capabilities & Capability.COMPRESS:
         return Algorithm.ZLIB
     if capabilities & Capability.ZSTD_COMPRESSION_ALGORITHM:
@@ -112,14 +114,14 @@ def algorithm_of(capabilities: Capability) -> Algorithm | None:
 
 
 def codec(algorithm: Algorithm, *, zstd_level: int = ZSTD_LEVEL_DEFAULT) -> Codec:
-    """The codec of a connection. The client chooses the level."""
+    """Create a connection's codec. The client chooses the zstd level, up to ZSTD_LEVEL_MAX."""
     if algorithm is Algorithm.ZLIB:
         return ZlibCodec()
     return ZstdCodec(min(max(zstd_level, 1), ZSTD_LEVEL_MAX))
 
 
 def encode_frame(codec: Codec, plain: BytesLike, sequence: int) -> bytes:
-    """A frame of at most 16 MiB - 1 plain bytes, compressed if that makes it smaller."""
+    """Encode up to 16 MiB - 1 bytes as one frame, compressed if that makes the frame smaller."""
     size = len(plain)
     assert 0 < size <= PACKET_PAYLOAD_MAX
     if size >= WORTH_BYTES:
@@ -154,7 +156,7 @@ class FrameReader:
 
     @property
     def next_sequence(self) -> int:
-        """The number after the last frame, for an answer to it."""
+        """The sequence number after that of the last frame, with which an answer begins."""
         return self._next
 
     def feed(self, data: BytesLike) -> None:
@@ -162,9 +164,9 @@ class FrameReader:
         self._buffer += data
 
     def next_piece(self) -> bytes | None:
-        """The content of the next frame; None while that is incomplete.
+        """Return the content of the next frame, or None while the frame is incomplete.
 
-        Do not use the reader again after MalformedPacketError and PacketsOutOfOrderError.
+        Do not use the reader again after MalformedPacketError or PacketsOutOfOrderError.
         """
         buffer = self._buffer
         if len(buffer) < HEADER_SIZE:

@@ -15,17 +15,22 @@ PACKET_PAYLOAD_MAX = 0xFFFFFF
 """The largest value of a packet's length field. A longer payload is split after this many bytes."""
 
 LOGIN_PAYLOAD_BYTES_MAX = (64 + 4) * 1024
-"""64 KiB of connection attributes, which is MySQL's limit, plus names. More is not buffered before
-the login."""
+"""The largest payload that is buffered before the login: 64 KiB of connection attributes, which is
+MySQL's limit, plus names.
+"""
 
 COMMAND_PAYLOAD_BYTES_MAX = 16 * 1024 * 1024
-"""Ten times as much as a dump command with 100,000 GTID intervals (1.6 MB) needs."""
+"""The largest payload of a command: ten times as much as a dump command with 100,000 GTID intervals
+(1.6 MB) needs.
+"""
 
 ERROR_TEXT_BYTES_MAX = 511
 """MYSQL_ERRMSG_SIZE without the final NUL; servers and clients use no more."""
 
 CONNECTION_ATTRIBUTES_MAX = 128
-"""Clients send about ten. More are ignored."""
+"""The most connection attributes that are read; further ones are ignored. Clients send about
+ten.
+"""
 
 
 class Capability(IntFlag):
@@ -90,11 +95,13 @@ PyMySQL and mariadb-binlog use TLS whenever it is offered. Clients compress only
 to. Not offered are SESSION_TRACK, which changes OK packets, and MULTI_STATEMENTS."""
 
 NEWER_FORMS = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
-"""They change commands and answers, and some sources lack them. The greeting comes before the user
-and its channel are known, so they are not offered while any user's statements pass through."""
+"""Capabilities that change the format of commands and answers, and that some sources lack. The
+greeting is sent before the user and its channel are known, so they are not offered while any user's
+statements pass through.
+"""
 
 SESSION_CAPABILITIES = Capability.FOUND_ROWS | Capability.IGNORE_SPACE | Capability.INTERACTIVE
-"""They change what statements do, so a source is told of them."""
+"""Capabilities that change what statements do, and are therefore passed on to the source."""
 
 
 class Command(IntEnum):
@@ -174,7 +181,7 @@ BINARY_WIDTHS = {0x01: 1, 0x02: 2, 0x0D: 2, 0x03: 4, 0x09: 4, 0x04: 4, 0x08: 8, 
 """Widths of binary protocol values by column type: integers, floats, year, null. All other values
 begin with their length."""
 NULLS_FROM = 2
-"""The first bits of a binary row's NULL bitmap are not used."""
+"""The number of unused bits at the start of a binary row's NULL bitmap."""
 
 CHARSET_BINARY = 63
 CHARSET_UTF8MB4 = 255

@@ -10,7 +10,9 @@ from typing import Final
 from kingbus.errors import KingbusError
 
 _SET_LENGTH_MAX: Final = 256
-"""For a GTID set in the middle of a message, of which clients keep 511 bytes."""
+"""The most characters of a GTID set in the middle of a message, of which clients keep only 511
+bytes.
+"""
 
 
 class DumpStop(Enum):
@@ -77,7 +79,7 @@ class PacketTooLargeError(ProtocolError):
 
 
 class TooManyServersError(ProtocolError):
-    """1236, which stops a replica: its GTID set has too many servers."""
+    """Error 1236, which stops a replica whose GTID set names too many servers."""
 
     def __init__(self, limit: int) -> None:
         super().__init__(
@@ -86,7 +88,7 @@ class TooManyServersError(ProtocolError):
 
 
 class MemoryExceededError(ProtocolError):
-    """4081: all connections together hold more in memory than clients need."""
+    """Error 4081: all connections together use more memory than the limit for clients."""
 
     def __init__(self, limit: int, consumed: int) -> None:
         super().__init__(
@@ -109,12 +111,12 @@ class PacketsOutOfOrderError(ProtocolError):
 
 
 def too_many_connections() -> MySQLError:
-    """1040: the limit of connections is reached."""
+    """Build error 1040: the limit of connections is reached."""
     return MySQLError(1040, "08004", "Too many connections")
 
 
 def insecure_transport() -> MySQLError:
-    """3159: TLS is required, and this connection has none."""
+    """Build error 3159: TLS is required, and this connection does not use it."""
     return MySQLError(
         3159,
         "HY000",
@@ -123,7 +125,9 @@ def insecure_transport() -> MySQLError:
 
 
 def access_denied(user: str, host: str, *, using_password: bool) -> MySQLError:
-    """1045: wrong password, unknown user, or no right to register as a replica."""
+    """Build error 1045 for a wrong password, an unknown user, or no right to register as a
+    replica.
+    """
     said = "YES" if using_password else "NO"
     return MySQLError(
         1045, "28000", f"Access denied for user '{user}'@'{host}' (using password: {said})"
@@ -131,7 +135,9 @@ def access_denied(user: str, host: str, *, using_password: bool) -> MySQLError:
 
 
 def access_denied_to_database(user: str, host: str, database: str) -> MySQLError:
-    """1044: the database does not exist or is not allowed; the error does not say which."""
+    """Build error 1044 for a database that does not exist or is not allowed, without saying
+    which.
+    """
     return MySQLError(
         1044,
         "42000",
@@ -141,17 +147,17 @@ def access_denied_to_database(user: str, host: str, database: str) -> MySQLError
 
 
 def unknown_database(database: str) -> MySQLError:
-    """1049: the tables of a database that does not exist."""
+    """Build error 1049 for a request for the tables of a database that does not exist."""
     return MySQLError(1049, "42000", f"Unknown database '{database[:64]}'")
 
 
 def no_database_selected() -> MySQLError:
-    """1046: the statement needs a current database."""
+    """Build error 1046: the statement needs a current database."""
     return MySQLError(1046, "3D000", "No database selected")
 
 
 def privilege_required(privilege: str) -> MySQLError:
-    """1227: logged in, but without the right for this operation."""
+    """Build error 1227 for a user who lacks the privilege for an operation."""
     return MySQLError(
         1227,
         "42000",
@@ -161,7 +167,7 @@ def privilege_required(privilege: str) -> MySQLError:
 
 
 def old_client() -> MySQLError:
-    """1251: the client supports none of the authentication plugins."""
+    """Build error 1251: the client supports none of the authentication plugins."""
     return MySQLError(
         1251,
         "08004",
@@ -171,22 +177,26 @@ def old_client() -> MySQLError:
 
 
 def server_shutdown() -> MySQLError:
-    """1053: this node is stopping."""
+    """Build error 1053: this node is stopping."""
     return MySQLError(1053, "08S01", "Server shutdown in progress")
 
 
 def installing_snapshot() -> MySQLError:
-    """1105, not 1236, so that a replica retries, here or at another node."""
+    """Build error 1105 for a node that installs a snapshot. Unlike 1236, it makes a replica
+    retry.
+    """
     return MySQLError(1105, "HY000", "This relay node is installing a snapshot, try again later")
 
 
 def catching_up() -> MySQLError:
-    """1105 from a node that is catching up. Clients would take 1045 for a wrong password."""
+    """Build error 1105 for a node that is catching up. Clients would take 1045 for a wrong
+    password.
+    """
     return MySQLError(1105, "HY000", "This relay node is catching up, try again later")
 
 
 def internal_error(message: str) -> MySQLError:
-    """1105: any other error."""
+    """Build error 1105, MySQL's general error, with this message."""
     return MySQLError(1105, "HY000", message)
 
 
@@ -194,12 +204,12 @@ def internal_error(message: str) -> MySQLError:
 
 
 def unknown_command() -> MySQLError:
-    """1047: an unsupported command."""
+    """Build error 1047 for an unsupported command."""
     return MySQLError(1047, "08S01", "Unknown command")
 
 
 def unknown_statement(statement_id: int) -> MySQLError:
-    """1243: an unknown prepared statement."""
+    """Build error 1243 for an unknown prepared statement."""
     return MySQLError(
         1243,
         "HY000",
@@ -208,7 +218,7 @@ def unknown_statement(statement_id: int) -> MySQLError:
 
 
 def too_many_statements(limit: int) -> MySQLError:
-    """1461: too many or too long prepared statements on one connection."""
+    """Build error 1461 for too many or too long prepared statements on one connection."""
     return MySQLError(
         1461,
         "42000",
@@ -217,7 +227,7 @@ def too_many_statements(limit: int) -> MySQLError:
 
 
 def syntax_error(near: str, line: int = 1) -> MySQLError:
-    """1064: `near` is the rest of the statement, from the unexpected word on."""
+    """Build error 1064. `near` is the rest of the statement, from the unexpected word on."""
     return MySQLError(
         1064,
         "42000",
@@ -227,12 +237,12 @@ def syntax_error(near: str, line: int = 1) -> MySQLError:
 
 
 def not_supported(what: str) -> MySQLError:
-    """1235: valid in MySQL, but not supported by a relay."""
+    """Build error 1235 for something that is valid in MySQL, but not supported by a relay."""
     return MySQLError(1235, "42000", f"This version of MySQL doesn't yet support '{what[:80]}'")
 
 
 def holds_no_tables(what: str) -> MySQLError:
-    """1235: a query for data; the message explains what a relay is."""
+    """Build error 1235 for a query for data, with a message that explains what a relay is."""
     return MySQLError(
         1235,
         "42000",
@@ -243,19 +253,21 @@ def holds_no_tables(what: str) -> MySQLError:
 
 
 def reads_some_tables(what: str) -> MySQLError:
-    """1227: it would show other tables than the user's."""
+    """Build error 1227 for a statement that would show tables outside the user's `--tables`."""
     return MySQLError(1227, "42000", f"{what} is refused for a user with --tables")
 
 
 def source_unavailable(reason: str) -> MySQLError:
-    """1429, MySQL's error for a foreign data source. The SQLSTATE makes drivers try again."""
+    """Build error 1429 for a source that cannot be reached. The SQLSTATE makes drivers try
+    again.
+    """
     return MySQLError(
         1429, "08S01", f"The relay cannot pass this statement to its source: {reason}"
     )
 
 
 def source_refuses_account(user: str, reason: str) -> MySQLError:
-    """1045 for the account that runs a user's statements."""
+    """Build error 1045 for the source's refusal of the account that runs a user's statements."""
     return MySQLError(
         1045,
         "28000",
@@ -266,12 +278,14 @@ def source_refuses_account(user: str, reason: str) -> MySQLError:
 
 
 def source_session_ended(reason: str) -> MySQLError:
-    """1152, an aborted connection."""
+    """Build error 1152, an aborted connection, for a lost session on the source."""
     return MySQLError(1152, "08S01", f"The session at the source has ended: {reason}")
 
 
 def too_much_work(of: str, limit: int) -> MySQLError:
-    """3170, MySQL's error for memory: the statement has exceeded its budget."""
+    """Build error 3170, which MySQL uses for memory limits, for a statement that needs too much
+    work.
+    """
     return MySQLError(
         3170,
         "HY000",
@@ -281,44 +295,44 @@ def too_much_work(of: str, limit: int) -> MySQLError:
 
 
 def unknown_column(name: str, where: str) -> MySQLError:
-    """1054: `where` is the clause, as "field list"."""
+    """Build error 1054 for an unknown column. `where` names the clause, such as "field list"."""
     return MySQLError(1054, "42S22", f"Unknown column '{name[:64]}' in '{where}'")
 
 
 def unknown_variable(name: str) -> MySQLError:
-    """1193: no such system variable."""
+    """Build error 1193 for an unknown system variable."""
     return MySQLError(1193, "HY000", f"Unknown system variable '{name[:64]}'")
 
 
 def unknown_character_set(name: str) -> MySQLError:
-    """1115."""
+    """Build error 1115 for an unknown character set."""
     return MySQLError(1115, "42000", f"Unknown character set: '{name[:64]}'")
 
 
 def wrong_value(name: str, value: str) -> MySQLError:
-    """1231: an invalid value for a variable."""
+    """Build error 1231 for an invalid value of a variable."""
     return MySQLError(
         1231, "42000", f"Variable '{name[:64]}' can't be set to the value of '{value[:200]}'"
     )
 
 
 def illegal_user_variable(name: str) -> MySQLError:
-    """3061: the name of a user variable is too long."""
+    """Build error 3061: the name of a user variable is too long."""
     return MySQLError(3061, "42000", f"User variable name '{name[:100]}' is illegal")
 
 
 def read_only_variable(name: str) -> MySQLError:
-    """1238: a read-only variable."""
+    """Build error 1238 for an attempt to set a read-only variable."""
     return MySQLError(1238, "HY000", f"Variable '{name[:64]}' is a read only variable")
 
 
 def unknown_function(name: str) -> MySQLError:
-    """1305: no such function."""
+    """Build error 1305 for an unknown function."""
     return MySQLError(1305, "42000", f"FUNCTION {name[:64]} does not exist")
 
 
 def wrong_parameter_count(name: str) -> MySQLError:
-    """1582: a function with the wrong number of arguments."""
+    """Build error 1582 for a function call with the wrong number of arguments."""
     return MySQLError(
         1582,
         "42000",
@@ -327,7 +341,7 @@ def wrong_parameter_count(name: str) -> MySQLError:
 
 
 def result_too_large(of: str, limit: int) -> MySQLError:
-    """1301: a result is too long. MySQL returns NULL with this as a warning."""
+    """Build error 1301 for a result that is too long. MySQL returns NULL with this as a warning."""
     return MySQLError(
         1301,
         "HY000",
@@ -336,7 +350,7 @@ def result_too_large(of: str, limit: int) -> MySQLError:
 
 
 def wrong_precision(digits: str) -> MySQLError:
-    """1426: a time with more than six decimal places."""
+    """Build error 1426 for a time with more than six decimal places."""
     return MySQLError(
         1426,
         "42000",
@@ -345,39 +359,39 @@ def wrong_precision(digits: str) -> MySQLError:
 
 
 def out_of_range(kind: str, expression: str) -> MySQLError:
-    """1690: a result that does not fit its type."""
+    """Build error 1690 for a result that does not fit its type."""
     return MySQLError(1690, "22003", f"{kind} value is out of range in '{expression[:200]}'")
 
 
 def unknown_thread(thread_id: int) -> MySQLError:
-    """1094: KILL of an unknown connection."""
+    """Build error 1094 for KILL of an unknown connection."""
     return MySQLError(1094, "HY000", f"Unknown thread id: {thread_id}")
 
 
 def not_owner_of_thread(thread_id: int) -> MySQLError:
-    """1095: KILL of another user's connection."""
+    """Build error 1095 for KILL of another user's connection."""
     return MySQLError(1095, "HY000", f"You are not owner of thread {thread_id}")
 
 
 def unusable_host(reason: str) -> MySQLError:
-    """1210: an account with a host that no client can come from."""
+    """Build error 1210 for an account with a host that no client can connect from."""
     return MySQLError(1210, "HY000", f"Incorrect arguments to host: {reason}")
 
 
 def used_twice(option: str) -> MySQLError:
-    """1225: the same option of REQUIRE again."""
+    """Build error 1225 for an option of REQUIRE that is given twice."""
     return MySQLError(1225, "HY000", f"Option '{option}' used twice in statement")
 
 
 def select_denied(user: str, host: str, table: str) -> MySQLError:
-    """1142: a table that the user may not read."""
+    """Build error 1142 for a table that the user may not read."""
     return MySQLError(
         1142, "42000", f"SELECT command denied to user '{user}'@'{host}' for table '{table}'"
     )
 
 
 def host_too_long(host: str) -> MySQLError:
-    """1470: the host of an account is longer than MySQL allows."""
+    """Build error 1470: the host of an account is longer than MySQL allows."""
     return MySQLError(
         1470,
         "HY000",
@@ -386,12 +400,12 @@ def host_too_long(host: str) -> MySQLError:
 
 
 def unusable_requirement(option: str) -> MySQLError:
-    """1210: REQUIRE SUBJECT '' and similar, which would require nothing."""
+    """Build error 1210 for REQUIRE SUBJECT '' and similar options, which would require nothing."""
     return MySQLError(1210, "HY000", f"Incorrect arguments to REQUIRE {option}: it is empty")
 
 
 def user_name_too_long(name: str) -> MySQLError:
-    """1470: a name of more than 32 characters."""
+    """Build error 1470 for a user name of more than 32 characters."""
     return MySQLError(
         1470,
         "HY000",
@@ -400,36 +414,38 @@ def user_name_too_long(name: str) -> MySQLError:
 
 
 def user_operation_failed(operation: str, users: str) -> MySQLError:
-    """1396: CREATE USER of an existing user, or ALTER or DROP USER of an unknown one."""
+    """Build error 1396 for CREATE USER of an existing user, or ALTER or DROP USER of an unknown
+    one.
+    """
     return MySQLError(1396, "HY000", f"Operation {operation} failed for {users[:300]}")
 
 
 def cannot_create_by_grant() -> MySQLError:
-    """1410: GRANT to an unknown user."""
+    """Build error 1410 for GRANT to an unknown user."""
     return MySQLError(1410, "42000", "You are not allowed to create a user with GRANT")
 
 
 def no_such_grant(user: str, host: str) -> MySQLError:
-    """1141: SHOW GRANTS for, or REVOKE from, an unknown user."""
+    """Build error 1141 for SHOW GRANTS or REVOKE with an unknown user."""
     return MySQLError(
         1141, "42000", f"There is no such grant defined for user '{user}' on host '{host}'"
     )
 
 
 def unfit_password() -> MySQLError:
-    """1819: a password that cannot be stored."""
+    """Build error 1819 for a password that cannot be stored."""
     return MySQLError(
         1819, "HY000", "Your password does not satisfy the current policy requirements"
     )
 
 
 def no_such_channel(channel: str) -> MySQLError:
-    """3074: an unknown channel."""
+    """Build error 3074 for an unknown channel."""
     return MySQLError(3074, "HY000", f"Replica channel '{channel[:64]}' does not exist.")
 
 
 def not_a_replica() -> MySQLError:
-    """1200: START REPLICA before any source was set."""
+    """Build error 1200 for START REPLICA before any source was set."""
     return MySQLError(
         1200,
         "HY000",
@@ -439,7 +455,7 @@ def not_a_replica() -> MySQLError:
 
 
 def receiver_is_running() -> MySQLError:
-    """3021: CHANGE REPLICATION SOURCE while the receiver runs."""
+    """Build error 3021 for CHANGE REPLICATION SOURCE while the receiver runs."""
     return MySQLError(
         3021,
         "HY000",
@@ -449,7 +465,7 @@ def receiver_is_running() -> MySQLError:
 
 
 def replication_is_running() -> MySQLError:
-    """3081: RESET REPLICA while the receiver runs."""
+    """Build error 3081 for RESET REPLICA while the receiver runs."""
     return MySQLError(
         3081,
         "HY000",
@@ -459,27 +475,27 @@ def replication_is_running() -> MySQLError:
 
 
 def wrong_source_option(option: str, reason: str) -> MySQLError:
-    """1210: an invalid value for an option of CHANGE REPLICATION SOURCE."""
+    """Build error 1210 for an invalid value of an option of CHANGE REPLICATION SOURCE."""
     return MySQLError(1210, "HY000", f"Incorrect arguments to {option}: {reason}")
 
 
 def unknown_log_file() -> MySQLError:
-    """1373: PURGE to, or events of, an unknown file."""
+    """Build error 1373 for a statement, such as PURGE BINARY LOGS, that names an unknown file."""
     return MySQLError(1373, "HY000", "Target log not found in binlog index")
 
 
 def incorrect_datetime(value: str) -> MySQLError:
-    """1292: an invalid time."""
+    """Build error 1292 for an invalid date and time."""
     return MySQLError(1292, "22007", f"Incorrect datetime value: '{value[:64]}'")
 
 
 def show_binlog_events_failed(reason: str) -> MySQLError:
-    """1220: SHOW BINLOG EVENTS for an unknown file or position."""
+    """Build error 1220 for SHOW BINLOG EVENTS with an unknown file or position."""
     return MySQLError(1220, "HY000", f"Error when executing command SHOW BINLOG EVENTS: {reason}")
 
 
 def malformed_gtid_set(text: str) -> MySQLError:
-    """1772: a malformed GTID set in text."""
+    """Build error 1772 for a malformed GTID set in text form."""
     return MySQLError(1772, "HY000", f"Malformed GTID set specification '{text[:200]}'.")
 
 
@@ -487,17 +503,17 @@ def malformed_gtid_set(text: str) -> MySQLError:
 
 
 def malformed_gtid_encoding() -> MySQLError:
-    """1773: the GTID set of a dump command cannot be decoded (an empty field included)."""
+    """Build error 1773: the GTID set of a dump command cannot be decoded, or its field is empty."""
     return MySQLError(1773, "HY000", "Malformed GTID set encoding.")
 
 
 def fatal_dump_error(text: str, stop: DumpStop | None = None) -> MySQLError:
-    """1236 with any text: the only error that stops a replica for good."""
+    """Build error 1236 with this text. It is the only error that stops a replica for good."""
     return MySQLError(1236, "HY000", text, stop=stop)
 
 
 def gap_reached(missing: str, following: str, *, by_position: bool) -> MySQLError:
-    """1236: the replica has been sent everything before an accepted gap."""
+    """Build error 1236 for a replica that has been sent everything before an accepted gap."""
     then = f"attach it at {following}, position 4" if by_position else "start it again"
     return fatal_dump_error(
         f"The relay never received the transactions '{missing}', which come next (an accepted "
@@ -508,12 +524,12 @@ def gap_reached(missing: str, following: str, *, by_position: bool) -> MySQLErro
 
 
 def gap_ahead() -> MySQLError:
-    """1105, after which a replica connects again and sends its present GTID set."""
+    """Build error 1105 for a new gap, which makes a replica reconnect with its current GTID set."""
     return internal_error("A gap was accepted since this dump began; connect again")
 
 
 def channel_removed(reason: str) -> MySQLError:
-    """1236: what the replica reads is gone for good."""
+    """Build error 1236: the channel that the replica reads is gone for good."""
     return fatal_dump_error(f"The relay has nothing more to send: {reason}")
 
 
@@ -522,9 +538,9 @@ SETS_TEXT_MAX: Final = 512
 
 
 def purged_required(replica_set: str, missing: str) -> MySQLError:
-    """1236: the replica lacks transactions that were purged.
+    """Build error 1236: the replica lacks transactions that were purged.
 
-    Each set is on one line; MySQL uses one line per server.
+    The sets are given on one line, and the message has one line per server, as MySQL's does.
     """
     replica_set, missing = replica_set.replace(",", ",\n"), missing.replace(",", ",\n")
     text = (
@@ -546,9 +562,9 @@ def purged_required(replica_set: str, missing: str) -> MySQLError:
 
 
 def replica_has_more(extra: str) -> MySQLError:
-    """1236: the replica has transactions of the source that the source does not have.
+    """Build error 1236: the replica has GTIDs of the source that the source does not have.
 
-    The set is in the middle of MySQL's message, because clients cut off the end.
+    The set is put in the middle of MySQL's message, because clients cut off the end.
     """
     shown = extra if len(extra) <= _SET_LENGTH_MAX else f"{extra[:_SET_LENGTH_MAX]}..."
     return fatal_dump_error(
@@ -565,7 +581,9 @@ def replica_has_more(extra: str) -> MySQLError:
 
 
 def equal_server_ids(server_id: int, file: str) -> MySQLError:
-    """1236: the replica would skip the source's transactions, since it takes them for its own."""
+    """Build error 1236 for a replica with the source's server id, which would skip its
+    transactions.
+    """
     return fatal_dump_error(
         f"The replica has server_id {server_id}, like the server that wrote '{file}', and would "
         "skip its transactions without an error. Give the replica another server_id"
@@ -573,7 +591,9 @@ def equal_server_ids(server_id: int, file: str) -> MySQLError:
 
 
 def equal_server_uuids(uuid: str) -> MySQLError:
-    """1236: the replica is a copy of the source, or the source itself."""
+    """Build error 1236 for a replica with the source's uuid: a copy of the source, or the
+    source.
+    """
     return fatal_dump_error(
         f"The replica has server_uuid {uuid}, like the source that this relay pulls from. If it is "
         "a copy of the source, delete its auto.cnf and restart it"
@@ -581,7 +601,7 @@ def equal_server_uuids(uuid: str) -> MySQLError:
 
 
 def not_received_yet() -> MySQLError:
-    """1105: the replica is ahead of a relay that may still be behind its source."""
+    """Build error 1105: the replica is ahead of a relay that may still be behind its source."""
     return internal_error(
         "The replica has more than this relay, which has not received yet all that its source has; "
         "try again later"
@@ -589,7 +609,9 @@ def not_received_yet() -> MySQLError:
 
 
 def replaced_meanwhile(what: str) -> MySQLError:
-    """1236: what a replica waited for has arrived, but is not what the replica has."""
+    """Build error 1236: the transactions that a replica waited for differ from those that it
+    has.
+    """
     shown = what if len(what) <= _SET_LENGTH_MAX else f"{what[:_SET_LENGTH_MAX]}..."
     return fatal_dump_error(
         f"The replica has transactions that the source has lost: while it waited for {shown}, the "
@@ -599,7 +621,9 @@ def replaced_meanwhile(what: str) -> MySQLError:
 
 
 def ambiguous_file(name: str, rising_name: str) -> MySQLError:
-    """1236: a connector's position may be in a file that was lost with the first source."""
+    """Build error 1236: a connector's position may be in a file that was lost with the first
+    source.
+    """
     return fatal_dump_error(
         f"'{name}' of the first source never reached the relay: take a new snapshot. If the "
         "position is from after the failover and before this user got --queries-as or --tables, "
@@ -610,7 +634,7 @@ def ambiguous_file(name: str, rising_name: str) -> MySQLError:
 def replaced_by_same_replica(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
-    """1236: a newer dump of the same replica has started; names the older one's position."""
+    """Build error 1236 for a dump that a newer dump of the same replica has replaced."""
     return fatal_dump_error(
         "A replica with the same server_uuid/server_id as this replica has connected to the "
         f"source; the first event '{first_file}' at {first_position}, the last event read from "
@@ -622,7 +646,9 @@ def replaced_by_same_replica(
 def mariadb_replaced(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
-    """4052, MariaDB's error for the same, by server id."""
+    """Build MariaDB's error 4052 for a dump that a newer dump with the same server id has
+    replaced.
+    """
     return MySQLError(
         4052,
         "HY000",
@@ -633,7 +659,7 @@ def mariadb_replaced(
 
 
 def mariadb_state_purged() -> MySQLError:
-    """MariaDB's 1236: the replica lacks transactions that were purged."""
+    """Build MariaDB's error 1236 for a replica that lacks transactions that were purged."""
     return fatal_dump_error(
         "Could not find GTID state requested by slave in any binlog files. Probably the slave "
         "state is too old and required binlog files have been purged.",
@@ -642,7 +668,7 @@ def mariadb_state_purged() -> MySQLError:
 
 
 def mariadb_not_in_log(gtid: str) -> MySQLError:
-    """MariaDB's 1236: the replica is ahead."""
+    """Build MariaDB's error 1236 for a replica that is ahead of the log."""
     return fatal_dump_error(
         f"Error: connecting slave requested to start from GTID {gtid}, which is not in the "
         "master's binlog",
@@ -651,7 +677,7 @@ def mariadb_not_in_log(gtid: str) -> MySQLError:
 
 
 def mariadb_missing(gtid: str) -> MySQLError:
-    """MariaDB's 1236: in strict mode, the replica's GTID is in a gap of the log."""
+    """Build MariaDB's error 1236 for a replica in strict mode whose GTID is in a gap of the log."""
     return fatal_dump_error(
         f"The binlog on the master is missing the GTID {gtid} requested by the slave (even though "
         "both a prior and a subsequent sequence number does exist), and GTID strict mode is enabled"
@@ -659,7 +685,9 @@ def mariadb_missing(gtid: str) -> MySQLError:
 
 
 def mariadb_diverged(gtid: str) -> MySQLError:
-    """MariaDB's 1236: the replica has a GTID that was never in this log, and is not ahead."""
+    """Build MariaDB's error 1236 for a replica that is not ahead, but whose GTID the log never
+    had.
+    """
     return fatal_dump_error(
         f"Error: connecting slave requested to start from GTID {gtid}, which is not in the "
         "master's binlog. Since the master's binlog contains GTIDs with higher sequence numbers, "
@@ -672,7 +700,7 @@ def mariadb_diverged(gtid: str) -> MySQLError:
 def next_log_not_found(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
-    """1236: the log was purged during the dump; names the dump's position."""
+    """Build error 1236 for a log that was purged during the dump, with the dump's position."""
     return fatal_dump_error(
         f"could not find next log; the first event '{first_file}' at {first_position}, the last "
         f"event read from './{last_file}' at {last_position}, the last byte read from "
@@ -682,24 +710,24 @@ def next_log_not_found(
 
 
 def unknown_dump_file() -> MySQLError:
-    """1236: an unknown file."""
+    """Build error 1236 for a dump that asks for an unknown file."""
     return fatal_dump_error("Could not find first log file name in binary log index file")
 
 
 def position_before_first_event() -> MySQLError:
-    """1236: a position inside the file's magic number."""
+    """Build error 1236 for a dump position inside the file's magic number."""
     return fatal_dump_error("Client requested source to start replication from position < 4")
 
 
 def position_past_end() -> MySQLError:
-    """1236: a position past the end of the file."""
+    """Build error 1236 for a dump position past the end of the file."""
     return fatal_dump_error(
         "Client requested source to start replication from position > file size"
     )
 
 
 def position_inside_event(file: str, start: int, position: int) -> MySQLError:
-    """1236: a position that is not the start of an event."""
+    """Build error 1236 for a dump position that is not the start of an event."""
     return fatal_dump_error(
         "binlog truncated in the middle of event; consider out of disk space on source; the first "
         f"event '{file}' at {start}, the last event read from './{file}' at {position}, the last "
@@ -708,7 +736,9 @@ def position_inside_event(file: str, start: int, position: int) -> MySQLError:
 
 
 def checksum_not_understood(file: str, start: int, position: int) -> MySQLError:
-    """1236: the events have checksums, and the client did not say that it knows them."""
+    """Build error 1236: the events have checksums, and the client did not say that it knows
+    them.
+    """
     return fatal_dump_error(
         "Replica can not handle replication events with the checksum that source is configured to "
         f"log; the first event '{file}' at {start}, the last event read from './{file}' at "
@@ -717,7 +747,7 @@ def checksum_not_understood(file: str, start: int, position: int) -> MySQLError:
 
 
 def gtid_mode_not_on(mode: str) -> MySQLError:
-    """1236: a GTID dump of a log that has no GTIDs."""
+    """Build error 1236 for a dump by GTID of a log that has no GTIDs."""
     return fatal_dump_error(
         "The replication sender thread cannot start in AUTO_POSITION mode: this server has "
         f"GTID_MODE = {mode} instead of ON."

@@ -10,22 +10,23 @@ from typing import Final
 from kingbus.mysql.errors import MemoryExceededError
 
 ALL_BYTES_MAX: Final = 256 << 20
-"""Enough for a hundred replicas that reconnect at once, each with 100,000 GTID intervals (1.6
-MB)."""
+"""The memory limit for all clients together: enough for a hundred replicas that reconnect at once,
+each with 100,000 GTID intervals (1.6 MB).
+"""
 
 
 def text_size(text: str) -> int:
-    """The size of a text in memory. A single 4-byte character makes all characters that long."""
+    """Return a text's size in memory. A single 4-byte character makes all characters that long."""
     return len(text) if text.isascii() else sys.getsizeof(text)
 
 
 def value_size(value: object) -> int:
-    """The size of a variable's value; only texts can be large."""
+    """Return the size of a variable's value. Only texts count, since only they can be large."""
     return text_size(value) if isinstance(value, str) else 0
 
 
 class ClientMemory:
-    """The total and its limit."""
+    """Counts the memory that all clients use, and enforces the limit."""
 
     __slots__ = ("_all_max", "held")
 
@@ -34,7 +35,9 @@ class ClientMemory:
         self.held = 0
 
     def change(self, before: int, after: int) -> None:
-        """A share's size changes. Raises error 4081 if the total would exceed the limit."""
+        """Account for a share that changes its size. Raises error 4081 if the limit would be
+        exceeded.
+        """
         held = self.held + after - before
         if after > before and held > self._all_max:
             raise MemoryExceededError(self._all_max, held)
@@ -42,11 +45,11 @@ class ClientMemory:
 
 
 SHARED: Final = ClientMemory()
-"""For all binlog servers of this process."""
+"""The memory account that all binlog servers of this process share."""
 
 
 class Share:
-    """What one client uses for one purpose. It is released when the share is deleted."""
+    """The memory that one client uses for one purpose. It is released when the share is deleted."""
 
     __slots__ = ("_memory", "held")
 

@@ -25,7 +25,7 @@ _SSL_REQUEST_SIZE = 32
 
 
 def text_of(value: bytes) -> str:
-    """Text from a peer; bytes that are not UTF-8 are replaced."""
+    """Decode text from a peer as UTF-8, replacing invalid bytes."""
     return value.decode("utf-8", errors="replace")
 
 
@@ -42,7 +42,7 @@ class Greeting:
     auth_plugin: str
 
     def encode(self) -> bytes:
-        """The payload."""
+        """Encode the greeting as a packet's payload."""
         assert len(self.salt) == SALT_SIZE
         assert b"\0" not in self.salt, "the salt travels NUL-terminated"
         return (
@@ -64,7 +64,7 @@ class Greeting:
 
     @classmethod
     def decode(cls, payload: bytes) -> "Greeting":
-        """Raises MalformedPacketError."""
+        """Decode a server's greeting. Raises MalformedPacketError."""
         reader = Reader(payload)
         version = reader.uint(1, "protocol version")
         if version != PROTOCOL_VERSION:
@@ -100,7 +100,7 @@ class SslRequest:
     charset: int
 
     def encode(self) -> bytes:
-        """The payload, 32 bytes."""
+        """Encode the request as a payload of 32 bytes."""
         return (
             Writer()
             .uint(4, self.capabilities)
@@ -128,10 +128,10 @@ class HandshakeResponse:
     auth_plugin: str = ""
     attributes: Mapping[str, str] = field(default_factory=dict)
     zstd_level: int = 0
-    """0 if the client does not send it, or does not know zstd."""
+    """The zstd level that the client asks for; 0 if it sends none, or does not know zstd."""
 
     def encode(self) -> bytes:
-        """The payload, in the form that `capabilities` require."""
+        """Encode the response as a payload, in the form that `capabilities` require."""
         writer = (
             Writer()
             .uint(4, self.capabilities)
@@ -216,7 +216,7 @@ def _auth_response(reader: Reader, capabilities: Capability) -> bytes:
 
 
 def _attributes(reader: Reader) -> dict[str, str]:
-    """Connection attributes, as far as they can be decoded."""
+    """Read the connection attributes, up to the first one that cannot be decoded."""
     attributes: dict[str, str] = {}
     try:
         inner = Reader(reader.lenenc_bytes("connection attributes"))
@@ -235,7 +235,7 @@ def encode_ok(
     warnings: int = 0,
     info: str = "",
 ) -> bytes:
-    """An OK packet without session tracking; `info` has its length before it."""
+    """Encode an OK packet without session tracking. `info` is sent with its length before it."""
     packet = (
         Writer()
         .raw(b"\x00")
@@ -248,22 +248,22 @@ def encode_ok(
 
 
 def encode_prepared(statement_id: int) -> bytes:
-    """The response to a prepare: no parameters. Columns are only sent with the rows."""
+    """Encode the response to COM_STMT_PREPARE, without parameters. Columns come with the rows."""
     return Writer().raw(b"\x00").uint(4, statement_id).raw(bytes(7)).finish()
 
 
 def encode_eof(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
-    """An EOF packet of 5 bytes, which ends a non-blocking dump, and result sets for old clients."""
+    """Encode an EOF packet of 5 bytes, which ends a non-blocking dump or an old client's result."""
     return Writer().raw(b"\xfe").uint(2, 0).uint(2, status).finish()
 
 
 def encode_result_end(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
-    """The OK packet with the header 0xFE that ends a result set under DEPRECATE_EOF."""
+    """Encode the OK packet with the header 0xFE that ends a result set under DEPRECATE_EOF."""
     return b"\xfe" + encode_ok(status=status)[1:]
 
 
 def encode_err(error: MySQLError, *, with_sqlstate: bool = True) -> bytes:
-    """An ERR packet; the text is cut at 511 bytes, between characters.
+    """Encode an ERR packet. The text is cut at 511 bytes, between characters.
 
     `with_sqlstate` is False only before the greeting, when a client cannot yet know the 4.1 form.
     """
@@ -276,7 +276,7 @@ def encode_err(error: MySQLError, *, with_sqlstate: bool = True) -> bytes:
 
 
 def decode_err(payload: bytes) -> MySQLError:
-    """The error of an ERR packet. Raises MalformedPacketError."""
+    """Decode an ERR packet into a MySQLError. Raises MalformedPacketError."""
     reader = Reader(payload)
     if reader.uint(1, "packet type") != 0xFF:
         raise MalformedPacketError("not an ERR packet")
@@ -290,10 +290,10 @@ def decode_err(payload: bytes) -> MySQLError:
 
 
 def encode_auth_switch(plugin: str, salt: bytes) -> bytes:
-    """A request to authenticate again with another plugin."""
+    """Encode a request to the client to authenticate again with another plugin."""
     return Writer().raw(b"\xfe").nul_bytes(plugin.encode()).nul_bytes(salt).finish()
 
 
 def encode_auth_more_data(data: bytes) -> bytes:
-    """Plugin data from the server in the middle of authentication."""
+    """Encode plugin data that the server sends in the middle of authentication."""
     return b"\x01" + data

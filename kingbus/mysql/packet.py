@@ -21,7 +21,9 @@ class Packet:
 
 
 def encode_payload(payload: bytes, sequence: int) -> tuple[bytes, int]:
-    """The packets of a payload, starting with number `sequence`, and the next number."""
+    """Split a payload into packets numbered from `sequence`, and return them with the next
+    number.
+    """
     if len(payload) < PACKET_PAYLOAD_MAX:
         header = len(payload).to_bytes(3, "little") + bytes((sequence & 0xFF,))
         return header + payload, (sequence + 1) & 0xFF
@@ -56,7 +58,7 @@ class PacketReader:
 
     @property
     def buffered(self) -> int:
-        """Received bytes that are not part of a complete payload yet."""
+        """The number of received bytes that are not part of a complete payload yet."""
         return len(self._buffer) + self._parts_size
 
     @property
@@ -65,9 +67,9 @@ class PacketReader:
         return bool(self._buffer or self._parts)
 
     def next_packet(self) -> Packet | None:
-        """The next payload; None while it is incomplete.
+        """Return the next payload, or None while it is incomplete.
 
-        Do not use the reader again after PacketsOutOfOrderError and PacketTooLargeError.
+        Do not use the reader again after PacketsOutOfOrderError or PacketTooLargeError.
         """
         while len(self._buffer) >= HEADER_SIZE:
             length = int.from_bytes(self._buffer[:3], "little")

@@ -34,20 +34,23 @@ def _program(attributes: Mapping[str, str]) -> str:
 
 
 def is_prompt(attributes: Mapping[str, str]) -> bool:
-    """Whether it is a command line client, which lists databases to complete names."""
+    """Return whether the program is a command line client, which lists databases to complete
+    names.
+    """
     return _program(attributes) in {"mysql", "mariadb", "mysqlsh", "mycli"}
 
 
 def refusal(attributes: Mapping[str, str]) -> MySQLError | None:
-    """The error for a client with these connection attributes; None if it may log in."""
+    """Return the error for a program that copies tables, or None if the client may log in."""
     program = _program(attributes)
     return holds_no_tables(program) if program in PROGRAMS else None
 
 
 def replica_of(attributes: Mapping[str, str], host: str) -> str:
-    """Equal for all connections of one replica's channel, and of nobody else.
+    """Return an identifier that all connections of one replica's replication channel share.
 
-    Its monitor sends no uuid. Replicas in containers behind one address look alike.
+    The uuid cannot be used, because the replica's monitor connection sends none. Replicas in
+    containers behind one address get the same identifier.
     """
     process = attributes.get("_pid", ""), attributes.get("_client_replication_channel_name", "")
     return hashlib.blake2s(repr((host, *process)).encode(), digest_size=8).hexdigest()
@@ -63,6 +66,8 @@ def toolkit_process(attributes: Mapping[str, str]) -> str:
 
 
 def is_server(attributes: Mapping[str, str]) -> bool:
-    """Whether the client may be a MySQL or MariaDB server. Before MySQL 5.7 they send no name."""
+    """Return whether the client may be a MySQL or MariaDB server. Before 5.7 MySQL sends no
+    name.
+    """
     name = attributes.get("program_name", "mysqld")
     return attributes.get("_client_name") == "libmysql" and name in {"mysqld", "mariadbd"}

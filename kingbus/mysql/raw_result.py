@@ -28,7 +28,7 @@ class RawColumn:
     names: list[bytes]
     fields: bytes
     wide: Charset | None
-    """The character set of its names, if that is a wide one."""
+    """The character set of the column's names if that is a wide one, such as UTF-16; else None."""
     has_wide_values: bool = False
 
     @classmethod
@@ -64,12 +64,14 @@ class RawColumn:
         self.names[_LABEL] = (self.wide or UTF8).encode(label)
 
     def is_named(self, *names: str) -> bool:
-        """Whether its label or its name in the table is one of these, given in lower case."""
+        """Return whether the column's label or original name is one of these lower-case names."""
         return any(self._name(at).lower() in names for at in (_LABEL, _ORIGINAL_NAME))
 
     @property
     def width(self) -> int:
-        """The size of its values in a binary row; 0 if each has its own."""
+        """The fixed size of the column's values in a binary row; 0 if each value has its own
+        length.
+        """
         return BINARY_WIDTHS.get(self.fields[_TYPE_AT], 0)
 
 
@@ -104,12 +106,12 @@ class RawResult:
         return [column.label for column in self.columns]
 
     def place_of(self, *names: str) -> int | None:
-        """The first column of text that has one of these names."""
+        """Return the index of the first text column that has one of these names, or None."""
         texts = ((at, column) for at, column in enumerate(self.columns) if not column.width)
         return next((at for at, column in texts if column.is_named(*names)), None)
 
     def encode(self) -> list[bytes]:
-        """The payloads of the packets, in order."""
+        """Encode the result set again, as the payloads of its packets in order."""
         return [
             lenenc_int(len(self.columns)),
             *(column.encode() for column in self.columns),

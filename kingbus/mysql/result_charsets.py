@@ -31,7 +31,9 @@ WIDE: Final = (
     Charset("utf16le", 56, 4, "utf-16-le"),
     Charset("ucs2", 35, 2, "utf-16-be"),
 )
-"""Even ASCII takes several bytes in these, so servers accept no statements in them."""
+"""The character sets in which even ASCII takes several bytes. Servers accept no statements in
+them.
+"""
 _CONVERTED: Final = (UTF8, _LATIN1, Charset("binary", CHARSET_BINARY, 1, "utf-8"), *WIDE)
 BY_NAME: Final = {each.name: each for each in _CONVERTED}
 BY_COLLATION: Final = {each.collation: each for each in _CONVERTED} | dict.fromkeys(
@@ -42,7 +44,9 @@ _OTHERS: Final = (
     "gb18030 gb2312 gbk geostd8 greek hebrew hp8 keybcs2 koi8r koi8u latin2 latin5 latin7 macce "
     "macroman sjis swe7 tis620 ujis utf8 utf8mb3"
 )
-"""A client that asks for one of these gets UTF-8, in columns that say so."""
+"""The character sets to which results are not converted. A client that asks for one gets UTF-8, in
+columns that say so.
+"""
 NAMES: Final = frozenset((*BY_NAME, *_OTHERS.split()))
 CATALOG: Final = "def"
 """The first name in every column definition. Servers convert it like any other text."""

@@ -65,12 +65,14 @@ class Column:
     is_verbatim: bool = False
 
     def is_converted(self, *, is_mariadb: bool) -> bool:
-        """Whether values are in the results' character set. MySQL's integers and times are not."""
+        """Return whether values are sent in the results' character set; MySQL's integers and times
+        are not.
+        """
         is_text = self.type in _TEXTS or self.type is ColumnType.NEWDECIMAL
         return (is_text or is_mariadb) and not self.is_verbatim
 
     def encode(self, charset: Charset = UTF8) -> bytes:
-        """The payload (ColumnDefinition41)."""
+        """Encode the column definition as a payload (ColumnDefinition41)."""
         text = self.type in _TEXTS
         flags = self.flags if text else self.flags | ColumnFlag.BINARY
         return (
@@ -112,7 +114,9 @@ class ResultSet:
         charset: Charset = UTF8,
         is_mariadb: bool = False,
     ) -> list[bytes]:
-        """The payloads of the packets, in order. `binary` is for prepared statements."""
+        """Encode the result set as the payloads of its packets. `binary` is for prepared
+        statements.
+        """
         payloads = [Writer().lenenc_int(len(self.columns)).finish()]
         payloads += (column.encode(charset) for column in self.columns)
         if not deprecate_eof:

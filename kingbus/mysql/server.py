@@ -85,7 +85,7 @@ class Phase(Enum):
 
 
 class Wait(Enum):
-    """Why there is no event."""
+    """The reason why `next_event` has no event: it needs more bytes, or waits for the caller."""
 
     NEED_DATA = auto()
     PAUSED = auto()
@@ -111,7 +111,7 @@ class TlsRequested:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoginRequest:
-    """The client's user name; answer with `set_account`."""
+    """The client has sent its user name. Answer with `set_account`."""
 
     user: str
     database: str
@@ -232,7 +232,7 @@ class ServerConnection:
         return self._reader.mid_payload
 
     def next_event(self) -> Event | Wait:
-        """The next event, NEED_DATA, or PAUSED while an answer is due.
+        """Return the next event, NEED_DATA, or PAUSED while the caller owes an answer.
 
         After a ProtocolError only `send_error` may follow.
         """
@@ -244,7 +244,7 @@ class ServerConnection:
             return PAUSED
         try:
             packet = self._reader.next_packet()
-            self._share.hold(self._reader.buffered)  # and the last answer is sent
+            self._share.hold(self._reader.buffered)  # also releases the last answer's memory
             if packet is None:
                 return NEED_DATA
             self._sequence = (packet.sequence + 1) & 0xFF
@@ -289,24 +289,26 @@ class ServerConnection:
         return decode_command(payload, capabilities=self.capabilities, charset=self.charset)
 
     def take_command(self) -> bytes:
-        """The payload of the last command of a user whose statements pass through."""
+        """Return and forget the last command's payload, for a user whose statements pass
+        through.
+        """
         command, self._last_command = self._last_command, b""
         return command
 
     # Login -------------------------------------------------------------------------------------
 
     def greeting(self) -> bytes:
-        """The first packet of the connection."""
+        """Return the greeting, the first packet of the connection."""
         self._expect(Phase.GREETING)
         self.phase = Phase.LOGIN
         self._reader.expected_sequence = 1
         return self._frame(self._greeting.encode())
 
     def tls_started(self, fingerprint: bytes = b"") -> None:
-        """TLS is established; all further bytes are received through it.
+        """Record that TLS is established, so that all further bytes are received through it.
 
-        With the certificate's SHA-256, MariaDB clients can verify the certificate by their
-        password.
+        `fingerprint` is the certificate's SHA-256, with which MariaDB clients can verify the
+        certificate by their password.
         """
         self._expect(Phase.TLS)
         self._tls = True
@@ -410,7 +412,7 @@ class ServerConnection:
         self._events.append(CheckPassword(password=password))
 
     def password_checked(self, *, matches: bool) -> None:
-        """The answer to a CheckPassword."""
+        """Continue the login with the result of a CheckPassword event."""
         self._expect(Phase.CHECK_PASSWORD)
         assert self._account is not None
         self._decide(accepted=matches and self._account.verifier is not None)
@@ -436,7 +438,7 @@ class ServerConnection:
         )
 
     def compression(self) -> Codec | None:
-        """The codec for both directions after the login; None without compression."""
+        """Return the codec for both directions after the login, or None without compression."""
         assert self._response is not None
         algorithm = algorithm_of(self.capabilities)
         if algorithm is None:
@@ -456,7 +458,9 @@ class ServerConnection:
         return data
 
     def _proof(self) -> str:
-        """The proof for the certificate, as MariaDB 11.4 and later send it; "" if impossible."""
+        """Return the certificate proof as MariaDB 11.4 and later send it, or "" if there can be
+        none.
+        """
         account = self._account
         if not self._fingerprint or self._plugin != MYSQL_NATIVE_PASSWORD:
             return ""
@@ -470,24 +474,28 @@ class ServerConnection:
     # Answers -----------------------------------------------------------------------------------
 
     def send_ok(self, *, affected_rows: int = 0, warnings: int = 0, info: str = "") -> bytes:
-        """OK to a command; `warnings` says how many rows SHOW WARNINGS would have."""
+        """Return the bytes of an OK answer. `warnings` says how many rows SHOW WARNINGS would
+        have.
+        """
         ok = encode_ok(
             affected_rows=affected_rows, status=self.status, warnings=warnings, info=info
         )
         return self._answer([ok])
 
     def send_eof(self) -> bytes:
-        """EOF to a command (COM_SET_OPTION)."""
+        """Return the bytes of an EOF answer, as for COM_SET_OPTION."""
         return self._answer([encode_eof(self.status)])
 
     def send_text(self, text: str) -> bytes:
-        """A packet of bare text (COM_STATISTICS)."""
+        """Return the bytes of an answer of bare text, as for COM_STATISTICS."""
         return self._answer([text.encode()])
 
     def send_result_set(
         self, result: ResultSet, *, binary: bool = False, charset: Charset = UTF8
     ) -> bytes:
-        """A result set, in the form that this client expects; `binary` for prepared statements."""
+        """Return the bytes of a result set in this client's form. `binary` is for prepared
+        statements.
+        """
         deprecate_eof = bool(self.capabilities & Capability.DEPRECATE_EOF)
         payloads = result.encode(
             deprecate_eof=deprecate_eof,
@@ -499,11 +507,11 @@ class ServerConnection:
         return self._answer(payloads)
 
     def send_payloads(self, payloads: Iterable[bytes]) -> bytes:
-        """An answer that another server has encoded."""
+        """Return the bytes of an answer whose payloads another server has encoded."""
         return self._answer(payloads)
 
     def send_prepared(self, statement_id: int) -> bytes:
-        """The id of a new prepared statement."""
+        """Return the bytes of the answer to COM_STMT_PREPARE, with the new statement's id."""
         return self._answer([encode_prepared(statement_id)])
 
     def send_nothing(self) -> bytes:
@@ -511,7 +519,10 @@ class ServerConnection:
         return self._answer([])
 
     def send_error(self, error: MySQLError) -> bytes:
-        """ERR. After a command the connection stays open; in any other phase it must be closed."""
+        """Return the bytes of an ERR packet.
+
+        After a command the connection stays open; in any other phase the caller must close it.
+        """
         assert self.phase is not Phase.CLOSED, "nothing may follow the end of a connection"
         before_greeting = self.phase is Phase.GREETING
         data = self._frame(encode_err(error, with_sqlstate=not before_greeting))
@@ -553,7 +564,7 @@ class ServerConnection:
         self._sequence = sequence & 0xFF
 
     def end_dump(self) -> bytes:
-        """EOF at the end of a non-blocking dump; close the connection after it."""
+        """Return the EOF packet that ends a non-blocking dump. Close the connection after it."""
         self._expect(Phase.DUMP)
         data = self._frame(encode_eof(self.status))
         self.phase = Phase.CLOSED

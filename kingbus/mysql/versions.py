@@ -14,7 +14,7 @@ _NUMBERS: Final = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9}))?")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Version:
-    """`numbers` has three items, or none if the text names no release."""
+    """A server's version. `numbers` has three items, or none if the text names no release."""
 
     numbers: tuple[int, ...]
     is_mariadb: bool
@@ -26,19 +26,19 @@ class Version:
 
     @property
     def series(self) -> tuple[int, ...]:
-        """The first two numbers."""
+        """The release series: the first two numbers of the version."""
         return self.numbers[:2]
 
     def is_mysql_from(self, *release: int) -> bool:
-        """Whether it is MySQL of this release or a later one; False if that is unknown."""
+        """Return whether the server is MySQL of this release or a later one; False if unknown."""
         return not self.is_mariadb and self.numbers >= release
 
     def is_mysql_before(self, *release: int) -> bool:
-        """Whether it is MySQL of an earlier release; False if that is unknown."""
+        """Return whether the server is MySQL of an earlier release; False if unknown."""
         return not self.is_mariadb and () < self.numbers < release
 
     def is_mariadb_or_before(self, *release: int) -> bool:
-        """Whether it is known to lack what MySQL introduced with this release."""
+        """Return whether the server is known to lack what MySQL introduced with this release."""
         return self.is_mariadb or self.is_mysql_before(*release)
 
 
@@ -53,5 +53,5 @@ def version_of(text: str) -> Version:
 
 
 def flavor_of(version: str) -> str:
-    """Tell `mysql` from `mariadb` by a server's version."""
+    """Return `mysql` or `mariadb`, according to a server's version string."""
     return version_of(version).flavor

@@ -19,11 +19,11 @@ class Reader:
 
     @property
     def remaining(self) -> int:
-        """Bytes not yet read."""
+        """The number of bytes that have not been read yet."""
         return len(self._data) - self._offset
 
     def take(self, count: int, field: str) -> bytes:
-        """Exactly `count` bytes."""
+        """Read exactly `count` bytes."""
         if count > self.remaining:
             raise MalformedPacketError(f"{field} needs {count} bytes, {self.remaining} are left")
         start = self._offset
@@ -31,15 +31,15 @@ class Reader:
         return self._data[start : self._offset]
 
     def rest(self) -> bytes:
-        """All remaining bytes; may be empty."""
+        """Read all remaining bytes, which may be none."""
         return self.take(self.remaining, "rest")
 
     def uint(self, width: int, field: str) -> int:
-        """A little-endian unsigned integer of `width` bytes."""
+        """Read a little-endian unsigned integer of `width` bytes."""
         return int.from_bytes(self.take(width, field), "little")
 
     def lenenc_int(self, field: str) -> int:
-        """A length-encoded integer."""
+        """Read a length-encoded integer."""
         first = self.uint(1, field)
         if first < 0xFB:
             return first
@@ -49,15 +49,15 @@ class Reader:
         return self.uint(widths[first], field)
 
     def lenenc_bytes(self, field: str) -> bytes:
-        """A string with its length before it, as a length-encoded integer."""
+        """Read a string that is preceded by its length as a length-encoded integer."""
         return self.take(self.lenenc_int(field), field)
 
     def short_bytes(self, field: str) -> bytes:
-        """A string with its length before it in one byte."""
+        """Read a string that is preceded by its length in one byte."""
         return self.take(self.uint(1, field), field)
 
     def nul_bytes(self, field: str) -> bytes:
-        """A string up to the next NUL, which is read too."""
+        """Read a string up to the next NUL, and skip the NUL."""
         end = self._data.find(b"\0", self._offset)
         if end < 0:
             raise MalformedPacketError(f"{field} has no closing NUL")
@@ -66,7 +66,7 @@ class Reader:
         return value
 
     def nul_bytes_or_rest(self) -> bytes:
-        """A string up to the next NUL, or up to the end if there is none."""
+        """Read a string up to the next NUL, or up to the end if there is none."""
         end = self._data.find(b"\0", self._offset)
         if end >= 0:
             return self.nul_bytes("string")
@@ -74,7 +74,7 @@ class Reader:
 
 
 def lenenc_int(value: int) -> bytes:
-    """The length-encoded form of an integer below 2**64."""
+    """Encode an integer below 2**64 as a length-encoded integer."""
     assert 0 <= value < 1 << 64, value
     if value < 0xFB:
         return bytes((value,))
@@ -94,40 +94,40 @@ class Writer:
         self._data = bytearray()
 
     def raw(self, value: bytes) -> Self:
-        """Bytes as they are."""
+        """Append bytes as they are."""
         self._data += value
         return self
 
     def uint(self, width: int, value: int) -> Self:
-        """A little-endian unsigned integer of `width` bytes."""
+        """Append a little-endian unsigned integer of `width` bytes."""
         self._data += value.to_bytes(width, "little")
         return self
 
     def lenenc_int(self, value: int) -> Self:
-        """A length-encoded integer."""
+        """Append a length-encoded integer."""
         self._data += lenenc_int(value)
         return self
 
     def lenenc_bytes(self, value: bytes) -> Self:
-        """A string with its length before it, as a length-encoded integer."""
+        """Append a string that is preceded by its length as a length-encoded integer."""
         self._data += lenenc_int(len(value))
         self._data += value
         return self
 
     def short_bytes(self, value: bytes) -> Self:
-        """A string with its length before it in one byte; at most 255 bytes."""
+        """Append a string of at most 255 bytes that is preceded by its length in one byte."""
         assert len(value) <= 0xFF, "too long for its length byte"
         self._data.append(len(value))
         self._data += value
         return self
 
     def nul_bytes(self, value: bytes) -> Self:
-        """A string and a NUL."""
+        """Append a string and a terminating NUL."""
         assert b"\0" not in value, "a NUL inside would end the string early"
         self._data += value
         self._data.append(0)
         return self
 
     def finish(self) -> bytes:
-        """The payload."""
+        """Return the payload that has been built."""
         return bytes(self._data)

@@ -44,9 +44,7 @@ class CompressedStream:
         self._sequence = 0
 
     def answer_follows(self) -> None:
-        """Number the next frames after the received ones, because the next data sent is an
-        answer.
-        """
+        """Continue the numbering of the received frames, because an answer is sent next."""
         self._sequence = self._reader.next_sequence
 
     @property
