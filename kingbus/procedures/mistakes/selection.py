@@ -38,9 +38,9 @@ outcome, and `NOT_LOGGED` is only a hint.
 _LOOK: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
 _HINTS: Final[Mapping[str, str]] = {
     Code.BEHIND: CATCH_UP,
-    Code.BEFORE_LOG: "if it all began later than that, give the time at which it began",
+    Code.BEFORE_LOG: "if the mistake began later than that, give the time at which it began",
     Code.NO_CONNECTION: "choose by time and table instead",
-    Code.CONNECTION_REUSED: "choose times on one side of that",
+    Code.CONNECTION_REUSED: "choose times in which only one connection had this ID",
 }
 
 
@@ -127,7 +127,7 @@ def _check_seconds(found: Sequence[Found], given: Mapping[str, str]) -> None:
             raise KingbusError(
                 f"the selection is not certain: the log has only the second of {doubtful['gtid']},"
                 f" {second}, so it may lie on either side of {given[name]}",
-                hint="a time in whole seconds takes all of that second; or name the GTIDs alone",
+                hint="use whole seconds to include all of that second, or name the GTIDs alone",
             )
 
 
@@ -213,7 +213,7 @@ class _Collected:
         if hit["xa"] not in {None, COMMITTED}:
             raise KingbusError(
                 f"{hit['gtid']} is an XA transaction that was {hit['xa']}, not committed",
-                hint="XA RECOVER lists those that XA ROLLBACK can still take back",
+                hint="XA RECOVER lists the transactions that XA ROLLBACK can still roll back",
             )
         is_unread = hit["rows"] is None and not hit["kind"]
         is_other = self._connection and hit["connection"] != self._connection

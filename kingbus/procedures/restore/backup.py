@@ -262,7 +262,7 @@ def _said_by_shell(text: str) -> BackupState | None:
         raise BackupError(
             "according to MySQL Shell there were writes during this dump, so it is not a "
             "consistent state of the source",
-            hint="take one with consistent: true",
+            hint="take a new dump with consistent: true",
         )
     place = str(metadata.get("binlogFile") or ""), str(metadata.get("binlogPosition") or 0)
     return _state(metadata["gtidExecuted"], *place)

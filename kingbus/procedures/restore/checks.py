@@ -43,7 +43,8 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
     """Check everything that does not depend on the log. Raises TargetError."""
     if status.group:
         raise TargetError(
-            f"the server is a member of {status.group}", hint="restore to one that is not"
+            f"the server is a member of {status.group}",
+            hint="restore the backup to a standalone server",
         )
     if status.readers:
         readers = ", ".join(status.readers[:3])
@@ -70,7 +71,7 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
     if status.filters:
         raise TargetError(
             f"the server has replication filters: {', '.join(status.filters)[:500]}",
-            hint="restart it without them",
+            hint="restart the server without these filters",
         )
     if status.passes_over:
         raise TargetError(
@@ -147,7 +148,7 @@ def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup:
     if status.server_id in _source_ids(plan):
         raise TargetError(
             f"the server has the server_id of a source, {status.server_id}, so it would ignore "
-            "transactions from there",
+            "that source's transactions",
             hint="SET GLOBAL server_id to another number, and change its configuration too",
         )
     own = own_writes(status)
@@ -223,7 +224,7 @@ def check_unwritten(status: TargetStatus) -> None:
         )
         raise TargetError(
             f"the server has written transactions of its own since the last run: {text_of(own)}",
-            hint="if they only fix what stopped it, on the server: "
+            hint="if these transactions only fix the error that stopped the run, on the server: "
             f"{'; '.join([dialect.stop, dialect.forget, *rest])}; and repeat the command",
         )
 

@@ -138,7 +138,7 @@ def cautions(
     if others := sorted(pattern_for(table.schema, table.name) for table in tied):
         wider = TablePatterns.of(only).widened(others) if only else others
         yield (
-            f"Foreign keys tie them to {some(others)}, which is not copied. What a cascade took "
-            "there stays lost, and rows may be left without their parents. To copy that too, "
-            f"repeat the command with {option(wider)}."
+            f"Foreign keys tie them to {some(others)}, which is not copied. Rows that a "
+            "cascade deleted there stay lost, and rows may be left without their parents. To copy "
+            f"that too, repeat the command with {option(wider)}."
         )

@@ -327,7 +327,7 @@ class Recovery:
         found = self._options.addresses or [Address.parse(text) for text in listeners]
         if not found:
             raise TargetError(
-                "no member listens for replicas", hint="kingbus server start on one of them"
+                "no member listens for replicas", hint="run kingbus server start on one of them"
             )
         return found
 
@@ -397,7 +397,7 @@ class Recovery:
         executed = self._target.executed()
         if lacking(executed, end) or lacking(end, executed):
             raise TargetError(
-                f"the server has {plain(str(executed), 500)}, which is not the end",
+                f"the server has {plain(str(executed), 500)}, which is not the end you chose",
                 hint="restore it again, and prevent writes to it meanwhile",
             )
         self._remove(self._users)

@@ -209,7 +209,7 @@ class Verification:
                 self.warnings += warnings.of_untraced(changes.get(STATEMENT, ()), indirect)
             self.warnings += warnings.of_prepared(self._target.prepared())
         except TargetError as error:
-            self.warnings.append(f"prepared XA transactions could not be looked for: {error}")
+            self.warnings.append(f"the check for prepared XA transactions failed: {error}")
 
     def _check_mistake(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
         """Look up the rows of the transactions that the server must not have applied."""

@@ -89,15 +89,15 @@ class Checks:
                 )
         if report.differing and report.planned and self._plan.is_disturbed:
             yield (
-                "rows are skipped, but those that triggers keep, such as sums, are put back whole "
-                "if they have not changed since"
+                "some rows are skipped, but rows that triggers maintain, such as sums, are "
+                "fully restored if they have not changed since"
             )
         if (
             self._plan.is_first
             and not report.planned
             and any(table.undone for table in report.tables)
         ):
-            yield "the log shows no undo, so other changes have made rows look as before"
+            yield "the log shows no undo, so other changes gave rows their former values"
 
     def _unseen(self) -> Iterator[str]:
         """Yield a warning for each check that the options or the user's privileges have
@@ -152,7 +152,7 @@ class Checks:
             )
         self._report.warnings.append(
             f"triggers add {rows_text(count)} to {table}, and the mistake's are removed there: "
-            "check what is summed from it"
+            "check any totals that are computed from this table"
         )
 
     def permit(self) -> None:

@@ -29,7 +29,9 @@ class Hazard:
 
 
 REWRITTEN: Final = Hazard(
-    "only the log shows that for some", VALUES_ONLY, "undoes those that look unchanged"
+    "for some of these rows, only the log shows the change",
+    VALUES_ONLY,
+    "undoes those that look unchanged",
 )
 
 

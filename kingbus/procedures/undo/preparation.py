@@ -262,7 +262,7 @@ class Preparation:
         with_rows = {gtid for use in mistake.uses.values() for gtid in use.gtids}
         if empty := [gtid for gtid in found if gtid not in with_rows]:
             text = f"there are no rows in {plain(', '.join(empty), 200)}"
-            hint = "those of an XA COMMIT have the GTID that `kingbus binlog find --table` shows"
+            hint = "for an XA transaction, use the GTID that `kingbus binlog find --table` shows"
             if not with_rows:
                 raise KingbusError(text, hint=hint)
             self._report.warnings.append(f"{text} ({hint})")

@@ -31,7 +31,7 @@ _HINTS: Final = {
     ),
     1045: "give the password by KINGBUS_TARGET_PASSWORD or --target-password-file",
 }
-_DENIED_HINT: Final = "grant that; an undo also reads the tables that foreign keys lead to"
+_DENIED_HINT: Final = "grant the privilege; an undo also reads the tables that foreign keys lead to"
 _LOGIN_SECONDS_MAX: Final = 30.0
 _ANSWER_SECONDS_MAX: Final = 6 * 3600
 _BRIEF_SECONDS_MAX: Final = 1

@@ -230,7 +230,7 @@ class ShadowTables:
                 if 2 * len(shared) >= len(columns):
                     raise RefusedError(
                         f"this user cannot see whether triggers copy {table} to {other}",
-                        hint=f"that takes GRANT TRIGGER ON {in_sql(table)}",
+                        hint=f"to let the user see them: GRANT TRIGGER ON {in_sql(table)}",
                     )
 
 

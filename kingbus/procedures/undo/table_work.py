@@ -25,8 +25,8 @@ _REASONS: Final = {
     Mark.GONE: "was deleted since, or has another key",
     Mark.TAKEN: "another row now has its key or one of its unique values",
     Mark.BETWEEN: "was changed by others between the transactions",
-    Mark.AMBIGUOUS: "cannot be told from equal rows",
-    Mark.REWRITTEN: "was changed since, and then again made what the mistake left",
+    Mark.AMBIGUOUS: "cannot be distinguished from equal rows",
+    Mark.REWRITTEN: "was changed since, and then changed back to what the mistake left",
     Mark.MOVED: "has another key now",
     Mark.ADOPTED: "the key of its former parent has passed between rows",
     Mark.NEEDED: "is referred to by rows that stay",
@@ -258,7 +258,7 @@ class TableWork:
             )
         if self.logged.rows.is_entangled and self.logged.added:
             raise RefusedError(
-                f"rows of {table} have taken each other's keys, and it has got columns since"
+                f"rows of {table} have taken each other's keys, and columns were added since"
             )
         if self.logged.rows.is_entangled and self._cascades():
             raise RefusedError(
@@ -371,7 +371,9 @@ class TableWork:
         if DELETE in self.planned:
             count = self._session.run(self.stage.delete_rows(DELETE))
             if count > self.planned[DELETE]:
-                raise RefusedError(f"more rows of {self.shape.table} would go than were added")
+                raise RefusedError(
+                    f"the undo would delete more rows of {self.shape.table} than were added"
+                )
         if UPDATE in self.planned:
             self._update()
         if INSERT in self.planned:

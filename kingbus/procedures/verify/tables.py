@@ -122,7 +122,11 @@ class TableComparison:
             return verdict
         if self._read_definitions() != [own, other]:
             raise ServerRefusedError("its definition keeps changing")
-        reason = "rows differ" if verdict.keys else "rows differ, and no unique key names them"
+        reason = (
+            "rows differ"
+            if verdict.keys
+            else "rows differ, and the table has no unique key to identify them"
+        )
         return Verdict(verdict.table, DIFFERENT, reason, verdict.rows, verdict.keys)
 
     def _read_definitions(self) -> list[Definition | None]:
@@ -159,7 +163,9 @@ class TableComparison:
             read = partial(self._pair.run, self._at_both(queries.totals(chunk)))
             totals, is_quiet = self._pair.first_sample(read)
             if any(is_unreadable for ((_, _, is_unreadable),) in totals):
-                raise _UndecidedError("a JSON document exceeds max_allowed_packet; raise that")
+                raise _UndecidedError(
+                    "a JSON document exceeds max_allowed_packet; raise that limit"
+                )
             seconds = max(self._pair.run_seconds, goal / 4)
             # With statement logging, a busy source needs a second matching sample; see `Evidence`.
             needs_second = not (is_quiet or self._pair.logs_rows)

@@ -101,7 +101,9 @@ class _Mapper:
                 self._fill(each)
             elif each.old and each.new and not self._matters(each):
                 name = self._now(each).name
-                found.unknown[name] = f"{self._name} was altered since: column {name} is in doubt"
+                found.unknown[name] = (
+                    f"{self._name} was altered since: the values of column {name} are uncertain"
+                )
         return found
 
     def _matters(self, column: Lineage) -> bool:
@@ -243,7 +245,7 @@ class _Mapper:
         for step, spec in column.specs:
             new = now if spec is column.specs[-1][1] else as_specified(spec, now)
             if spec.is_generated:
-                yield step, "was generated for a time"
+                yield step, "was temporarily a generated column"
             elif spec.is_numbered and (then.is_nullable or not column.old):
                 yield step, "was numbered by AUTO_INCREMENT"
             elif then.type == "char" != new.type and step.statement.sql_mode & _PADS_CHARS:
