@@ -15,9 +15,11 @@ import sys
 from contextlib import suppress
 
 _M_ARENA_MAX = -8
-"""Of mallopt(3)."""
+"""The parameter of mallopt(3) that limits the number of heaps (arenas)."""
 _OBJECTS_PER_COLLECTION = 100_000
-"""For the other commands, whose start is mostly imports, and counts during a failover."""
+"""The garbage collector's threshold for commands that run no node. It is high because their start
+is mostly imports, and their start time matters during a failover.
+"""
 
 
 def _end(_number: int, _frame: object) -> None:

@@ -8,10 +8,10 @@ class Backoff:
         self._first = first
         self._longest = longest
         self.delay = first
-        """What `next` will return."""
+        """The delay that `next` will return."""
 
     def next(self) -> float:
-        """The delay to use now; the following one is twice as long."""
+        """Return the delay to use now, and double the following delay up to the maximum."""
         delay = self.delay
         self.delay = min(2 * delay, self._longest)
         return delay

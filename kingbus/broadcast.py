@@ -1,4 +1,4 @@
-"""Waking every task that waits for something to change."""
+"""A notification that wakes every task that is waiting for something to change."""
 
 import trio
 
@@ -16,13 +16,14 @@ class Broadcast:
             event.set()
 
     async def wait(self) -> None:
-        """Until the next `notify`."""
+        """Wait until the next call of `notify`."""
         await self.next_change().wait()
 
     def next_change(self) -> trio.Event:
-        """The event that the next `notify` sets.
+        """Return the event that the next `notify` sets.
 
-        Take it before checking the condition if other tasks can run between the check and the wait.
+        Get the event before checking the condition, if other tasks can run between the check and
+        the wait.
         """
         if self._event is None:
             self._event = trio.Event()

@@ -1,7 +1,7 @@
-"""Small files and directories that survive a crash.
+"""Writes small files and directories so that they survive a crash.
 
-A file is replaced as a whole: after a crash at any moment, the old or the new one is there. Must
-not know what it contains.
+A file is replaced as a whole: after a crash at any moment, either the old or the new file is there.
+This module must not depend on what a file contains.
 """
 
 import os
@@ -28,9 +28,10 @@ def replace_file(path: Path, data: bytes, *, mode: int) -> None:
 
 
 def make_directory(path: Path, *, mode: int = 0o750) -> None:
-    """Create a directory if it is missing, and its parents. Raises OSError. Blocks.
+    """Create a directory and its parents durably, if they are missing. Raises OSError. Blocks.
 
-    A sync of what is in it does not make its own name durable: see fsync(2).
+    The parents are synced, because syncing a directory's content does not make its own name
+    durable; see fsync(2).
     """
     missing = [each for each in (path, *path.parents) if not each.exists()]
     path.mkdir(mode=mode, parents=True, exist_ok=True)
@@ -39,7 +40,10 @@ def make_directory(path: Path, *, mode: int = 0o750) -> None:
 
 
 def without_others(path: str, flags: int) -> int:
-    """An opener for `open`: a new file gets the mode of a server's binary logs."""
+    """Open a file so that a new file gets mode 0640, like a server's binary logs.
+
+    Pass this function to `open` as its `opener`.
+    """
     return os.open(path, flags, 0o640)
 
 

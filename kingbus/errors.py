@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 EXPLANATION_CHARACTERS_MAX = 8192
-"""Some messages quote a long GTID set or an answer from the source."""
+"""The length at which an error's message is cut, since some quote a long GTID set or reply."""
 
 
 REPLACE_MEMBER = (
@@ -21,7 +21,9 @@ REPLACE_MEMBER = (
 
 
 class KingbusError(Exception):
-    """The message says in one sentence what went wrong; `hint`, if any, what to do about it."""
+    """The base class of expected errors. The message says what went wrong, and `hint` what to
+    do.
+    """
 
     hint: str = ""
 
@@ -31,7 +33,7 @@ class KingbusError(Exception):
             self.hint = hint
 
     def explain(self) -> str:
-        """Message and hint on one line, with control characters escaped."""
+        """Return the message and the hint on one line, with control characters escaped."""
         from kingbus.texts import plain  # the Raft core can be used without the rest
 
         message = plain(str(self), EXPLANATION_CHARACTERS_MAX)
@@ -40,7 +42,7 @@ class KingbusError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """One problem in a configuration: where, what, and the value found there."""
+    """One problem in a configuration: the key, what is wrong, and the value that was found."""
 
     key: str
     message: str

@@ -30,8 +30,9 @@ LEVELS = {
 }
 _SECRET_WORDS = ("password", "passwd", "secret", "token", "private_key", "authorization")
 LINES_MAX = 1000
-"""Lines with the same text per minute. After a failure, this many replicas may reconnect at
-once."""
+"""The most lines with the same text that are logged per minute. After a failure, this many replicas
+may reconnect at once.
+"""
 _MINUTE = 60.0
 _KINDS_MAX = 1000
 _LINE_CHARACTERS_MAX = 8192  # a message that quotes a long GTID set must not flood the log
@@ -40,14 +41,14 @@ Logger = structlog.stdlib.BoundLogger
 
 
 def get_logger(layer: str) -> Logger:
-    """The logger of one layer; it may be used before `configure`, even during import."""
+    """Return the logger of one layer. It may be used before `configure`, even during import."""
     return cast("Logger", structlog.get_logger(f"kingbus.{layer}", layer=layer))
 
 
 def drop_secrets(
     _logger: object, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
-    """A structlog processor that hides every value named like a password, also in nested ones."""
+    """Hide every value whose name suggests a password, also in nested dicts, in a log event."""
     for key, found in list(event.items()):
         if _is_secret(key):
             event[key] = "***"
@@ -152,7 +153,7 @@ def configure(*, level: str = "info", directory: Path | None = None) -> None:
         old.close()
     root.addHandler(handler)
     root.setLevel(LEVELS[level])
-    # Many audit lines are nowhere else, so no level drops them.
+    # Many audit lines are recorded nowhere else, so they are logged at every level.
     logging.getLogger("kingbus.audit").setLevel(min(logging.INFO, LEVELS[level]))
     # At info these log every request or connection, and kingbus has its own lines for those.
     for noisy in ("httpx", "httpcore", "asyncio"):

@@ -2,7 +2,7 @@
 
 They live in a registry of their own, so that only metrics of kingbus and its process are exported,
 and a test can read one value with `value`. A name is `kingbus_<layer>_<what>_<unit>`; counters end
-in `_total`, as Prometheus recommends. Must not import any other layer.
+in `_total`, as Prometheus recommends. This module must not import any other layer.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ def _counter(name: str, text: str, labels: tuple[str, ...] = ()) -> Counter:
 
 
 class Tally(Counter):
-    """A counter of the data path: add to `total` on the event loop, which takes no call or lock."""
+    """A cheap counter for the data path. Code on the event loop adds to `total` without a lock."""
 
     total = 0
     _collected = 0
@@ -175,7 +175,7 @@ CHANNEL_RECEIVER_SEMI_SYNC_ACKS = _counter(
     ("channel",),
 )
 
-# raft: what node/ sees.
+# raft: the state of the Raft node.
 RAFT_TERM = _gauge("kingbus_raft_term", "Current term.")
 RAFT_IS_LEADER = _gauge("kingbus_raft_is_leader", "1 on the leader.")
 RAFT_HAS_LEADER = _gauge("kingbus_raft_has_leader", "1 while a leader is known.")
@@ -212,7 +212,7 @@ STORAGE_INDEX_BYTES = _gauge(
     "Bytes of the reserve used by the index, or set aside for it if that is more.",
 )
 
-# purger: what is kept, and for how much longer.
+# purger: the binlog files that are kept, and how soon they will be purged.
 BINLOG_FILES = _gauge("kingbus_binlog_files", "Binlog files held.")
 BINLOG_FIRST_FILE = _gauge(
     "kingbus_binlog_first_file", "1, labelled with the oldest file held.", ("file",)
@@ -276,7 +276,7 @@ UNNOTED_BYTES = _gauge(
     "kingbus_unnoted_bytes", "Bytes of binlog that have no notes yet, and are slower to read."
 )
 
-# dump: what replicas are sent.
+# dump: the data that is sent to replicas.
 DUMP_CLIENTS = _gauge("kingbus_dump_clients", "Binlog dumps running.")
 DUMP_BYTES = _tally("kingbus_dump_bytes_total", "Bytes sent by binlog dumps.")
 DUMP_FILE_BYTES = _counter(
@@ -311,7 +311,7 @@ SERVER_LOGINS_DELAYED = _counter(
     "Logins answered late, because their address failed repeatedly.",
 )
 
-# peers: what transport/ sees, per member name or id.
+# peers: the connections to other members, by member name or id.
 PEER_RTT_SECONDS = _gauge("kingbus_peer_rtt_seconds", "Round trip to a peer.", ("peer",))
 PEER_DROPPED = _counter(
     "kingbus_peer_dropped_total", "Messages dropped because the queue was full.", ("peer",)
@@ -345,7 +345,7 @@ ARCHIVE_READ_BYTES = _counter(
     "kingbus_archive_read_bytes_total", "Bytes of files read from the archive for dumps."
 )
 
-# certificates: what this node shows, and what it shows to sources.
+# certificates: the certificates that this node presents to clients, peers and sources.
 CERTIFICATE_EXPIRY = _gauge(
     "kingbus_certificate_expiry_timestamp_seconds",
     "When a certificate in use expires; `file` is empty for one that the cluster renews itself.",
@@ -367,8 +367,8 @@ class ReceiverMetrics:
     """The metrics of one channel's receiver; the default channel's have no label."""
 
     def __init__(self, channel: str = "") -> None:
-        # Created here, because a receiver that is ending must not restore what `forget_channel`
-        # removed.
+        # The series are created now, not on first use, so that a receiver that is ending cannot
+        # recreate the series that `forget_channel` removed.
         self._statuses = {
             each: CHANNEL_RECEIVER_STATUS.labels(channel, each)
             if channel
@@ -399,7 +399,7 @@ class ReceiverMetrics:
         self.semi_sync_acks = CHANNEL_RECEIVER_SEMI_SYNC_ACKS.labels(channel)
 
     def status(self, status: str) -> Gauge:
-        """1 while the receiver is in that state."""
+        """Return the gauge that is 1 while the receiver has this status."""
         return self._statuses[status]
 
 
@@ -454,24 +454,24 @@ def forget_channel(channel: str) -> None:
 
 
 def semi_sync_is_active(channel: str = "") -> bool:
-    """Whether this node acknowledges to the source of this channel."""
+    """Return whether this node sends semi-sync acknowledgements to this channel's source."""
     if not channel:
         return bool(value("kingbus_receiver_semi_sync_active"))
     return bool(value("kingbus_channel_receiver_semi_sync_active", channel=channel))
 
 
 def exposition() -> bytes:
-    """All metrics in Prometheus's text format, as `CONTENT_TYPE` says."""
+    """Render all metrics in Prometheus's text format, whose type is `CONTENT_TYPE`."""
     return generate_latest(REGISTRY)
 
 
 def value(name: str, **labels: str) -> float:
-    """The present value of one sample; 0.0 if there is none."""
+    """Return the current value of one sample, or 0.0 if there is none."""
     return REGISTRY.get_sample_value(name, labels) or 0.0
 
 
 def buckets(of: Histogram) -> dict[float, int]:
-    """How many observations were at most each bound."""
+    """Return a histogram's cumulative number of observations for each upper bound."""
     return {
         float(sample.labels["le"]): int(sample.value)
         for family in of.collect()
@@ -481,7 +481,7 @@ def buckets(of: Histogram) -> dict[float, int]:
 
 
 def names() -> list[str]:
-    """The exported names of kingbus's own metrics; counters with their `_total`."""
+    """Return the exported names of kingbus's own metrics. Counters end in `_total`."""
     return [
         family.name + ("_total" if family.type == "counter" else "")
         for family in REGISTRY.collect()

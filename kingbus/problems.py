@@ -1,47 +1,49 @@
-"""A problem as a value: whoever notices one raises it with a code of `health.table`.
+"""The `Problem` value, by which any component reports a fault with a code from `health.table`.
 
-This stands apart because every layer raises problems.
+This module is at the top level because every layer reports problems.
 """
 
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
 RESERVE_FULL: Final = "reserve full"
-"""The receiver's whole error while it waits for space."""
+"""The receiver's complete error text while it waits for space in the reserve."""
 NEXT_LOGIN_FAILS: Final = "the next connection to the source will fail"
-"""How the problem of a refused login begins while the receiver is still pulling."""
+"""The start of the problem text for a source that refuses new logins while the receiver still
+runs.
+"""
 LOGIN_REFUSALS: Final = frozenset({"source-password", "source-privilege", "source-error"})
-"""The codes of that problem. No other of a receiver's `problems` has one of them."""
+"""The problem codes of a refused login at the source. A receiver uses them for nothing else."""
 NO_TAKEOVER: Final = "takeover-unready"
-"""The code of a voter that lacks spare connections at a semi-sync source."""
+"""The problem code of a voter that lacks spare connections at a semi-sync source."""
 LOCKOUT: Final = "lockout-risk"
-"""The code of a semi-sync source at which the relay may not use the reserved connection."""
+"""The problem code of a semi-sync source at which the relay may not use the reserved connection."""
 CHANGE_STARTED: Final = "started; this node cannot record the result after it has left"
-"""Stored in an audit line in place of a refusal, when a node is asked to remove itself."""
+"""The outcome that an audit line records when a node is asked to remove itself."""
 CLOCK_SECONDS_MAX: Final = 5.0
-"""Tolerated difference of clocks. The source reports its own in whole seconds."""
+"""The tolerated difference between clocks. The source reports its time only in whole seconds."""
 OTHER: Final = "member-warns"
-"""The code of a member's warning that needs no alert of its own."""
+"""The problem code of a member's warning that needs no alert of its own."""
 
 Severity: TypeAlias = Literal["warning", "degraded", "down"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """Something that an operator should look at. The table says how bad it is and what to do."""
+    """A fault or warning for the operator. `health.table` has each code's severity and action."""
 
     code: str
     text: str
     subject: str = ""
-    """A server's address; empty for the member that raises it."""
+    """The address of the server concerned; empty if the problem is the reporting member's own."""
     action: str = ""
-    """A complete command or one short sentence, if the table cannot know it."""
+    """What to do, as a complete command or a short sentence, if `health.table` cannot know that."""
     advice: str = ""
-    """The same at length, with the alternatives."""
+    """A longer form of `action`, with the alternatives."""
     cause: str = ""
-    """The part of `text` that says why, where another module needs it."""
+    """The part of `text` that gives the reason, for modules that need it separately."""
     is_mild: bool = False
-    """It does no harm yet, so it is only a warning."""
+    """Whether the problem does no harm yet, and so counts only as a warning."""
 
     def __str__(self) -> str:
         return self.text

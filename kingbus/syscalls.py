@@ -17,7 +17,7 @@ class _Iovec(ctypes.Structure):
 
 
 def memory_file(name: str) -> int:
-    """The descriptor of a new file that is never on a disk. Raises OSError."""
+    """Create a file that exists only in memory, and return its descriptor. Raises OSError."""
     return _checked(_libc.memfd_create(name.encode(), _MFD_CLOEXEC))
 
 

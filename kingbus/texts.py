@@ -14,11 +14,13 @@ from pathlib import PurePath
 from typing import Final
 
 NAME_CHARACTERS_MAX = 255
-"""For names: MySQL's host names have up to this many characters, users 32, a UUID 36."""
+"""The default length limit, enough for names: MySQL's host names have up to 255 characters, users
+32, and a UUID 36.
+"""
 
 
 def plain(text: str, longest: int = NAME_CHARACTERS_MAX, *, keep: str = "") -> str:
-    """The text cut at `longest`, with unprintable characters escaped, except those in `keep`."""
+    """Cut `text` to `longest` characters, and escape unprintable characters not in `keep`."""
     is_longer = len(text) > longest
     text = text[:longest]
     if not text.isprintable():
@@ -32,37 +34,39 @@ def plain(text: str, longest: int = NAME_CHARACTERS_MAX, *, keep: str = "") -> s
 _ACTIVE: Final = re.compile(
     r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 )
-"""What ends a line, acts on a terminal, reorders text, or cannot be encoded. Tabs, and the spaces
-and joiners of other scripts, do none of that."""
+"""Matches characters that end a line, act on a terminal, reorder text, or cannot be encoded. Tabs,
+and the spaces and joiners of other scripts, do none of that.
+"""
 
 
 def counted(number: int, noun: str) -> str:
-    """A number with its noun in the singular or plural: `1 file`, `2 files`."""
+    """Format a number with its noun in the singular or plural: `1 file`, `2 files`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def and_more(number: int) -> str:
-    """The end of a list from which `number` items were left out; "" if none were."""
+    """Return " and N more" for a list from which `number` items were left out, or "" for none."""
     return f" and {number:,} more" if number > 0 else ""
 
 
 def one_line(text: str) -> str:
-    """The text, escaped so that it stays on its line and is shown in its order."""
+    """Escape the characters that would break `text` across lines or change its display order."""
     return text if text.isprintable() else _ACTIVE.sub(lambda found: ascii(found[0])[1:-1], text)
 
 
 def shell_word(value: object, *, keeps_backticks: bool = False) -> str:
-    """A value as one word of a command that is printed to be pasted into a POSIX shell.
+    """Quote a value as one word of a command that is printed to be pasted into a POSIX shell.
 
-    `keeps_backticks` leaves SQL names readable, in a command that no backtick ends.
+    `keeps_backticks` leaves SQL names readable. Use it only if the message does not end the command
+    with a backtick.
     """
     text = str(value)
     if isinstance(value, PurePath) and text.startswith("-"):
-        text = f"./{text}"  # or it is taken for an option
+        text = f"./{text}"  # or the path would be taken for an option
     if text.isprintable() and (keeps_backticks or "`" not in text):
         return shlex.quote(text)
-    # Output escapes unprintable characters, and messages end a command with a backtick, so the
-    # shell has to make both.
+    # Output escapes unprintable characters, and messages end a command with a backtick. So the
+    # shell has to produce both kinds of character with printf.
     start = text.rstrip("\n")
     octal = "".join(
         chr(byte) if bytes((byte,)).isalnum() else f"\\{byte:03o}" for byte in _bytes_of(start)
@@ -72,7 +76,7 @@ def shell_word(value: object, *, keeps_backticks: bool = False) -> str:
 
 
 def _bytes_of(text: str) -> bytes:
-    """The bytes of a name; Python keeps those of a file name that are not UTF-8 as surrogates."""
+    """Encode a name, restoring non-UTF-8 bytes of a file name, which Python keeps as surrogates."""
     try:
         return text.encode(errors="surrogateescape")
     except UnicodeEncodeError:
@@ -80,32 +84,32 @@ def _bytes_of(text: str) -> bytes:
 
 
 def seed_command(address: str = "HOST:PORT", user: str = "USER") -> str:
-    """The command that rebuilds a server, for advice."""
+    """Return the command that rebuilds a server, for use in advice."""
     return f"kingbus instance seed {shell_word(address)} --as {shell_word(user)} --erase"
 
 
 def add_command(address: str) -> str:
-    """The command that attaches a server, for advice."""
+    """Return the command that attaches a server to the relay, for use in advice."""
     return f"kingbus instance add {shell_word(address)} --as USER"
 
 
 def verify_command(address: str) -> str:
-    """The command that compares a server's rows with the source's, for advice."""
+    """Return the command that compares a server's rows with the source's, for use in advice."""
     return f"kingbus instance verify {shell_word(address)} --as USER"
 
 
 def reseeded_command(identity: str) -> str:
-    """The command with which an operator vouches for a suspect server, for advice."""
+    """Return the command by which an operator vouches for a suspect server, for use in advice."""
     return f"kingbus source reseeded {shell_word(identity)}"
 
 
 def shell_words(words: Iterable[object]) -> str:
-    """Several words of a command, each quoted by `shell_word`."""
+    """Join several words of a command, quoting each with `shell_word`."""
     return " ".join(map(shell_word, words))
 
 
 def shell_arguments(name: str, **options: object) -> str:
-    """A command's argument and its options; empty options are left out, True is a flag."""
+    """Format a command's argument and options. Empty options are left out, and True is a flag."""
     words = [
         f"--{option.replace('_', '-')}" + ("" if value is True else f" {shell_word(value)}")
         for option, value in options.items()
@@ -117,17 +121,17 @@ def shell_arguments(name: str, **options: object) -> str:
 
 
 def sql_string(text: str) -> str:
-    """A string literal."""
+    """Quote `text` as an SQL string literal."""
     return "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
 def sql_name(name: str) -> str:
-    """The name as an identifier of SQL."""
+    """Quote `name` as an SQL identifier."""
     return f"`{name.replace('`', '``')}`"
 
 
 def is_text(value: str) -> bool:
-    """Whether a value of the environment was UTF-8; Python keeps other bytes as lone surrogates."""
+    """Return whether an environment value was valid UTF-8, and so has no lone surrogates."""
     try:
         value.encode()
     except UnicodeEncodeError:
@@ -139,8 +143,9 @@ UUID: Final = r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
 
 
 def matching(pattern: str, words: str) -> Callable[[str], str]:
-    """A function that returns a text if all of it matches. Otherwise it raises ValueError, which
-    describes the valid form in `words`.
+    """Return a validator that passes a text only if all of it matches `pattern`.
+
+    Otherwise the validator raises ValueError, which describes the valid form with `words`.
     """
     compiled = re.compile(pattern)
 
@@ -156,19 +161,19 @@ _COMMAND: Final = re.compile(r"(?<=kingbus )(?:source|instance) [a-z-]++(?! --ch
 
 
 def for_channel(text: str, channel: str) -> str:
-    """The text, whose commands about a source are meant for this channel."""
+    """Add `--channel` to every `kingbus source` and `kingbus instance` command in `text`."""
     if not channel:
         return text
     return _COMMAND.sub(lambda command: f"{command[0]} --channel {channel}", text)
 
 
 def unmarked(advice: str) -> str:
-    """The advice without the backticks around its commands."""
+    """Remove the backticks around the commands in a piece of advice."""
     return advice.replace("`", "")
 
 
 def unreadable(error: Exception) -> str:
-    """Why stored or received JSON could not be read, from the exception."""
+    """Describe why stored or received JSON could not be read, given the exception."""
     if isinstance(error, json.JSONDecodeError) and not error.doc:
         return "it is empty"
     if isinstance(error, json.JSONDecodeError | UnicodeDecodeError | RecursionError):

@@ -13,9 +13,11 @@ _T = TypeVar("_T")
 _U = TypeVar("_U")
 
 SLOW_WRITES = 3
-"""After this many late writes in a row, the event loop does not wait until one is in time."""
+"""After this many slow writes in a row, the event loop stops waiting for writes, until a write is
+fast again.
+"""
 WAIT_SECONDS_MAX = 0.002
-"""The longest that a disk can hold the event loop."""
+"""The longest time for which the event loop blocks while it waits for a log write."""
 
 
 class Threads:
@@ -36,16 +38,17 @@ class Threads:
 
 
 class WriterThread:
-    """Implements `node.machine.Writer`: a bare thread, and two locks to hand over.
+    """A dedicated thread for the log writes of the steady path. Implements `node.machine.Writer`.
 
-    The event loop does not write itself, because it could not give up on a disk that stalls.
+    Two locks pass each write to the thread and back. The event loop does not write itself, because
+    it could not give up on a disk that stalls.
     """
 
     def __init__(self) -> None:
         self.seconds = 0.0
         self._job: tuple[Callable[..., None], object, object] | None = None
         self._error: Exception | None = None
-        self._slow_writes = 0  # in a row
+        self._slow_writes = 0  # consecutive slow writes
         self._begun, self._ended = threading.Lock(), threading.Lock()
         self._begun.acquire()
         self._ended.acquire()
@@ -98,6 +101,6 @@ class WriterThread:
             self.seconds = perf_counter() - began
             self._slow_writes = self._slow_writes + 1 if self.seconds > WAIT_SECONDS_MAX else 0
             self._is_writing = False
-            if self._listeners:  # before the release, after which it could be the next write's
+            if self._listeners:  # before the release, or it could be the next write's listener
                 self._tell()
             self._ended.release()

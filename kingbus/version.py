@@ -25,7 +25,7 @@ _SUFFIXES: Final = frozenset({".py", ".html", ".css", ".js"})
 
 
 def of_files(package: Path = _PACKAGE) -> str:
-    """The version that the package's files determine."""
+    """Return a version that contains a digest of the package's files."""
     digest = hashlib.sha256()
     for file in sorted(each for each in package.rglob("[!.]*") if each.suffix in _SUFFIXES):
         content = file.read_bytes()
@@ -35,10 +35,10 @@ def of_files(package: Path = _PACKAGE) -> str:
 
 @cache
 def of_program(package: Path = _PACKAGE) -> str:
-    """The version that pip has recorded beside the package, or else that of its files.
+    """Return the version that pip has recorded beside the package, or else `of_files`.
 
-    importlib.metadata would also find the record of another copy, or a stale one of an editable
-    installation.
+    importlib.metadata is not used, because it would also find the record of another copy, or a
+    stale record of an editable installation.
     """
     match list(package.parent.glob("kingbus-*.dist-info")):
         case [record]:

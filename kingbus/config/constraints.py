@@ -1,4 +1,4 @@
-"""Conditions between several keys of a configuration."""
+"""Checks the conditions that involve several keys of a configuration."""
 
 from collections.abc import Iterator
 
@@ -14,7 +14,7 @@ from kingbus.inputs.units import format_duration, format_size
 
 
 def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
-    """Problems between several keys, each with the top-level keys involved."""
+    """Yield each conflict between keys, together with the top-level keys that are involved."""
     if config.election_timeout < 5 * config.heartbeat_interval - 1e-9:
         yield (
             ("election-timeout", "heartbeat-interval"),
@@ -25,7 +25,7 @@ def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
                 got=format_duration(config.election_timeout),
             ),
         )
-    # The default shrinks to fit the reserve.
+    # The default segment size shrinks to fit the reserve, so only its minimum has to fit.
     segment = (
         config.segment_size if "segment_size" in config.model_fields_set else SEGMENT_BYTES_MIN
     )

@@ -2,7 +2,7 @@
 environment.
 
 Both `config check` and a start read them here; `kingbus.security.secrets` reads the cluster key.
-Must not know what any of them is for.
+This module must not depend on what any of them is for.
 """
 
 import os
@@ -51,7 +51,7 @@ class ChannelCredentials:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Credentials:
-    """The credentials of a node; None for those that neither a file nor the environment has."""
+    """The credentials of a node. A field is None if neither a file nor the environment sets it."""
 
     source_password: Secret | None = None
     server_password: Secret | None = None
@@ -62,22 +62,22 @@ class Credentials:
     archive_keys: ClusterSecret | None = None
     events_token: Secret | None = None
     server_pair: KeptFiles[Pair] | None = field(default=None, repr=False)
-    """The certificate for replicas."""
+    """The certificate and key that the listeners present to replicas."""
     server_clients: KeptFiles[Authorities] | None = field(default=None, repr=False)
     """The authorities that sign the certificates of replicas and tools."""
     admin_pair: KeptFiles[Pair] | None = field(default=None, repr=False)
-    """The certificate for clients of the admin API."""
+    """The certificate and key that the admin API presents to its clients."""
     admin_clients: KeptFiles[Authorities] | None = field(default=None, repr=False)
-    """The authorities that sign those clients' certificates, if clients need one."""
+    """The authorities that sign the certificates of admin API clients, if clients need one."""
     peer_pair: KeptFiles[Pair] | None = field(default=None, repr=False)
-    """The certificate for other members."""
+    """The certificate and key that this node presents to other members."""
     peer_authorities: KeptFiles[Authorities] | None = field(default=None, repr=False)
     """The authorities that sign the certificates of other members."""
     channels: Mapping[str, "ChannelCredentials"] = field(default_factory=dict)
     password_warnings: tuple[str, ...] = ()
 
     def warnings(self) -> Iterator[str]:
-        """Passwords and certificate files that are readable but that others may refuse."""
+        """Yield warnings about passwords and certificates that are readable but may be refused."""
         yield from self.password_warnings
         for files in (self.admin_clients, self.peer_authorities):
             if files is not None and not files.value.can_sign:
@@ -97,7 +97,10 @@ class Credentials:
 def read_credentials(
     config: Config, environment: Mapping[str, str]
 ) -> tuple[Credentials, list[Problem]]:
-    """The credentials found, and every problem. Only a source's password may be empty."""
+    """Read all credentials, and return them with every problem found.
+
+    Only a source's password may be empty.
+    """
     problems: list[Problem] = []
     warnings: list[str] = []
 
@@ -191,7 +194,7 @@ def read_credentials(
 
 
 def read_archive_keys(path: Path) -> ClusterSecret:
-    """The keys that encrypt an archive, in a file like the cluster key's. Raises SecretError."""
+    """Read an archive's encryption keys from a file like the cluster key's. Raises SecretError."""
     return ClusterSecret.load(path, "archive key")
 
 
@@ -206,7 +209,7 @@ def _archive_keys(config: Config, problems: list[Problem]) -> ClusterSecret | No
 
 
 def _oddity(secret: str) -> str:
-    """What is allowed in a password but was probably not meant as a part of it."""
+    """Describe anything in a password that is allowed but probably unintended, or return ""."""
     if not secret:
         return "is empty, so no password is used"
     if secret != secret.strip():
@@ -219,7 +222,7 @@ def _oddity(secret: str) -> str:
 
 
 def _listener_problems(key: str, password: Secret | None, origin: object) -> Iterator[Problem]:
-    """Why the listener would refuse to store this password."""
+    """Yield the reason why a listener would refuse to store this password, if there is one."""
     if password is None:
         return
     if not password:
@@ -232,9 +235,10 @@ def _listener_problems(key: str, password: Secret | None, origin: object) -> Ite
 
 
 def stored_key_problems(config: Config) -> Iterator[Problem]:
-    """Why the key that the node keeps in data-dir is unusable.
+    """Yield a problem if the cluster key in data-dir is unusable.
 
-    Without it the node has no certificate, so the other members would not even hand it the key.
+    Without the key the node has no certificate, so the other members would not even send it the key
+    again.
     """
     path = config.data_dir / KEY_FILE
     if config.cluster_key_file is not None or not os.path.lexists(path):
@@ -251,8 +255,9 @@ def stored_key_problems(config: Config) -> Iterator[Problem]:
 def _archive_key_problems(
     files: tuple[Path | None, Path | None], found: tuple[Secret | None, Secret | None]
 ) -> Iterator[Problem]:
-    """Both keys must be given, or none: then the node's role is used. Unreadable files are reported
-    elsewhere.
+    """Yield a problem unless the S3 access key and secret key are both given or both absent.
+
+    Without both keys, the machine's role is used. Unreadable files are reported elsewhere.
     """
     if found == (None, None) and files == (None, None):
         return
@@ -269,7 +274,7 @@ def _archive_key_problems(
 
 
 def secret_problems(config: Config, environment: Mapping[str, str]) -> list[Problem]:
-    """The problems with all secrets that a start would read, including the cluster key."""
+    """Return the problems with all secrets that a start would read, including the cluster key."""
     credentials, problems = read_credentials(config, environment)
     now = datetime.now(UTC)
     problems += stored_key_problems(config)
@@ -286,7 +291,7 @@ def secret_problems(config: Config, environment: Mapping[str, str]) -> list[Prob
 def _pair(
     key: str, tls: ServerTls | AdminTls | PeerTlsOptions, problems: list[Problem], *, host: str = ""
 ) -> KeptFiles[Pair] | None:
-    """The certificate files of a section, if it names any; they must be valid for `host`."""
+    """Load a section's certificate and key, if it names any. They must be valid for `host`."""
     if tls.cert is None or tls.key is None:
         return None
     cert, private = tls.cert, tls.key
@@ -308,7 +313,7 @@ def _pair(
 
 
 def _peer_host(config: Config) -> str:
-    """The host that other members dial; empty if only they know it."""
+    """Return the host that other members dial, or "" if peer-url is a wildcard."""
     address = config.peer_url.address
     return "" if address.is_wildcard else address.host
 
@@ -320,7 +325,7 @@ def _authorities(
     *,
     read: Callable[[Path], Authorities] = read_authorities_of_clients,
 ) -> KeptFiles[Authorities] | None:
-    """The authorities that sign the certificates of others, if a file is named."""
+    """Load the CA file at `path`, if one is configured, and add any error to `problems`."""
     if path is None:
         return None
     try:
@@ -335,8 +340,9 @@ def _certificate_problem(key: str, error: CertificateError) -> Problem:
 
 
 def _outdated(credentials: Credentials, now: datetime) -> Iterator[Problem]:
-    """Warnings for certificates that are not valid now. A node starts nevertheless, because it has
-    other work.
+    """Yield a problem for each certificate that is not valid now.
+
+    A node starts despite these problems, because it has other work.
     """
     kept: tuple[KeptFiles[Pair] | KeptFiles[Authorities] | None, ...] = (
         credentials.server_pair,
@@ -352,9 +358,7 @@ def _outdated(credentials: Credentials, now: datetime) -> Iterator[Problem]:
 
 
 def _source_tls_problems(config: Config, now: datetime) -> Iterator[Problem]:
-    """Problems with the certificate files for sources, which are otherwise read only at a
-    connection.
-    """
+    """Check the certificate files for sources, which are otherwise read only when connecting."""
     sections = [("source", config.source)] if config.source is not None else []
     sections += [
         (f"channels.{number}.source", channel.source)

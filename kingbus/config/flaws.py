@@ -32,17 +32,17 @@ _LINE_FLAWS = (
 
 
 def flaw_of(value: str) -> str:
-    """The flaw of a value that would otherwise be taken literally."""
+    """Return what is wrong with a value that would otherwise be taken literally, or ""."""
     return UNEXPANDED if has_variable(value) else _first(_VALUE_FLAWS, value)
 
 
 def flaw_of_key(key: str) -> str:
-    """The flaw of a key that looks right in an editor."""
+    """Return what is wrong with a key that looks right in an editor, or ""."""
     return _first(_KEY_FLAWS, key)
 
 
 def flaw_of_line(line: str) -> str:
-    """The likely cause of a syntax error in this line."""
+    """Return the likely cause of a YAML syntax error in this line, or ""."""
     return _first(_LINE_FLAWS, line)
 
 

@@ -18,7 +18,7 @@ from kingbus.config.yaml_file import parse_yaml
 from kingbus.errors import ConfigError, Problem
 from kingbus.inputs.text_files import TextFileError, read_text
 
-FILE_BYTES_MAX = 1 << 20  # a configuration is a page; anything larger is another file
+FILE_BYTES_MAX = 1 << 20  # a larger file cannot be a configuration
 
 # Valid values for required keys, so that the other keys can be checked when one is missing.
 _STAND_INS: Mapping[str, object] = {
@@ -29,7 +29,7 @@ _STAND_INS: Mapping[str, object] = {
 
 
 Check = Callable[[Config], Iterable[Problem]]
-"""Finds further problems in a configuration, such as `credentials.secret_problems`."""
+"""A function that finds further problems in a configuration, such as `secret_problems`."""
 
 
 def parse(data: Mapping[str, object], *, joins: bool = False, check: Check | None = None) -> Config:

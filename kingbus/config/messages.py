@@ -17,7 +17,7 @@ _SHOWN_CHARACTERS_MAX = 200
 
 
 def problems_of(error: ValidationError) -> Iterator[Problem]:
-    """One problem for each error."""
+    """Yield one problem for each error that pydantic has reported."""
     for detail in error.errors(include_url=False):
         path = [str(part) for part in detail["loc"]]
         key = ".".join(path)
@@ -32,14 +32,19 @@ def problems_of(error: ValidationError) -> Iterator[Problem]:
 
 
 def shown_key(key: str) -> str:
-    """A key without the value that a missing space or colon has made a part of it."""
+    """Return a key for a message, cutting off a value that a missing space or colon joined to
+    it.
+    """
     name = _KEY.match(key)
     assert name is not None
     return key if name[0] == key else f"{name[0]}..."
 
 
 def _unknown(section: list[str], name: str, *, has_value: bool) -> Problem:
-    """The value is never shown: a password may stand under any name."""
+    """Build the problem for an unknown key, with a suggestion if a similar key exists.
+
+    The value is never shown, because a password may stand under any name.
+    """
     prefix = "".join(f"{part}." for part in section if not part.isdigit())
     all_keys = list(keys())
     known = [key.removeprefix(prefix) for key in all_keys if key.startswith(prefix)]
@@ -61,7 +66,7 @@ def _unknown(section: list[str], name: str, *, has_value: bool) -> Problem:
 
 
 def _shown(key: str, value: object) -> object:
-    """The value as shown in a problem: scalars only, and no secrets."""
+    """Return the value to show in a problem, or None if it is no scalar or may be a secret."""
     if _SECRET_KEY.search(key) or not isinstance(value, (str, int, float)):
         return None
     if isinstance(value, str) and may_hold_password(value):

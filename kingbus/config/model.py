@@ -1,6 +1,6 @@
 """The keys of the configuration, with their defaults, units and limits.
 
-Must not know how they are used. Unknown keys are problems.
+Unknown keys are reported as problems. This module must not depend on how the keys are used.
 """
 
 from collections.abc import Iterator
@@ -58,10 +58,12 @@ from kingbus.state.configuration import CHANNELS_MAX
 from kingbus.texts import UUID, matching
 
 SEGMENT_BYTES_DEFAULT = 256 << 20
-SEGMENT_BYTES_MIN = 1 << 20  # below, every entry would need its own segment
-SEGMENT_BYTES_MAX = 4 << 30  # a purge frees whole segments
+SEGMENT_BYTES_MIN = 1 << 20  # in smaller segments, every entry would need its own
+SEGMENT_BYTES_MAX = 4 << 30  # limited because a purge frees only whole segments
 RESERVE_BYTES_MAX = 1 << 50
-"""Larger than any log. Catches a number of bytes, since a number without a unit is in GB."""
+"""The largest reserve, which exceeds any real log. It catches a value that was meant in bytes,
+since a number without a unit is in GB.
+"""
 FILES_MIN_MAX = 1_000_000
 ZSTD_LEVEL_DEFAULT = 1  # the fastest; higher levels save little with binary logs
 ZSTD_LEVEL_MAX = 19  # above, zstd needs a hundred megabytes of memory
@@ -73,14 +75,16 @@ class _Model(BaseModel):
         frozen=True,
         arbitrary_types_allowed=True,
         alias_generator=lambda field: field.replace("_", "-"),
-        defer_build=True,  # a section is only needed as part of the whole
+        defer_build=True,  # a section is only validated as part of a Config
     )
 
     @model_validator(mode="before")
     @classmethod
     def _without_empty(cls, data: object) -> object:
-        """A key without a value counts as not given, but a switch or a choice must be made: its
-        default may be the unprotected one.
+        """Drop keys without a value, so that their defaults apply.
+
+        Booleans, choices and optional paths are not dropped, because their default may be the
+        unprotected setting.
         """
         if not isinstance(data, dict):
             return data
@@ -95,7 +99,10 @@ class _Model(BaseModel):
     @field_validator("*", mode="before")
     @classmethod
     def _by_type(cls, value: object, info: ValidationInfo) -> object:
-        """Read booleans and choices, which a file has as text. Other types name their parser."""
+        """Parse booleans and choices, which the file has as text, and refuse values with flaws.
+
+        Fields of other types name their own parser.
+        """
         for each in value if isinstance(value, list) else [value]:
             if isinstance(each, str) and (flaw := flaw_of(each)):
                 raise ValueError(flaw)
@@ -117,10 +124,10 @@ class TlsOptions(_Model):
 
 
 class PeerTlsOptions(_Model):
-    """TLS between members, which issue their certificates themselves.
+    """The section `tls.peer`: TLS between members, which by default issue their own certificates.
 
-    The files (PEM) are a certificate for members that have such files too, and the authorities that
-    this member trusts besides the cluster's own.
+    `cert` and `key` (PEM) are a certificate that is shown to members that have such files too. `ca`
+    has the authorities that this member trusts besides the cluster's own.
     """
 
     mode: Literal["disabled", "preferred", "required"] = "preferred"
@@ -159,7 +166,7 @@ class AdminTls(_Model):
 
 
 class SourceSection(_Model):
-    """The source; used only at the first start of the cluster, and then stored."""
+    """The source's settings. They are stored in the log at the cluster's first start."""
 
     addr: Annotated[Address | None, BeforeValidator(read_source_address)] = None
     addrs: Annotated[tuple[Address, ...], BeforeValidator(read_addresses)] = ()
@@ -178,7 +185,7 @@ class SourceSection(_Model):
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """All candidates, the preferred one first."""
+        """All addresses at which the source may be found, the preferred address first."""
         return self.addrs or ((self.addr,) if self.addr is not None else ())
 
 
@@ -196,7 +203,7 @@ class ServerSection(_Model):
 
 
 class ChannelServerSection(_Model):
-    """A channel's listener for replicas on this node; used only until it is stored."""
+    """A named channel's listener on this node. The settings are used until the log has them."""
 
     addr: Annotated[Address, BeforeValidator(read_listener_address)]
     user: Text
@@ -213,7 +220,7 @@ class ChannelSection(_Model):
 
 
 class RetainSection(_Model):
-    """What is kept while the reserve has room; the leader's setting applies."""
+    """How long binlog files are kept while the reserve has space. The leader's setting applies."""
 
     keep_for: Annotated[float | None, BeforeValidator(read_optional_duration)] = Field(
         default=None, alias="for"
@@ -250,7 +257,7 @@ class AtRestSection(_Model):
 
     @property
     def zstd_level(self) -> int:
-        """0 if not compressed."""
+        """The zstd level at which the log is compressed, or 0 if it is not compressed."""
         return (self.level or ZSTD_LEVEL_DEFAULT) if self.compress == "zstd" else 0
 
 
@@ -262,7 +269,7 @@ class ArchiveEncryption(_Model):
 
 
 class ArchiveSection(_Model):
-    """Where closed files are copied, and read from after this cluster has purged them."""
+    """The archive, to which closed binlog files are copied, and which serves them after a purge."""
 
     to: Annotated[str, BeforeValidator(read_archive_target)]
     endpoint: Annotated[str, BeforeValidator(read_endpoint)] = ""
@@ -279,7 +286,9 @@ class ArchiveSection(_Model):
     @model_validator(mode="before")
     @classmethod
     def _with_empty_encrypt(cls, data: object) -> object:
-        """`encrypt:` alone lacks its key file; it must not mean clear text."""
+        """Treat an empty `encrypt:` as a section that lacks its key file, not as "no
+        encryption".
+        """
         if isinstance(data, dict) and data.get("encrypt", {}) is None:
             return data | {"encrypt": {}}
         return data
@@ -360,31 +369,36 @@ class Config(_Model):
         return self.tls.admin or AdminTls()
 
     def tls_of(self, source: SourceSection | None) -> TlsOptions:
-        """TLS options for a source: those of its own section, or the common ones."""
+        """Return a source's TLS options: from its own section, or else from `tls.source`."""
         own = source.tls if source is not None else None
         return own or self.tls.source or TlsOptions()
 
     @property
     def admin_listen(self) -> Address:
-        """Where the admin API listens: only on loopback if it requires no login."""
+        """The address where the admin API listens. Without authentication, that is only
+        loopback.
+        """
         address = self.admin_url.address
         if address.is_loopback or not self.auth.is_open or self.auth.insecure:
             return address
         return Address(host="127.0.0.1", port=address.port)
 
     def retired(self) -> Iterator[str]:
-        """Settings that are accepted and do nothing. Unlike warnings, they are not in a status."""
+        """Yield a message for each obsolete setting. Unlike warnings, these are not in the
+        status.
+        """
         if self.server is not None and self.server.workers:
             yield "server.workers: has no effect, the node serves all replicas itself; remove it"
 
     def warnings(self) -> Iterator[str]:
-        """The texts of `problems`."""
+        """Return the texts of `problems`."""
         return (each.text for each in self.problems())
 
     def problems(self, *, is_protected: bool = False) -> Iterator[Problem]:
-        """Settings that are valid but probably not intended.
+        """Yield a problem for each setting that is valid but probably not intended.
 
-        If the cluster `is_protected`, it requires credentials whatever this node has configured.
+        `is_protected` says that the cluster requires credentials, whatever this node has
+        configured.
         """
         protect = "set auth.token-file or auth.accounts"
         restart = "then restart the members one at a time"
@@ -418,7 +432,7 @@ class Config(_Model):
 
 
 def keys(model: type[BaseModel] = Config, prefix: str = "") -> Iterator[str]:
-    """Every key with its section, such as `source.user`; for checks of the documentation."""
+    """Yield every key with its section, such as `source.user`, to check the documentation."""
     for name, field in model.model_fields.items():
         key = prefix + (field.alias or name)
         yield key

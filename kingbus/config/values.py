@@ -45,7 +45,7 @@ Members = tuple[tuple[str, tuple[str, ...]], ...]
 
 
 def read_text(value: object) -> str:
-    """A scalar as text."""
+    """Convert a scalar value to text, refusing booleans, lists and sections."""
     if isinstance(value, bool) or value is None or not isinstance(value, (str, int, float)):
         raise ValueError("must be a single value")
     return str(value)
@@ -81,7 +81,7 @@ def read_optional_duration(value: object) -> float | None:
 
 
 def read_duration_or_off(value: object) -> float | None:
-    """A duration of at least a second; None for `off` and for 0."""
+    """Read a duration of at least a second, or return None for `off` and for 0."""
     seconds = 0 if is_off(value) else parse_duration(value)
     if 0 < seconds < 1:
         raise ValueError("must be at least 1s, or off")
@@ -89,7 +89,7 @@ def read_duration_or_off(value: object) -> float | None:
 
 
 def read_batch_interval(value: object) -> float:
-    """0 for `off`. Any other number needs a unit."""
+    """Read `batch-interval` in seconds. `off` gives 0, and any other number needs a unit."""
     if is_off(value) or not parse_duration(value):
         return 0.0
     seconds = read_duration_with_unit(value)
@@ -134,7 +134,7 @@ def read_source_address(value: object, *, any_host: bool = False) -> Address:
 
 
 def read_advertised(value: object) -> Address | None:
-    """`HOST:PORT`, or `HOST` for the listener's port, which is 0 here."""
+    """Read an advertised `HOST:PORT`. `HOST` alone gets port 0, which means the listener's port."""
     if value is None or value == "":
         return None
     text = read_text(value).strip()
@@ -159,7 +159,7 @@ def read_url(value: object) -> Url:
 
 
 def read_hosts(value: object) -> tuple[str, ...]:
-    """A list of host names and addresses, or one text with commas between them."""
+    """Read host names and addresses from a list, or from one text with commas between them."""
     hosts = tuple(parse_list(value))
     for host in hosts:
         if not re.fullmatch(_HOST, host) or not is_possible(host):
@@ -168,7 +168,7 @@ def read_hosts(value: object) -> tuple[str, ...]:
 
 
 def read_peer_url(value: object, info: ValidationInfo) -> Url:
-    """A node that joins may give a wildcard: the member that adds it sees its address."""
+    """Read `peer-url`. A joining node may give a wildcard, since the cluster sees its address."""
     if isinstance(value, Url):
         return value
     return _possible(Url.parse(read_text(value), wildcard=bool((info.context or {}).get("joins"))))
@@ -208,14 +208,15 @@ def read_optional_path(value: object) -> Path | None:
 
 
 def read_addresses(value: object) -> tuple[Address, ...]:
-    """A list, or one text with commas between the addresses."""
+    """Read source addresses from a list, or from one text with commas between them."""
     found = parse_list(value)
-    # A file with a mistyped spare candidate may be in use, so that is only a warning.
+    # A configuration with a mistyped spare address may already be in use, so a bad host after the
+    # first is only a warning.
     return tuple(read_source_address(each, any_host=at > 0) for at, each in enumerate(found))
 
 
 def read_initial_cluster(value: object) -> Members:
-    """The (name, URLs) of `name=url,name=url`, a list of such parts, or a section `name: url`."""
+    """Read pairs of name and URLs from `name=url,name=url`, a list, or a section `name: url`."""
     if value in ("", []):
         return ()
     parts = [each for part in _member_parts(value) for each in parse_list(part)]
@@ -250,7 +251,7 @@ def read_log_level(value: object) -> str:
 
 
 def read_start(value: object) -> str:
-    """`earliest` or `now` in any case; a GTID set or a file's name as it is."""
+    """Read `start-from`: `earliest` or `now` in any case, or a GTID set or file name unchanged."""
     text = read_text(value)
     return text.lower() if text.lower() in {"earliest", "now"} else text
 
@@ -263,7 +264,7 @@ Duration = Annotated[float, BeforeValidator(read_duration)]
 
 
 def read_archive_target(value: object) -> str:
-    """A directory, also as `file:///PATH`, or `s3://BUCKET/PREFIX`."""
+    """Read an archive's location: a directory, `file:///PATH`, or `s3://BUCKET/PREFIX`."""
     text = read_text(value)
     if text.lower().startswith("file:///"):
         text = unquote(text[len("file://") :])

@@ -14,7 +14,7 @@ from kingbus.config.messages import shown_key
 from kingbus.errors import ConfigError, Problem
 from kingbus.inputs.values import UNEXPANDED
 
-_NODES_MAX = 20_000  # a few aliases can stand for billions
+_NODES_MAX = 20_000  # a few nested YAML aliases can expand to billions of nodes
 _DEPTH_MAX = 20
 _NULLS = frozenset({"", "~", "null", "Null", "NULL"})
 _TAGS = frozenset(
@@ -23,7 +23,7 @@ _TAGS = frozenset(
 
 
 def parse_yaml(text: str) -> object:
-    """The document; None if it is empty. Raises ConfigError."""
+    """Parse a YAML document, and return None if it is empty. Raises ConfigError."""
     try:
         root = yaml.compose(text, Loader=yaml.BaseLoader)
     except yaml.MarkedYAMLError as error:
@@ -38,7 +38,10 @@ def parse_yaml(text: str) -> object:
 
 
 def _syntax_problem(text: str, marks: list[int]) -> Problem:
-    """The parser often notices a mistake only in the next line that is not a comment."""
+    """Build the problem for a YAML syntax error, naming the line that probably caused it.
+
+    The parser often notices a mistake only in the next line that is not a comment.
+    """
     lines = [re.sub(r"(^| )#.*", "", line) for line in text.split("\n")]
     before = [at for at, line in enumerate(lines[: marks[0]]) if line.strip()][-1:]
     for at in (*marks, *before):
@@ -54,7 +57,7 @@ def _refusal(line: int, message: str) -> ConfigError:
 
 
 class _Document:
-    """Converts nodes, and counts them."""
+    """Converts YAML nodes to Python values, and limits their number and depth."""
 
     def __init__(self) -> None:
         self._nodes = 0

@@ -204,7 +204,8 @@ class ClusterAuthentication:
     def _is_undecided(self) -> bool:
         """Whether this member cannot tell yet if authentication is required.
 
-        That includes a new cluster, until the log has what another member is about to announce.
+        In a new cluster, that is also the case while a peer that requires credentials has not
+        announced so in the log.
         """
         if not self._is_known:
             return True

@@ -1,8 +1,9 @@
 """The channels of a node, and what the failure of one means.
 
-Owns the lifetime of channels: the default one always exists, the others as long as they are in the
-log. A failure in a named channel restarts the tasks of that channel only; one in the default
-channel ends the process. Must not know what a channel consists of.
+This module manages the lifetime of channels: the default channel always exists, and the others
+exist as long as they are in the log. A failure in a named channel restarts the tasks of that
+channel only; a failure in the default channel ends the process. This module must not depend on what
+a channel consists of.
 
     channels.run
      |- channel.run               one for each channel

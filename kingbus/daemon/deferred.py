@@ -12,7 +12,7 @@ class Deferred(Generic[_T]):
         self._value: _T | None = None
 
     def bind(self, value: _T) -> None:
-        """Supply the object."""
+        """Set the object that calls will return. This may be done only once."""
         assert self._value is None, "already bound"
         self._value = value
 

@@ -55,7 +55,7 @@ class Measures:
         self._free_bytes: int | None = None
 
     async def run(self) -> None:
-        """Measure regularly until cancelled."""
+        """Sample write latency, open files and free space every POLL_SECONDS, until cancelled."""
         while True:
             self._writes.append(metrics.buckets(metrics.STORAGE_FSYNC_SECONDS))
             self._open_files, self._free_bytes = await self._runner(_measure, self._directory)

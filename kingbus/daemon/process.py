@@ -88,7 +88,7 @@ async def _run(options: Options, stop: Stop) -> None:
 
 
 def _raise_limit() -> None:
-    """Raise the limit of open files; each port takes its share when it opens."""
+    """Raise the limit of open files, and log if it still restricts the number of replicas."""
     limit = raise_limit()
     replicas = PortLimits.within(limit).replicas.total
     if replicas < REPLICAS_MAX:

@@ -29,7 +29,7 @@ _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 0.5
 COPIES_MAX: Final = 4
-"""A member that has not caught up after so many installed copies replays the rest."""
+"""A member that has not caught up after installing this many copies replays the log instead."""
 FAILURES_MAX: Final = 4
 """After this many failed reopenings for a copy, a member replays the log instead of copying."""
 DAMAGES_MAX: Final = 3
@@ -39,12 +39,12 @@ DAMAGES_SECONDS: Final = 600.0
 
 @dataclass(slots=True)
 class CopyCount:
-    """Counts the reopenings for copies since the member last caught up, and limits them. Pure."""
+    """Counts and limits how often the node was reopened for a copy since it last caught up."""
 
     installed: int = 0
     failures: int = 0
     is_trimmed: bool = False
-    """Whether the index was dropped to make room for a copy that has not been installed yet."""
+    """Whether the index was dropped to free space for a copy that has not been installed yet."""
 
     @property
     def is_exhausted(self) -> bool:

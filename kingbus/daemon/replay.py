@@ -18,7 +18,9 @@ from kingbus.storage.log import LogStore
 
 POLL_SECONDS: Final = 0.5
 SPARE_SEGMENTS: Final = 3
-"""No append waits while this many segments fit: a new one, its packed copy, and index growth."""
+"""Appends are not delayed while the reserve has space for this many segments: a new segment, its
+packed copy, and the growth of the index.
+"""
 
 
 class Replay:

@@ -75,13 +75,13 @@ class ReplicaMemory:
         return [_older(each, passed) for each in needs]
 
     async def run(self, table: Callable[[], Sequence[Need]]) -> None:
-        """Write the table whenever it has changed, until cancelled."""
+        """Write the table of replicas to its file whenever it has changed, until cancelled."""
         while True:
             await trio.sleep(REPLICAS_SECONDS * (1 + len(self._written) // REPLICAS_PER_PAUSE))
             await self.keep(table())
 
     async def keep(self, needs: Sequence[Need]) -> None:
-        """Write the table if it has changed. A failure is only logged."""
+        """Write the table of replicas to its file if it has changed. A failure is only logged."""
         now = self._clock()
         content = [
             (replace(each, seen_seconds_ago=0), (now - each.seen_seconds_ago) // PRECISION_SECONDS)

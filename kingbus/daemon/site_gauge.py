@@ -39,7 +39,7 @@ def answers_of(
             return answers
         sites = {site["channel"]: site for site in sites_of(report, findings, now)}
     except (LookupError, TypeError, ValueError):
-        # The report contains other members' replies, which must not end this node.
+        # The report contains other members' replies. A malformed reply must not end this node.
         return answers
     configured = sources_of(report)
     for channel, question in answers:

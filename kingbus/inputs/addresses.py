@@ -1,7 +1,7 @@
 """Addresses: `HOST:PORT` to listen on, and `http://HOST:PORT` or `https://…` to reach a member.
 
-Owns parsing and formatting; nothing here resolves names or connects. IPv6 addresses are in
-brackets, as in RFC 3986.
+This module parses and formats addresses; nothing here resolves names or connects. IPv6 addresses
+are in brackets, as in RFC 3986.
 """
 
 import ipaddress
@@ -14,8 +14,9 @@ from urllib.parse import urlsplit
 from kingbus.inputs.values import UNEXPANDED, has_variable
 
 IMPOSSIBLE_HOST: Final = "no host can have this name"
-"""The reason where connecting or listening raises UnicodeError instead of OSError: `socket` encodes
-a name before it is looked up, and refuses `a..b`."""
+"""The message for a UnicodeError when connecting or listening. `socket` raises that error, not
+OSError, if it cannot encode a name such as `a..b` for the lookup.
+"""
 
 SOURCE_PORT: Final = 3306
 LISTENER_PORT: Final = 3390
@@ -28,7 +29,10 @@ _ZERO_IPV4 = re.compile(r"(0x0*|0+)(\.(0x0*|0+)){0,3}", re.IGNORECASE)
 
 
 def is_possible(host: str) -> bool:
-    """Whether a resolver can be asked for a host. Not part of parsing: a log may hold any."""
+    """Return whether `host` is a name that a resolver can be asked for.
+
+    This check is not part of parsing, because the log may already hold an impossible name.
+    """
     try:
         encoded = host.encode("idna")
     except UnicodeError:
@@ -37,7 +41,7 @@ def is_possible(host: str) -> bool:
 
 
 def check_host(host: str) -> None:
-    """For a host that somebody enters. Raises ValueError if none can have this name."""
+    """Check a host name that a user has entered. Raises ValueError if no host can have it."""
     if has_variable(host) or re.search(r"\$|^%.*%$", host):
         raise ValueError(UNEXPANDED)
     if not is_possible(host) or re.search(r"""[<>"',;=?#\\]""", host):
@@ -45,9 +49,9 @@ def check_host(host: str) -> None:
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether a host, without brackets, means all addresses of this machine, in any spelling.
+    """Return whether a host (without brackets) means all local addresses, in any spelling.
 
-    A client that dials it reaches its own machine.
+    A client that dials such an address reaches its own machine.
     """
     host = unicodedata.normalize("NFKC", host)  # as resolvers do with full-width digits
     if host == "*" or _ZERO_IPV4.fullmatch(host.rstrip(".")):
@@ -83,9 +87,9 @@ class Address:
 
     @classmethod
     def entered(cls, text: str, *, port: int, listens: bool = False) -> Self:
-        """Parse what somebody has typed, where `HOST` alone has this `port`.
+        """Parse an address that a user has typed. `HOST` alone gets the default `port`.
 
-        If it `listens`, `:PORT` means all addresses. Raises ValueError with the reason.
+        With `listens`, `:PORT` means all addresses. Raises ValueError with the reason.
         """
         text = text.strip()
         if has_variable(text):
@@ -156,7 +160,7 @@ class Url:
 
     @property
     def is_secure(self) -> bool:
-        """Whether it is reached over TLS."""
+        """Whether the URL is https."""
         return self.scheme == "https"
 
     def __str__(self) -> str:

@@ -21,8 +21,8 @@ class NamePattern:
     def matches(self, name: str) -> bool:
         """Return whether the pattern matches the whole name.
 
-        The leftmost place of each piece leaves the most room for the later pieces. So no choice is
-        ever taken back, and one pass over the name is enough.
+        Matching each piece at its leftmost position leaves the most text for the later pieces. So
+        no backtracking is needed, and one pass over the name is enough.
         """
         pieces = self.pieces
         if len(pieces) == 1:

@@ -39,7 +39,7 @@ _INTERNALS = re.compile(r"\[(Errno -?\d+|SSL(: \w+)?)\] | \(_ssl\.c:\d+\)")
 
 
 def invalid_value(detail: Mapping[str, Any]) -> str:
-    """One of pydantic's errors in the form that follows the value's name: `must be at least 1`."""
+    """Word a pydantic error so that it can follow the value's name: `must be at least 1`."""
     kind, context = str(detail["type"]), detail.get("ctx", {})
     if context.get("min_length") == 1:
         return "must not be empty"
@@ -49,7 +49,7 @@ def invalid_value(detail: Mapping[str, Any]) -> str:
 
 
 def connection_failure(error: BaseException) -> str:
-    """Why a connection failed, from the system's error that a library has wrapped."""
+    """Describe why a connection failed, from the system error that a library has wrapped."""
     causes = list(_causes(error))
     for cause in causes:
         if isinstance(cause, ssl.SSLCertVerificationError):
@@ -67,7 +67,7 @@ def connection_failure(error: BaseException) -> str:
 
 
 def driver_message(error: Exception) -> str:
-    """The text of one of PyMySQL's errors: a server's own, or the reason of a lost connection."""
+    """Return the text of a PyMySQL error: the server's message, or why the connection was lost."""
     return _INTERNALS.sub("", str(error.args[1]) if len(error.args) > 1 else str(error))
 
 

@@ -29,7 +29,7 @@ _CUT_SUFFIX: Final = re.compile(r"_(?:ne?|ol?)?\Z")
 _TIMESTAMP: Final = re.compile(r"_20\d{12}\Z")
 
 _Key = tuple[str, str | None]
-"""A database and a table; None stands for all of its tables."""
+"""A database name and a table name. A table name of None stands for all tables of the database."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class Pattern:
 
 
 class _Index:
-    """Finds the patterns that match a table. Only those with wildcards are tried one by one."""
+    """Finds the patterns that match a table. Only patterns with wildcards are tried one by one."""
 
     def __init__(self, patterns: Iterable[Pattern]) -> None:
         self.patterns = tuple({(each.db, each.table): each for each in patterns}.values())
@@ -90,10 +90,11 @@ class _Index:
         ]
 
     def including(self, db: str, table: str) -> list[Pattern]:
-        """Return the patterns that match the table itself, for a filter.
+        """Return the patterns that include the table by its own name, for a filter.
 
-        `*_new` is not meant for the working copies of all tables, whose rows it would give away.
-        So only a pattern that spells out the leading underscore matches a copy by its own name.
+        `*_new` is not meant to match the working copies of all tables, whose rows it would expose.
+        So a working copy matches by its own name only if the pattern spells out the leading
+        underscore.
         """
         found = self.matching(db, table)
         if found and (is_working_copy(table) or _BOOKKEEPING.fullmatch(table)):
@@ -101,7 +102,9 @@ class _Index:
         return found
 
     def excluding(self, db: str, table: str) -> list[Pattern]:
-        """Return the patterns that match the table, or a table that it may help alter."""
+        """Return the patterns that match the table, or the table of which it may be a working
+        copy.
+        """
         if not self.patterns:
             return []
         found = self.matching(db, table) + self.matching_original(db, table)
@@ -116,9 +119,9 @@ class _Index:
 
 @dataclass(frozen=True, slots=True)
 class TablePatterns:
-    """A set of tables and whole databases. Make one with `parse` or `of`.
+    """A list of table patterns, with inclusions and exclusions. Create it with `parse` or `of`.
 
-    Both raise ValueError with a reason that follows the value's name.
+    Both methods raise ValueError with a reason that is worded to follow the value's name.
     """
 
     texts: tuple[str, ...]
@@ -126,7 +129,9 @@ class TablePatterns:
     _included: _Index = field(compare=False, repr=False)
     _excluded: _Index = field(compare=False, repr=False)
     _unquoted_included: _Index = field(compare=False, repr=False)
-    """In lower case: the patterns whose case may be a slip. Backticks say that it is meant."""
+    """The inclusions without backticks, in lower case, to detect names typed in the wrong case.
+    Backticks say that the case is intended.
+    """
     _unquoted_excluded: _Index = field(compare=False, repr=False)
     _verdicts: dict[tuple[str, str], tuple[bool, str]] = field(
         default_factory=dict, compare=False, repr=False
@@ -135,14 +140,17 @@ class TablePatterns:
 
     @classmethod
     def parse(cls, text: str, ignore_case: bool = False) -> Self:
-        """From patterns that are separated by commas."""
+        """Parse a list of patterns that are separated by commas."""
         if text.startswith(","):
             raise ValueError(_flaw(""))
         return cls.of(_ITEM.findall(text) if text.strip() else (), ignore_case)
 
     @classmethod
     def of(cls, texts: Iterable[str], ignore_case: bool = False) -> Self:
-        """From single patterns. `ignore_case` is for a source with `lower_case_table_names`."""
+        """Build a list from single patterns.
+
+        `ignore_case` is for a source with `lower_case_table_names`.
+        """
         found = {each.text: each for each in (_parse_one(text.strip()) for text in texts)}
         if not found:
             raise ValueError("must name at least one table, as DB.TABLE or DB.*")
@@ -186,24 +194,30 @@ class TablePatterns:
         return [key for pattern in self.inclusions if (key := pattern.key)]
 
     def pattern_of(self, db: str, table: str) -> str:
-        """The closest pattern that names this table; "" if none does, or the table is excluded."""
+        """Return the most specific pattern that includes this table, or "" if it is not
+        included.
+        """
         found = self._included.matching(self._folded(db), self._folded(table))
         return found[0].text if found and not self.excludes(db, table) else ""
 
     def matches(self, db: str, table: str) -> bool:
-        """Whether the table is in the list, or is an online schema change's copy of one that is.
+        """Return whether the table is in the list, or is an online schema change's copy of one.
 
-        The copy takes the table's place in the end, so a reader needs its rows too. For the same
+        The copy replaces the table in the end, so a reader needs the copy's rows too. For the same
         reason, the copy of an excluded table never matches.
         """
         return (self._verdicts.get((db, table)) or self._judge(db, table))[0]
 
     def excludes(self, db: str, table: str) -> bool:
-        """Return whether a pattern with `!` matches the table, or the table that it helps alter."""
+        """Return whether a pattern with `!` matches the table, or the table that it is a copy
+        of.
+        """
         return bool(self._excluded.excluding(self._folded(db), self._folded(table)))
 
     def cannot_add(self, db: str, table: str) -> bool:
-        """Return whether an exclusion, even in the wrong case, would win over the table's name."""
+        """Return whether adding the table is futile, because an exclusion in any case matches
+        it.
+        """
         slips = self._unquoted_excluded.excluding(db.lower(), table.lower())
         return bool(slips) or self.excludes(db, table)
 
@@ -225,7 +239,7 @@ class TablePatterns:
         return any(pattern.db.literal == db for pattern in self.inclusions)
 
     def case_error(self, db: str, table: str) -> str:
-        """A message if a pattern misses this table only by its case; otherwise ""."""
+        """Return an error message if a pattern misses this table only by its case, or else ""."""
         return (self._verdicts.get((db, table)) or self._judge(db, table))[1]
 
     def unmatched(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
@@ -237,9 +251,9 @@ class TablePatterns:
         return self._unused(self._excluded, tables)
 
     def widened(self, more: Sequence[str]) -> list[str]:
-        """Return the texts of a list that also has these tables, which `pattern_for` has named.
+        """Return this list's patterns extended by `more`, which come from `pattern_for`.
 
-        An exclusion always wins, so the exclusions of these tables are left out.
+        An exclusion always wins, so the exclusions of the added tables are left out.
         """
         lifted = {
             (exclusion.db, exclusion.table)
@@ -271,7 +285,7 @@ class TablePatterns:
         elif included.including(*names) or (
             is_working_copy(table) and included.matching_original(*names)
         ):
-            # An exclusion in the wrong case must not give its table away.
+            # An exclusion that was typed in the wrong case must not expose its table.
             slips = self._unquoted_excluded.excluding(db.lower(), table.lower())
             is_listed = not slips
         else:
@@ -296,7 +310,7 @@ def has_wildcards_or_exclusions(texts: Iterable[str]) -> bool:
 
 
 def pattern_for(db: str, table: str) -> str:
-    """The pattern that names just this table."""
+    """Return the pattern that matches only this table, with backticks where needed."""
     return ".".join(
         name if re.fullmatch(r"[\w$-]+", name) else f"`{name.replace('`', '``')}`"
         for name in (db, table)
@@ -304,7 +318,7 @@ def pattern_for(db: str, table: str) -> str:
 
 
 def is_working_copy(table: str) -> bool:
-    """Whether gh-ost or pt-online-schema-change would choose this name for a table's copy."""
+    """Return whether gh-ost or pt-online-schema-change would give a table's copy this name."""
     return bool(_originals(table))
 
 
@@ -317,7 +331,7 @@ def _wrong_case(pattern: Pattern, db: str, table: str) -> str:
 
 
 def _originals(table: str) -> list[str]:
-    """The tables for whose copy gh-ost or pt-online-schema-change would choose this name."""
+    """Return the tables whose copy gh-ost or pt-online-schema-change would give this name."""
     found = _WORKING_COPY.fullmatch(table)
     if not found:
         return []
@@ -329,7 +343,7 @@ def _originals(table: str) -> list[str]:
 
 
 def _starts_of_long_originals(table: str) -> list[str]:
-    """Return how a table's name may begin, if this is the name of its copy and was cut short.
+    """Return the possible starts of the original's name, if `table` is a copy's truncated name.
 
     Both tools cut a copy's name to 64 characters: gh-ost before its suffix, and
     pt-online-schema-change at the end. gh-ost counts bytes.

@@ -7,7 +7,7 @@ from pathlib import Path
 from kingbus.errors import KingbusError
 
 _ENCODINGS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # begins like the mark of UTF-16
+    (codecs.BOM_UTF32_LE, "utf-32"),  # first, because it begins like UTF-16's mark
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -19,10 +19,10 @@ class TextFileError(KingbusError):
 
 
 def read_text(path: Path, bytes_max: int) -> str:
-    """The text, without a byte order mark and with a line feed for every kind of line end.
+    """Read a text file, dropping a byte order mark and turning all line ends into line feeds.
 
-    It is UTF-8 unless a mark says otherwise, as in files that PowerShell writes. Raises
-    TextFileError.
+    The encoding is UTF-8 unless a byte order mark says otherwise, as in files that PowerShell
+    writes. Raises TextFileError.
     """
     try:
         with path.open("rb") as file:

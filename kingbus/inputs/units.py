@@ -26,16 +26,16 @@ _NO_DURATION = "not a duration; write it like 100ms, 30s, 1h30m or 7d"
 _NO_SIZE = "not a size; write it like 500MB or 20GB"
 _POWER = {"": 0, "K": 1, "M": 2, "G": 3, "T": 4}
 DURATION_SECONDS_MAX = 365_000 * 86400.0
-"""A thousand years. Larger values overflow in sums and clocks."""
+"""The longest accepted duration, a thousand years. Larger values overflow in sums and clocks."""
 _FIRST_SECOND, _LAST_SECOND = -62135596800.0, 253402300799.0
-"""Of the years 1 and 9999, the only ones that a datetime can be in."""
+"""The timestamps of the start of year 1 and the end of year 9999, the range of a datetime."""
 
 
 def parse_duration(value: object, *, needs_unit: bool = False) -> float:
-    """Seconds of a duration such as `100ms`, `1m30s` or `7 days`; a bare number is in seconds.
+    """Parse a duration such as `100ms`, `1m30s` or `7 days` into seconds. Raises ValueError.
 
-    `needs_unit` is for settings whose bare number people mean in milliseconds or days. Raises
-    ValueError.
+    A bare number is in seconds. With `needs_unit` it is refused, for settings where people would
+    mean milliseconds or days.
     """
     text = _text(value)
     if _BARE.fullmatch(text):
@@ -58,7 +58,7 @@ def parse_duration(value: object, *, needs_unit: bool = False) -> float:
 
 
 def parse_seconds(value: object) -> int:
-    """A duration for a setting that is kept in whole seconds. Raises ValueError."""
+    """Parse a duration for a setting that is kept in whole seconds. Raises ValueError."""
     seconds = round(parse_duration(value), 6)
     if not seconds.is_integer():
         raise ValueError("must be a whole number of seconds")
@@ -74,14 +74,14 @@ def _number(text: str) -> float:
 
 
 def format_duration(seconds: float) -> str:
-    """The shortest form of a duration that `parse_duration` reads back."""
+    """Format a duration in a short form that `parse_duration` reads back."""
     if seconds < 1:
         return f"{seconds * 1000:g}ms"
     return f"{seconds:g}s"
 
 
 def parse_size(value: object, *, bare_unit: int = 1) -> int:
-    """Bytes of a size such as `500MB`, `20GB` or `64MiB`.
+    """Parse a size such as `500MB`, `20GB` or `64MiB` into bytes.
 
     All units are powers of 1024, as in MySQL's size options. A bare number is in units of
     `bare_unit` bytes. Raises ValueError if the text is not a size.
@@ -103,7 +103,7 @@ def parse_size(value: object, *, bare_unit: int = 1) -> int:
 
 
 def format_size(size: float) -> str:
-    """A size for people, such as `1.5GB`; `parse_size` reads it back, rounded."""
+    """Format a size for people, such as `1.5GB`. `parse_size` reads it back, rounded."""
     for letter, power in reversed(_POWER.items()):
         if size >= 1024**power:
             return f"{size / 1024**power:.1f}".removesuffix(".0") + f"{letter}B"
@@ -111,9 +111,9 @@ def format_size(size: float) -> str:
 
 
 def parse_time(text: str) -> float:
-    """Seconds since 1970 of `2026-11-21T16:00:00Z` or `2026-11-21 16:00:00`; UTC without a zone.
+    """Parse `2026-11-21T16:00:00Z` or `2026-11-21 16:00:00` into seconds since 1970.
 
-    Raises ValueError if the text is not such a time.
+    A time without a zone is UTC. Raises ValueError if the text is not such a time.
     """
     try:
         found = datetime.fromisoformat(text.strip())

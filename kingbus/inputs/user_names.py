@@ -1,6 +1,7 @@
-"""Names of users that were typed as NAME:PASSWORD, the form of token files and URLs.
+"""Detects and masks user names that were typed as NAME:PASSWORD, as in token files and URLs.
 
-Names are stored, logged and shown to whoever may read, so such a password must not get far.
+Names are stored, logged and shown to anyone with read access, so a password inside a name has to be
+caught early.
 """
 
 import re
@@ -8,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 HAS_PASSWORD: Final = "takes only a name, not NAME:PASSWORD: give the password separately"
-"""A reason that follows the name of the option or field."""
+"""The error message for such a name, worded to follow the name of the option or field."""
 
 _AT_IPV6: Final = re.compile(
     r"""[^:]*@['"`]?[0-9a-f%_]*(:[0-9a-f%_.]*){2,7}(/\d+)?['"`]?""", re.IGNORECASE
@@ -16,22 +17,22 @@ _AT_IPV6: Final = re.compile(
 
 
 def has_password(name: str, password: str | None) -> bool:
-    """Whether the name seems to end with its password. `password` is what was given beside it.
+    """Return whether `name` seems to end with a password. `password` was given separately.
 
-    Servers allow a colon in a name, so one that comes with another password is taken as meant.
+    Servers allow a colon in a name, so a name that comes with a different password is accepted.
     """
     return ":" in name and (not password or name.endswith(f":{password}"))
 
 
 def masked(name: str) -> str:
-    """The name, or NAME@HOST, with stars for what may be a password."""
+    """Return NAME or NAME@HOST with stars in place of any part that may be a password."""
     if ":" not in name or _AT_IPV6.fullmatch(name):
         return name
     return f"{name.partition(':')[0]}:***"
 
 
 def masked_in(text: str, names: Iterable[str]) -> str:
-    """The text with these names masked, because errors repeat them."""
+    """Mask these names wherever they occur in `text`, because error messages repeat them."""
     for name in names:
         if masked(name) != name and not name.endswith(":"):
             text = text.replace(name, masked(name))

@@ -19,7 +19,8 @@ _SYNONYMS = {"warning": "warn", "critical": "fatal", "verify-full": "verify-iden
 _DECIMAL = re.compile(r"([+-]?[0-9][0-9_]{0,500})(\.0*)?")
 _HEXADECIMAL = re.compile(r"0x[0-9a-f]{1,32}", re.IGNORECASE)
 _VARIABLE = re.compile(r"\$\{|\{\{.*\}\}")
-# USER:PASSWORD@HOST, password=..., a query, and a "port" that is not one.
+# Matches text that may hold a password: USER:PASSWORD@HOST, password=..., a URL's query, or a colon
+# that no port number follows.
 _CREDENTIALS = re.compile(
     r"@|(pass|pwd|secret|token)\w{0,20}\s*[=:]|\?\w+=|:(?!//|[0-9]{1,5}([/,\s]|$)|$)",
     re.IGNORECASE,
@@ -28,7 +29,7 @@ _IPV6 = re.compile(r"\[[0-9A-Fa-f:.]{2,45}\]")
 
 
 def parse_integer(value: object, *, least: int | None = None, most: int | None = None) -> int:
-    """A whole number. Leading zeros do not make it octal; `0x` makes it hexadecimal."""
+    """Parse a whole number. Leading zeros do not make it octal, but `0x` makes it hexadecimal."""
     text = str(value).strip() if isinstance(value, (str, int, float)) else ""
     if found := _DECIMAL.fullmatch(text):
         number = int(found[1].replace("_", ""))
@@ -44,7 +45,7 @@ def parse_integer(value: object, *, least: int | None = None, most: int | None =
 
 
 def parse_boolean(value: object) -> bool:
-    """`true`, `yes`, `on` or `1`, or their opposites, in any case."""
+    """Parse `true`, `yes`, `on` or `1`, or their opposites, in any case."""
     word = _word(value)
     if word not in _TRUE | _FALSE:
         raise ValueError("must be true or false")
@@ -52,14 +53,15 @@ def parse_boolean(value: object) -> bool:
 
 
 def is_off(value: object) -> bool:
-    """Whether a value is `off` or a synonym, for settings that can be switched off."""
+    """Return whether a value is `off` or a synonym, for settings that can be switched off."""
     return _word(value) in _OFF
 
 
 def parse_choice(value: object, choices: Sequence[str]) -> str:
-    """One of `choices`, in any case and with `_` for `-`, as MySQL writes `VERIFY_IDENTITY`.
+    """Return the item of `choices` that `value` names.
 
-    `off` stands for the choice `none` or `disabled`.
+    Case is ignored and `_` may stand for `-`, as MySQL writes `VERIFY_IDENTITY`. `off` stands for
+    the choice `none` or `disabled`.
     """
     word = _word(value)
     for choice in choices if word is not None else ():
@@ -72,7 +74,7 @@ def parse_choice(value: object, choices: Sequence[str]) -> str:
 
 
 def parse_list(value: object) -> list[str]:
-    """The items of a list, or of a text with commas or line breaks between them."""
+    """Return the items of a list, or of a text with commas or line breaks between them."""
     items = value if isinstance(value, (list, tuple)) else [value]
     if not all(isinstance(item, str) for item in items):
         raise ValueError("must be a list of values, or values with commas between them")
@@ -81,17 +83,17 @@ def parse_list(value: object) -> list[str]:
 
 
 def has_variable(text: str) -> bool:
-    """Whether a shell or a template engine should have replaced a part of the text."""
+    """Return whether the text has a variable that a shell or template engine did not expand."""
     return _VARIABLE.search(text[:4096]) is not None
 
 
 def may_hold_password(text: str) -> bool:
-    """Whether a refused value must not be repeated in a message."""
+    """Return whether a refused value may contain a password, and so must not be shown."""
     return _CREDENTIALS.search(_IPV6.sub("host", text)) is not None
 
 
 def quoted(text: str) -> str:
-    """A refused value for a message, unless a part of it may be a password."""
+    """Quote a refused value for a message, or return "the value" if it may hold a password."""
     return "the value" if may_hold_password(text) else repr(text)
 
 

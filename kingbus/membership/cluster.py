@@ -2,8 +2,8 @@
 
 A `Cluster` is a value. `apply` makes the next one from nothing but the old one, the index and the
 change, so every node gets the same result. `check_health` follows etcd's strict reconfiguration
-check: before the leader proposes a change, a majority must be up. Must not know sockets, or how a
-change is agreed on.
+check: before the leader proposes a change, a majority must be up. This module must not depend on
+sockets, or on how a change is agreed on.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -49,10 +49,10 @@ class ChangeKind(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberChange:
-    """One change; a removal uses only the member's id.
+    """One change of the membership. A removal uses only the member's id.
 
-    REPLACE makes `member`, new or a learner, a voter and removes the voter `replaced` in the same
-    step, by a joint configuration that the leader leaves by itself.
+    REPLACE makes `member`, which is new or a learner, a voter and removes the voter `replaced` in
+    the same step. It uses a joint configuration, which the leader leaves by itself.
     """
 
     kind: ChangeKind
@@ -73,7 +73,7 @@ class Cluster:
 
     @classmethod
     def initial(cls, members: Sequence[tuple[str, Sequence[str]]]) -> Self:
-        """A new cluster of these members (name, peer URLs); all ids are derived from them."""
+        """Create a new cluster from pairs of name and peer URLs, from which all ids are derived."""
         made = [
             Member(id=derive_member_id(name, urls), name=name, peer_urls=normalize_urls(urls))
             for name, urls in members
@@ -83,7 +83,7 @@ class Cluster:
 
     @classmethod
     def from_record(cls, record: record_pb2.Members) -> Self:
-        """The membership in a stored record."""
+        """Build the membership from its stored protobuf record."""
         members = sorted(map(Member.from_context, record.members), key=lambda member: member.id)
         return cls(
             cluster_id=record.cluster_id,
@@ -94,7 +94,7 @@ class Cluster:
         )
 
     def to_record(self) -> record_pb2.Members:
-        """The membership as a record."""
+        """Convert the membership to the protobuf record in which it is stored."""
         return record_pb2.Members(
             cluster_id=self.cluster_id,
             index=self.index,
@@ -113,15 +113,15 @@ class Cluster:
         return self.get(member_id) is not None
 
     def get(self, member_id: int) -> Member | None:
-        """The member with this id, if any."""
+        """Return the member with this id, or None."""
         return next((member for member in self.members if member.id == member_id), None)
 
     def named(self, name: str) -> Member | None:
-        """The member with this name, if any."""
+        """Return the member with this name, or None."""
         return next((member for member in self.members if member.name == name), None)
 
     def find(self, name_or_id: str) -> Member:
-        """The member with this name, or this id in hexadecimal.
+        """Return the member with this name, or with this id in hexadecimal.
 
         Raises RemovedMemberError for the name or id of a removed member, else UnknownMemberError.
         """
@@ -137,7 +137,7 @@ class Cluster:
         return self.require(member_id, what=f"member {name_or_id!r}")
 
     def require(self, member_id: int, *, what: str = "") -> Member:
-        """The member with this id. Raises like `find`; `what` describes it in the message."""
+        """Return the member with this id, or raise like `find`. `what` names it in the error."""
         found = self.get(member_id)
         if found is not None:
             return found
@@ -147,7 +147,7 @@ class Cluster:
         raise UnknownMemberError(f"{what} is unknown")
 
     def at(self, peer_url: str) -> Member | None:
-        """The member with this normalized peer URL, if any."""
+        """Return the member with this normalized peer URL, or None."""
         return next((member for member in self.members if peer_url in member.peer_urls), None)
 
     @property
@@ -164,7 +164,7 @@ class Cluster:
 
     @property
     def is_joint(self) -> bool:
-        """True while a voter is being replaced: both halves must agree to everything."""
+        """Whether a voter is being replaced, so that the old and the new voters must both agree."""
         return any(member.entering or member.leaving for member in self.members)
 
     @property
@@ -173,11 +173,11 @@ class Cluster:
         return tuple(member.id for member in self.members if member.learner)
 
     def emptied(self) -> Self:
-        """The cluster before its first change, from which a log is replayed."""
+        """Return this cluster as it was before its first change, from which a log is replayed."""
         return replace(self, index=0, members=(), removed=frozenset(), removed_names=frozenset())
 
     def check(self, change: MemberChange) -> None:
-        """Raise the MembershipError that says why the change is not allowed."""
+        """Raise a MembershipError with the reason if the change is not allowed."""
         member = change.member
         if self.is_joint:
             raise JointConfigurationError("another member is being replaced")
@@ -228,7 +228,7 @@ class Cluster:
                 raise DuplicateMemberError(f"peer URL {url} belongs to {owner.name}")
 
     def apply(self, index: int, change: MemberChange) -> Self:
-        """The membership after the change at `index`.
+        """Return the membership that results from the change at log index `index`.
 
         Raises MembershipError if the change is not allowed; every node that applies the log then
         keeps the old membership.
@@ -261,7 +261,9 @@ class Cluster:
         )
 
     def left(self, index: int) -> Self:
-        """The membership after leaving the joint configuration, without the replaced member."""
+        """Return the membership after leaving the joint configuration, without the replaced
+        voter.
+        """
         assert self.is_joint
         assert index > self.index, (index, self.index)
         leaving = [member for member in self.members if member.leaving]
@@ -330,7 +332,7 @@ class Cluster:
             )
 
     def _hint(self, change: MemberChange, voters: set[int], up: set[int]) -> str:
-        """The hint if only the added or moved member is down; otherwise empty."""
+        """Return advice for the case that only the added or moved member is down, or else ""."""
         if voters - up != {change.member.id}:
             return ""
         if change.kind is ChangeKind.UPDATE:
@@ -341,9 +343,10 @@ class Cluster:
 
 
 def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
-    """The (name, peer URLs) of `name=url,name=url`; a name that is repeated has several URLs.
+    """Parse `name=url,name=url` into pairs of name and peer URLs. A repeated name has several URLs.
 
-    Raises ConfigError with every problem: malformed parts, names or URLs, and a URL of two members.
+    Raises ConfigError with every problem: malformed parts, names or URLs, and a URL that two
+    members share.
     """
     problems: list[Problem] = []
     urls: dict[str, list[str]] = {}

@@ -1,4 +1,4 @@
-"""Why a membership change is refused; one class for each answer that an operator gets."""
+"""The errors with which a membership change is refused, one class for each reason."""
 
 from kingbus.errors import KingbusError
 
@@ -30,7 +30,7 @@ class RemovedMemberError(MembershipError):
 
 
 class LastVoterError(MembershipError):
-    """Without its last voter the cluster could never agree on anything again."""
+    """The last voter cannot be removed, because the cluster could never agree on anything again."""
 
 
 class NotALearnerError(MembershipError):

@@ -1,8 +1,8 @@
 """A member: its id, name and addresses, and how ids are derived.
 
 As in etcd, an id is the first eight bytes of a SHA-1 over what identifies the member, so that every
-initial member derives the same ids by itself. Must not know who is reachable, or how changes are
-agreed on.
+initial member derives the same ids by itself. This module must not depend on who is reachable, or
+on how changes are agreed on.
 """
 
 import hashlib
@@ -39,7 +39,7 @@ class PeerAddress:
 
     @classmethod
     def parse(cls, url: str) -> Self:
-        """The address in a URL such as `http://10.0.0.1:9590`.
+        """Parse the address in a URL such as `http://10.0.0.1:9590`.
 
         Raises PeerUrlError for another scheme, a wildcard address, a missing port, or anything
         after it.
@@ -72,17 +72,17 @@ def _check_shape(url: str, parts: SplitResult) -> None:
 
 
 def normalize_url(url: str) -> str:
-    """The normal form of a peer or admin URL. Raises PeerUrlError."""
+    """Return the normal form of a peer or admin URL. Raises PeerUrlError."""
     return str(PeerAddress.parse(url))
 
 
 def normalize_urls(urls: Iterable[str]) -> tuple[str, ...]:
-    """Normal forms, sorted and without repeats."""
+    """Return the normal forms of the URLs, sorted and without duplicates."""
     return tuple(sorted({normalize_url(url) for url in urls}))
 
 
 def check_name(name: str) -> str:
-    """The name itself. Raises MemberNameError."""
+    """Return `name` if it is a valid member name, or raise MemberNameError."""
     if not _NAME.fullmatch(name) or len(name) > NAME_CHARACTERS_MAX:
         raise MemberNameError(
             f"{quoted(name)} cannot name a member",
@@ -93,11 +93,11 @@ def check_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One member, with URLs in normal form.
+    """One member of the cluster, with its URLs in normal form.
 
     `promote` marks a learner that is promoted once it has caught up. While one voter replaces
-    another, each votes in one half of a joint configuration: the `entering` one in the new half,
-    the `leaving` one in the old half.
+    another, each votes in one half of a joint configuration: the `entering` member in the new half,
+    and the `leaving` member in the old half.
     """
 
     id: int
@@ -111,7 +111,7 @@ class Member:
 
     @classmethod
     def from_context(cls, context: command_pb2.MemberContext) -> Self:
-        """The member in a change's context or a record."""
+        """Build a member from its protobuf form in a membership change or a stored record."""
         return cls(
             id=context.member_id,
             name=context.name,
@@ -124,7 +124,7 @@ class Member:
         )
 
     def to_context(self) -> command_pb2.MemberContext:
-        """The member as a change's context, or as part of a record."""
+        """Convert the member to its protobuf form for a membership change or a stored record."""
         return command_pb2.MemberContext(
             member_id=self.id,
             name=self.name,
@@ -138,17 +138,22 @@ class Member:
 
     @property
     def has_peer_port(self) -> bool:
-        """False for a node that was started without one, which no other member can reach."""
+        """Whether peers can reach the member. False for a standalone node, which has no peer
+        port.
+        """
         hosts = (PeerAddress.parse(url).host for url in self.peer_urls)
         return not any(f".{host}".endswith(f".{STANDALONE_DOMAIN}") for host in hosts)
 
     def promoted(self) -> Self:
-        """This member as a voter."""
+        """Return a copy of this member as a voter."""
         return replace(self, learner=False, promote=False)
 
 
 def derive_member_id(name: str, peer_urls: Sequence[str], *, index: int = 0) -> int:
-    """The id of a member; `index` is that of the change that adds it, 0 for an initial member."""
+    """Derive a member's id from its name and URLs.
+
+    `index` is the log index of the change that adds the member, and 0 for an initial member.
+    """
     assert index >= 0
     parts = [name, *normalize_urls(peer_urls)]
     if index:
@@ -157,7 +162,7 @@ def derive_member_id(name: str, peer_urls: Sequence[str], *, index: int = 0) -> 
 
 
 def derive_cluster_id(member_ids: Iterable[int]) -> int:
-    """The id of the cluster with these initial members, in any order."""
+    """Derive a cluster's id from the ids of its initial members, given in any order."""
     return _digest_id(b"".join(number.to_bytes(8, "big") for number in sorted(member_ids)))
 
 

@@ -2,7 +2,7 @@
 
 An error of one connection ends only that connection. When a port is full, a new connection replaces
 an idle one, taken from the address that has the most idle connections. So no client can lock others
-out by staying silent. Must not know the protocol of a port.
+out by staying silent. This module must not depend on the protocol of a port.
 """
 
 import errno
@@ -24,7 +24,7 @@ REFUSAL_SECONDS_MAX = 2.0
 PAUSE_SECONDS = 0.1
 """Pause after a failed accept, so that the loop does not spin while no file can be opened."""
 REFUSED_SECONDS = 300.0
-"""How long the warning about refused clients stays."""
+"""How long the status shows a problem after a client was refused."""
 LOG_SECONDS = 60.0
 """Minimum time between two log lines about the same problem."""
 
@@ -33,7 +33,7 @@ NO_FILES = frozenset({errno.EMFILE, errno.ENFILE})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Maximum connections of a port at a time: in all, from one address, and not logged in."""
+    """The maximum connections of a port: in total, from one address, and not yet logged in."""
 
     total: int
     each_address: int
@@ -41,7 +41,7 @@ class Limits:
 
     @classmethod
     def of(cls, total: int) -> Self:
-        """Limits for `total` connections; one address may be a proxy, so it gets three quarters."""
+        """Derive the limits from `total`. One address may be a proxy, so it gets three quarters."""
         return cls(
             total=total, each_address=max(1, total * 3 // 4), unauthenticated=max(1, total // 2)
         )
@@ -49,7 +49,7 @@ class Limits:
 
 @dataclass(slots=True, eq=False)
 class Slot:
-    """One connection. Its server marks when it waits for the client, and when that logs in."""
+    """One admitted connection. Its server marks when it is idle, and when the client logs in."""
 
     limiter: "ConnectionLimiter"
     address: str
@@ -57,16 +57,18 @@ class Slot:
     is_authenticated: bool = False
 
     def mark_idle(self) -> None:
-        """The server waits for the client to send something or to receive an answer."""
+        """Mark that the server waits for the client, so the connection may be closed to free a
+        slot.
+        """
         if not self.is_authenticated:
             self.limiter.note_idle(self)
 
     def mark_active(self) -> None:
-        """The server no longer waits for the client."""
+        """Mark that the server no longer waits for the client."""
         self.limiter.note_active(self)
 
     def mark_authenticated(self) -> None:
-        """The client has logged in; its connection is not closed for being silent."""
+        """Mark that the client has logged in, so its connection is never closed for being idle."""
         self.limiter.note_authenticated(self)
 
 
@@ -83,9 +85,9 @@ class SharedLimits:
 
 
 class ConnectionLimiter:
-    """The connections of one port, or of several that share their limits; `what` is its name.
+    """Accepts and limits the connections of one port, or of several ports with common limits.
 
-    The limits of `shared` apply in addition to its own.
+    `what` names the port in messages. The limits of `shared` apply in addition to `limits`.
     """
 
     def __init__(self, what: str, limits: Limits, shared: SharedLimits | None = None) -> None:
@@ -106,7 +108,7 @@ class ConnectionLimiter:
         return len(self._slots)
 
     def count_from(self, address: str) -> int:
-        """The number of connections from this address; see `address_group`."""
+        """Return the number of connections from this address; see `address_group`."""
         return self._counts.get(address, 0)
 
     @property
@@ -115,7 +117,7 @@ class ConnectionLimiter:
         return self._idle
 
     def problems(self) -> Iterator[Problem]:
-        """What an operator should know."""
+        """Yield a problem if connections were refused recently."""
         if trio.current_time() < self._refused_at + REFUSED_SECONDS:
             text = f"{self.what} were refused: {len(self)} connections are open"
             yield Problem(code="replicas-refused", text=text)
@@ -123,7 +125,7 @@ class ConnectionLimiter:
     # Admission -----------------------------------------------------------------------------------
 
     def enter(self, host: str) -> Slot | None:
-        """Admit a connection, closing another one if necessary; None if there is no room."""
+        """Admit a connection, closing an idle one if necessary. Return None if the port is full."""
         address, shared = address_group(host), self._shared
         if not self._make_room(address, self.limits, [self]):
             return None
@@ -137,7 +139,7 @@ class ConnectionLimiter:
         return slot
 
     def leave(self, slot: Slot) -> None:
-        """The connection has ended; may be called twice."""
+        """Release the slot of a connection that has ended. Calling this twice is harmless."""
         if slot not in self._slots:
             return
         self.note_active(slot)
@@ -155,13 +157,13 @@ class ConnectionLimiter:
             self._idle.setdefault(slot.address, {})[slot] = None
 
     def note_active(self, slot: Slot) -> None:
-        """The connection no longer waits for its client."""
+        """Remove the connection from the idle connections."""
         idle = self._idle.get(slot.address)
         if idle is not None and idle.pop(slot, self) is None and not idle:
             del self._idle[slot.address]
 
     def note_authenticated(self, slot: Slot) -> None:
-        """The client has logged in."""
+        """Record that the connection's client has logged in."""
         self.note_active(slot)
         if slot in self._slots and not slot.is_authenticated:
             self.unauthenticated -= 1
@@ -170,7 +172,7 @@ class ConnectionLimiter:
     def _make_room(
         self, address: str, limits: Limits, limiters: Sequence["ConnectionLimiter"]
     ) -> bool:
-        """Whether one more connection fits the limits, after closing an idle one if needed."""
+        """Return whether one more connection fits the limits, closing an idle one if needed."""
         if sum(limiter.count_from(address) for limiter in limiters) >= limits.each_address:
             waiting = [limiter.idle.get(address, {}) for limiter in limiters]
         elif (
@@ -280,7 +282,7 @@ class ConnectionLimiter:
 
 
 def address_group(host: str) -> str:
-    """The address that connections are counted by; for IPv6 the /64, usually one machine's."""
+    """Return the key by which a host's connections are counted: for IPv6, its /64 network."""
     host = host.partition("%")[0].removeprefix("::ffff:")
     if ":" not in host:
         return host

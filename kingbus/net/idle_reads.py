@@ -18,7 +18,9 @@ from typing import Final
 import trio
 
 READS_MAX: Final = 32
-"""Reads before trio gets a turn. While these sockets are readable, they hide its own."""
+"""The most reads in a row before trio's own loop runs. While these sockets stay readable, trio's
+other sockets are not served.
+"""
 _SLEEP_SECONDS_MAX: Final = 3600.0
 
 
@@ -31,15 +33,16 @@ class _Reader:
 
 
 class IdleClock(trio.abc.Clock, trio.abc.Instrument):
-    """The clock for one `trio.run`, created just before it. It sleeps in trio's place.
+    """A trio clock that sleeps in trio's place, and meanwhile reads the registered sockets.
 
-    trio asks its clock how long to sleep exactly when no task can run. `watch` is told of these
-    sleeps as trio tells it of its own.
+    Create one clock just before each `trio.run`. trio asks its clock how long to sleep exactly when
+    no task can run. The instrument `watch` is notified of these sleeps like of trio's own.
     """
 
     def __init__(self, watch: trio.abc.Instrument) -> None:
         self._watch = watch
-        # As in trio's clock. It also keeps the nodes of one machine from polling in step.
+        # A random offset, as in trio's clock. It also keeps the nodes of one machine from polling
+        # at the same moments.
         self._offset = random.SystemRandom().uniform(10_000, 200_000)
         self._readers: dict[int, _Reader] = {}
         self._poll = select.poll()
@@ -82,13 +85,13 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
                         reader.error = error
                         reader.scope.cancel()
                     if self._has_task:
-                        return 0  # it may be a cancelled reader
+                        return 0  # let the task run; it may belong to a cancelled reader
             if reads == before:
                 break
         return 0
 
     async def wait_readable(self, descriptor: int, read: Callable[[], bool]) -> bool:
-        """See the module's `wait_readable`."""
+        """Wait until a socket is readable; see the module's function `wait_readable`."""
         if descriptor in self._readers:
             # The socket was closed and its number is in use again before its task has run.
             await trio.lowlevel.wait_readable(descriptor)
@@ -110,9 +113,10 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
 async def wait_readable(descriptor: int, read: Callable[[], bool]) -> bool:
     """Wait until a socket is readable, and return True.
 
-    While the loop is idle, an `IdleClock` calls `read` instead, as long as that returns True. After
-    False, this returns False; what `read` raises is raised here. `read` runs outside of any task.
-    It may wake tasks, but must not bring a deadline forward.
+    While the event loop is idle, an `IdleClock` calls `read` instead of waking the task, for as
+    long as `read` returns True. Once `read` returns False, this function returns False. An error of
+    `read` is raised here. `read` runs outside of any task. It may wake tasks, but must not bring a
+    deadline forward.
     """
     clock = trio.lowlevel.current_clock()
     if type(clock) is IdleClock and clock.is_usable:

@@ -1,7 +1,7 @@
 """Open files: the limit of this process, and how many of them each port may use.
 
-The log has priority: it must always be able to open its next segment. Must not know how a port
-enforces its limits.
+The log has priority: it must always be able to open its next segment. This module must not depend
+on how a port enforces its limits.
 
 With 16,384 files, replicas get 4096 connections, and the peer port and the admin API 1024 each.
 From 22,100 files on, the named channels together get another 4096; below that they share the
@@ -18,33 +18,34 @@ from kingbus.errors import KingbusError
 from kingbus.net.connection_limits import NO_FILES, Limits
 
 OWN = 192
-"""64 for the database, 32 for readers of the log, and the rest for connections to peers, source
-and archive."""
+"""The open files that are reserved for the node itself: 64 for the database, 32 for readers of the
+log, and the rest for connections to peers, source and archive.
+"""
 
 REPLICAS_MAX = 4096
-"""Four times the largest number of replicas known; each needs about 100 KiB."""
-PEERS_MAX = 1024  # many times two lanes and a few calls for each of at most 64 members
+"""The most replica connections: four times the largest known setup. Each needs about 100 KiB."""
+PEERS_MAX = 1024  # far more than 64 members need for two lanes and some calls
 ADMIN_MAX = 1024
 METRICS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortLimits:
-    """The limits of each port."""
+    """The connection limits of each port, derived from the process's limit of open files."""
 
     replicas: Limits
-    """For the default channel, and again for all named channels together."""
+    """The limits for the default channel's replicas, and again for all named channels together."""
     all_replicas: Limits
-    """For the sum of both."""
+    """The limits for the replicas of the default channel and the named channels combined."""
     peers: Limits
     admin: Limits
     metrics: Limits
 
     @classmethod
     def within(cls, open_files: int) -> Self:
-        """The limits for a process that may have this many files open."""
+        """Compute the limits for a process that may have `open_files` files open."""
         free = max(open_files - OWN, open_files // 4)
-        # One for the connection, one for the segment that is being sent.
+        # Each replica needs two files: its connection, and the segment that is being sent.
         replicas = max(4, free * 3 // 4 // 2)
         return cls(
             replicas=Limits.of(min(REPLICAS_MAX, replicas)),
@@ -56,17 +57,19 @@ class PortLimits:
 
     @classmethod
     def now(cls) -> Self:
-        """The limits for this process."""
+        """Compute the limits from this process's current limit of open files."""
         return cls.within(limit())
 
 
 def _of_http(total: int) -> Limits:
-    """Limits of an HTTP port. HTTP has no login, so no connection counts as logged in."""
+    """Return the limits of an HTTP port. HTTP has no login, so no connection counts as logged
+    in.
+    """
     return Limits(total=total, each_address=max(1, total * 3 // 4), unauthenticated=total)
 
 
 def raise_limit() -> int:
-    """Raise this process's limit to its maximum, as mysqld does; returns the new limit."""
+    """Raise this process's limit of open files to its maximum, as mysqld does, and return it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         try:
@@ -78,12 +81,12 @@ def raise_limit() -> int:
 
 
 def limit() -> int:
-    """How many files this process may have open."""
+    """Return how many files this process may have open."""
     return _counted(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
 def opened() -> int | None:
-    """How many files it has open; None if the system does not tell. Blocks for milliseconds."""
+    """Count this process's open files, or return None if unknown. Blocks for milliseconds."""
     try:
         return sum(1 for _ in Path("/proc/self/fd").iterdir())
     except OSError:

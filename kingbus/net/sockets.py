@@ -74,7 +74,7 @@ async def open_listeners(address: Address) -> list[trio.SocketListener]:
 
 
 def bound_address(opened: socket.socket) -> Address:
-    """The address of a listening socket, with its real port."""
+    """Return the address of a bound socket, with the port that the system actually assigned."""
     host, port = opened.getsockname()[:2]
     return Address(host=host, port=port)
 

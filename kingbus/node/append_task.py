@@ -208,7 +208,9 @@ class AppendTask:
         self._wake()
 
     def cut(self) -> None:
-        """Cut the log after the current write, as decided by `LogCompaction.note_purge`."""
+        """Request a cut of the log's start after the current write; see
+        `LogCompaction.note_purge`.
+        """
         self._wake()
 
     async def run(self) -> None:

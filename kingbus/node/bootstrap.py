@@ -217,8 +217,8 @@ async def prepare(
     decision = decide(
         config,
         identity=identity,
-        # A member that joined continues with an incomplete log; a member of a new cluster starts
-        # again.
+        # After a torn first write, a member that joined restarts from its incomplete log. A member
+        # of a new cluster bootstraps again.
         has_log=directory.has_log or (torn and (joined is not None or not config.is_new)),
         is_removed=is_marked_removed(directory),
         joined=joined,
@@ -307,7 +307,7 @@ async def _start(
         identity=_identity(config.name, member, cluster),
         cluster=cluster.emptied(),
         bootstrap=cluster.members,
-        # The membership after the first entries of the log, one for each member.
+        # This is the membership that results from the bootstrap entries, one for each member.
         foreseen=replace(cluster, index=len(cluster)),
     )
 
@@ -496,7 +496,9 @@ def joined_cluster(directory: DataDirectory) -> Cluster | None:
 async def _check_moved(
     identity: Identity, url: str, own: Member, cluster: Cluster, ask: Ask
 ) -> None:
-    """Raise RestartError unless another member knows this one at its new URL."""
+    """Raise RestartError unless a peer confirms that this member's peer URL was changed to
+    `url`.
+    """
     others = [each for m in cluster if m.id != identity.member_id for each in m.peer_urls]
     for answer in (await ask_all(others, ask)).values():
         known = answer.cluster.get(identity.member_id)
@@ -530,8 +532,8 @@ async def check_not_stale(
 ) -> None:
     """Raise StaleDirectoryError if this member acknowledged entries that its log does not have.
 
-    Members that led remember acknowledgements until they restart. If none answers, no error is
-    raised.
+    The peers are asked, because a member that has led remembers acknowledgements until it restarts.
+    If no peer answers, no error is raised.
     """
     own = prepared.identity.member_id
     urls = [url for m in prepared.cluster if m.id != own for url in m.peer_urls]

@@ -1,9 +1,11 @@
-"""Converts between Raft's configuration changes and the cluster's membership changes. Pure.
+"""Converts between Raft's configuration changes and the cluster's membership changes.
 
 A change has one operation and a context that describes the member; the bootstrap entries have the
 same form. A replacement has two operations, one that adds the described member and one that removes
 the other, and so goes through a joint configuration. A change that the membership does not allow
 becomes one that does nothing, on every node.
+
+The functions of this module are pure: they perform no I/O.
 """
 
 from collections.abc import Sequence
@@ -108,7 +110,7 @@ def taken(
         if member_change is not None:
             return change, cluster.apply(entry.index, member_change), None
         if change.as_v2().leaves_joint:
-            # The leader's entry that completes a replacement.
+            # This is the leader's entry that completes the replacement of a voter.
             if not cluster.is_joint:
                 return NOTHING, cluster, None
             return change, cluster.left(entry.index), None

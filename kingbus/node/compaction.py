@@ -1,9 +1,10 @@
-"""Compaction: cutting the start of the log, and the snapshots that replace the removed entries.
+"""Cuts the start of the log, and handles the snapshots that replace the removed entries.
 
 A leader makes a snapshot for a member that needs entries from before the log's start. The member
-replaces its own log and state by it (storage/snapshot_files.py), and has caught up once it has
-applied what the leader has committed. Without a state machine that makes snapshots the log is never
-cut, and snapshots are neither made nor accepted. Must not know the core, or what the state means.
+replaces its own log and state by the snapshot (storage/snapshot_files.py), and has caught up once
+it has applied what the leader has committed. Without a state machine that makes snapshots the log
+is never cut, and snapshots are neither made nor accepted. This module must not depend on the Raft
+core, or on what the state means.
 """
 
 import time
@@ -25,8 +26,9 @@ from kingbus.transport.codec import ENTRY_BYTES_MAX
 _log = get_logger("node")
 
 SNAPSHOT_BYTES_MAX = ENTRY_BYTES_MAX
-"""The same limit as for an entry, so that a snapshot fits into a frame. A GTID set of a million
-intervals does."""
+"""The largest snapshot. It equals the limit of an entry, so that a snapshot fits into a frame, and
+is enough for a GTID set of a million intervals.
+"""
 
 
 class LogCompaction:

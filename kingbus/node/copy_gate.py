@@ -50,7 +50,8 @@ class CopyGate:
         """Filter the core's outgoing messages. A copying member votes, but seeks no votes."""
         for message in messages:
             if message.type is MessageType.HEARTBEAT_RESP:
-                # Otherwise the leader would read and send the same entries after each heartbeat.
+                # Tell the leader that appends are declined, or it would read and send the same
+                # entries after each heartbeat.
                 message.reject = self._declines
         if self.is_copying:
             return [each for each in messages if each.type is not MessageType.PRE_VOTE]
@@ -58,7 +59,7 @@ class CopyGate:
 
     @contextmanager
     def copying(self) -> Iterator[None]:
-        """Suspend applying for the block, since the index is about to be replaced."""
+        """Suspend applying entries during the block, because a copy will replace the index."""
         self.is_copying = self.is_engaged = True
         try:
             yield

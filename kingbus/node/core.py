@@ -1,6 +1,6 @@
-"""How the Raft core is set up: its parameters, its view of the log, its logger, its first state.
+"""Sets up the Raft core: its parameters, its view of the log, its logger and its initial state.
 
-Must not know the loop that drives the core.
+This module must not depend on the loop that drives the core.
 """
 
 import logging
@@ -19,7 +19,7 @@ from kingbus.storage.errors import CorruptRecordError
 
 
 class CoreLogger:
-    """Logs the core's lines one level lower; their text is fixed by etcd's test data."""
+    """Logs the Raft core's messages one level lower. etcd's test data fixes their text."""
 
     def __init__(self) -> None:
         self._logger = logging.getLogger("kingbus.raft")

@@ -1,10 +1,10 @@
-"""The dial back: checks that a node that wants to join can be reached at its peer URL.
+"""Checks that a node that wants to join can be reached at its peer URL (the "dial back").
 
 Before a leader adds a node that asked to join, it dials the node's peer URL, where the node must
 answer with the token from its request. Otherwise a wrong address, a closed port or another node at
 that address would become a member that counts in majorities and never answers. This module has both
-sides: the joining node's answer and the leader's call. Must not know how the request reached the
-leader.
+sides: the joining node's answer and the leader's call. It must not depend on how the request
+reached the leader.
 
 A node that replaces a member has no secret, so it gets the cluster key by the same proof.
 """

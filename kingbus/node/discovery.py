@@ -1,8 +1,9 @@
-"""What members report about the cluster: the calls `cluster` and `health`.
+"""Implements the peer calls `cluster` and `health`, by which members report on the cluster.
 
 Nodes that are not members may call both, because a node that starts or joins knows only an address.
-In a cluster that requires certificates, they see other members only if their name is that of an
-expected member. Bodies are JSON, ids are hexadecimal. Must not know sockets.
+In a cluster that requires certificates, such a node sees other members only if it has the name of
+an expected member. Bodies are JSON, and ids are hexadecimal. This module must not depend on
+sockets.
 """
 
 import json

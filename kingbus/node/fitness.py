@@ -114,6 +114,6 @@ def _lacks(voter: Fitness, leader: Fitness) -> tuple[int, int]:
     for name, own in leader.access.items():
         access = voter.access.get(name, Access.NONE)
         if (own, access) == (Access.GREETING, Access.LOGIN):
-            access = own  # at a source that is short of connections, a login is luck
+            access = own  # if the source is short of connections, a login was only luck
         steps[name] = max(0, Access.LOGIN - access)
     return sum(steps.get(name, 0) for name in leader.semi_sync), sum(steps.values())

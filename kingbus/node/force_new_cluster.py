@@ -14,8 +14,8 @@ Each step is durable before the next, and an interrupted attempt is repeated as 
 The member keeps its id, so its listener stays configured; the other ids are never used again.
 Segments keep the cluster id under which they were written, and `Identity.former_ids` says that they
 belong here. The relay's server id and uuid, known to replicas and the source, are derived from
-`Identity.origin_id`, which stays the same and is passed to nodes that join. Must not know who
-requested this, or what the entries mean.
+`Identity.origin_id`, which stays the same and is passed to nodes that join. This module must not
+depend on who requested this, or on what the entries mean.
 """
 
 from collections.abc import Iterator, Sequence
@@ -174,7 +174,8 @@ def _extend(log: LogStore, changes: Sequence[Entry], survivor: Survivor, *, memb
     last = changes[-1] if changes else None
     term = last.term if last is not None else max(survivor.hard_state.term, survivor.last_term)
     end = last.index if last is not None else survivor.last_index
-    # As if this member had been elected in that term; no other member of this cluster was.
+    # Write the vote as if this member had been elected in that term. No other member of the new
+    # cluster can have been.
     vote = member_id if last is not None else survivor.hard_state.vote
     write = LogWrite(entries=changes, hard_state=HardState(term, vote, end))
     log.write(write)

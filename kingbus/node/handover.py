@@ -108,7 +108,7 @@ class Handover:
             self._due.set()
 
     async def run(self) -> None:
-        """Hand over whenever another voter would do the job better. Never returns."""
+        """Transfer leadership whenever another voter is fitter to lead. Runs until cancelled."""
         while True:
             await self._due.wait()
             term = self._raw.term
@@ -215,7 +215,8 @@ class Handover:
         def order(member_id: int) -> tuple[float, ...]:
             progress, connection = self._raw.progress(member_id), self._connection_to(member_id)
             since = connection.connected_since if connection is not None else None
-            # Among equals the most up-to-date one, then the one connected longest, as in swarmkit.
+            # Among equally fit voters, prefer the most up-to-date voter, then the voter that has
+            # been connected longest, as swarmkit does.
             return (
                 member_id in tried,
                 *rank(others[member_id], own, others),

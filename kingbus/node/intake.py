@@ -1,8 +1,9 @@
 """Delays the appends of a member that catches up, so that it stores no more than it can handle.
 
-Storing is much faster than applying, and only applied entries are packed or purge anything. A delay
-looks like a slow network to the leader, whose window limits what waits here. Heartbeats and votes
-never wait. Must not know the core, or what takes disk space.
+Storing is much faster than applying, and only applied entries are packed or purge anything. To the
+leader a delay looks like a slow network, and the leader's window limits how much waits here.
+Heartbeats and votes never wait. This module must not depend on the Raft core, or on what takes disk
+space.
 """
 
 from collections import deque
@@ -15,7 +16,7 @@ from kingbus.node.lag import FAR_ENTRIES
 from kingbus.raft.types import Message
 
 SLICE_ENTRIES: Final = 512
-"""A longer append is taken in parts, because it could fill several small segments."""
+"""An append with more entries is split, because it could fill several small segments at once."""
 RECORD_BYTES: Final = 128
 """An upper bound on the bytes that the log's record format adds to each entry."""
 

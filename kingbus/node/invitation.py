@@ -1,9 +1,9 @@
-"""Invitations: members tell whoever listens at an absent member's peer URL where the cluster is.
+"""Sends and receives invitations, which tell a node at an absent member's URL about the cluster.
 
-A node with an empty directory may have a configuration that names no other member: that of the
-first node of a cluster, or of one that joined. It would start a second cluster. So it first listens
-for an invitation. This module has both sides. An invitation only says whom to ask; whether the node
-may join is decided as for any other. Must not know how a node starts.
+A node with an empty directory may have a configuration that names no other member, if it was the
+cluster's first node or has joined. Such a node would start a second cluster, so it first listens
+for an invitation. An invitation only says whom to ask; whether the node may join is decided as for
+any other node. This module must not depend on how a node starts.
 """
 
 import json
@@ -147,7 +147,8 @@ class Visitors:
 
         async def accept(stream: trio.SocketStream, visitor: Slot) -> None:
             with suppress(OSError), trio.move_on_after(ASK_SECONDS_MAX):
-                # TLS sends the name that the client asks for in the clear.
+                # The server name that a TLS client asks for is sent unencrypted, so a peek finds
+                # it.
                 if CLUSTER_NAME.encode() in await stream.socket.recv(_PEEK_BYTES, socket.MSG_PEEK):
                     self._without_hello.add(name_of(stream))
             await transport.accept(stream, visitor)

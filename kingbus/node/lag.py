@@ -15,7 +15,7 @@ import trio
 from kingbus.node.errors import NodeError
 
 CAUGHT_UP_SECONDS: Final = 1.0
-"""A voter has caught up once it gets everything committed within this time."""
+"""A voter counts as caught up once it applies every committed entry within this time."""
 BEHIND_SECONDS: Final = 5.0
 """A member counts as behind once applying a commit takes longer than this. The margin over
 CAUGHT_UP_SECONDS prevents flapping under load. For a learner, which no commit waits for, this is
@@ -24,7 +24,7 @@ the only limit.
 EVIDENCE_SECONDS: Final = 10.0
 """After this long without an answer from a leader, a member no longer counts as caught up."""
 FAR_ENTRIES: Final = 2048
-"""A member with more entries to apply is catching up. This many take a third of a second."""
+"""A member with more unapplied entries than this is catching up. They take a third of a second."""
 ASK_SECONDS: Final = 2.0
 ASK_AGAIN_SECONDS: Final = 0.1
 """The pause between requests for the leader's commit index while this member is behind."""

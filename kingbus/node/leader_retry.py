@@ -23,7 +23,7 @@ _T = TypeVar("_T")
 
 
 class Driver(Protocol):
-    """The node, as seen by the modules that act for it while it leads."""
+    """The part of the Raft driver that `membership` and `handover` use on the leader."""
 
     @property
     def member_id(self) -> int: ...

@@ -1,8 +1,9 @@
-"""Whether this node leads, for the tasks that run only on the leader.
+"""Tracks whether this node leads, for the tasks that run only on the leader.
 
 Leadership counts once the leader has applied an entry of its own term: only then does it know
-everything committed before (etcd's rule for reads, and swarmkit's for its leader's tasks). It is
-withdrawn before the waiting proposals fail, so that no task proposes again in between.
+everything committed before (etcd's rule for reads, and swarmkit's for its leader's tasks).
+Leadership is withdrawn before the waiting proposals fail, so that no task proposes again in
+between.
 """
 
 from kingbus.broadcast import Broadcast

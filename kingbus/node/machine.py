@@ -106,7 +106,9 @@ class Room(Protocol):
 
 
 class Log(Storage, Protocol):
-    """The log on disk: the reads of raft.Storage, and writing in two steps."""
+    """The log on disk. It has the reads of `raft.Storage`, and writes in two steps: write,
+    publish.
+    """
 
     def write(self, write: LogWrite) -> None:
         """Make a write durable. Blocks; called in a thread, one write at a time.
@@ -158,7 +160,7 @@ class Snapshots(Protocol):
 
     @property
     def first_index(self) -> int:
-        """The first entry that the machine still needs; 1 means all."""
+        """The index of the first entry that the state machine still needs; 1 if it needs all."""
         ...
 
     def make(self) -> tuple[int, bytes]:

@@ -1,8 +1,8 @@
-"""Membership changes on the leader: checking whether one is allowed now, and making it.
+"""Checks and makes membership changes on the leader.
 
-A change is checked against the applied membership and against which members are up; only one is
-made at a time. It is complete when it is applied here. Must not know what a change does to a
-membership (kingbus.membership), or how the log stores it (`changes`).
+A change is checked against the applied membership and against which members are up. Only one change
+is made at a time, and it is complete when this node has applied it. This module must not depend on
+what a change does to a membership (kingbus.membership), or on how the log stores it (`changes`).
 """
 
 from collections.abc import Callable, Sequence
@@ -57,12 +57,11 @@ class Membership:
         learner: bool = False,
         promote: bool = False,
     ) -> Member:
-        """Add a voter, or a learner, which `promote` makes a voter once it has caught up.
+        """Add a voter or a learner. With `promote`, a learner becomes a voter once it has caught
+        up.
 
-        A voter starts as such a learner if the log is long, and in a cluster with one voter, where
-        its vote would be needed before it has started.
-
-        Raises MembershipError and its
+        A voter also starts as such a learner if the log is long, or if the cluster has one voter,
+        where its vote would be needed before it has started. Raises MembershipError and its
         subclasses, MembershipBusyError, NotLeaderError and ProposalLostError.
         """
         urls = normalize_urls(peer_urls)
@@ -210,7 +209,11 @@ class Membership:
     async def _hand_over_to_be_changed(
         self, member: Member, change: Callable[[], MemberChange]
     ) -> NoReturn:
-        """Transfer leadership, but only if the change would be allowed afterwards."""
+        """Transfer leadership so that the new leader can change this member, then raise.
+
+        Leadership is transferred only if the change would be allowed afterwards. NotLeaderError
+        names the new leader to ask.
+        """
         await self._retry.until_possible(lambda: self._check(change()))
         try:
             leader_id = await self._handover.transfer(None)
@@ -243,11 +246,12 @@ class Membership:
         driver.check_leader()
         driver.cluster.check(change)
         if not driver.leadership.is_ready or self._raw.may_have_pending_change:
-            # The core would replace the change with an empty entry.
+            # The core would replace the change with an empty entry, so refuse it here.
             raise MembershipBusyError("another membership change may be in progress")
         if self._raw.lead_transferee:
             raise MembershipBusyError("leadership is being transferred")
-        # Last: a member that a pending change removes may have ended already.
+        # Check the health last, because a member that a pending change removes may have ended
+        # already.
         driver.cluster.check_health(change, self._peers.active())
         self._check_no_stall(change)
 

@@ -38,7 +38,10 @@ _MARK_BYTES = 1 << 20
 
 
 class Peers:
-    """The state of the peers. Times are the event loop's. Only reads from the core."""
+    """Tracks when each peer was heard from, and how far it lags.
+
+    Times are by the event loop's clock. This class only reads from the Raft core.
+    """
 
     def __init__(
         self,
@@ -63,7 +66,7 @@ class Peers:
         self._unmarked_bytes = 0
         self._last_answer = (0, 0, 0)  # term, index, and the commit index at that time
 
-    # Called by the node
+    # --- called by the driver ---
 
     def arrived(self, message: Message) -> None:
         """Record that a peer's message was queued for the driver's loop."""
@@ -112,7 +115,7 @@ class Peers:
         """Forget the commit indexes recorded as a follower, because this node now leads."""
         self._commits.clear()
 
-    # Queries
+    # --- queries ---
 
     def was_heard(self, member_id: int) -> bool:
         """Return whether the member has sent any Raft message since this node started."""

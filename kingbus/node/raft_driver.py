@@ -13,8 +13,8 @@ entry.
 While the loop and these tasks are idle, a small entry passes them by: see `steady`.
 
 Ticks are due at absolute times, so a busy event loop loses none. After a long stall only some are
-made up for. Otherwise a node that was suspended would conclude that there is no leader. Must not
-know what the entries mean, or why membership or leadership changes.
+made up for. Otherwise a node that was suspended would conclude that there is no leader. This module
+must not depend on what the entries mean, or on why membership or leadership changes.
 """
 
 import random as random_module
@@ -318,8 +318,8 @@ class RaftDriver:
             await self._rest()
 
     def _turn(self) -> None:
-        # Messages before ticks: after a stall the inbox may contain the heartbeat of a leader
-        # that the tick would declare lost.
+        # Process messages before ticks: after a stall the inbox may contain the heartbeat of a
+        # leader that the tick would declare lost.
         self._take_inputs()
         self._tick()
         self._succeed()
@@ -437,7 +437,7 @@ class RaftDriver:
         try:
             self._raw.step(message)
         except RaftError as error:
-            # From a peer with another configuration, or to this node after its removal.
+            # The message came from a peer with another configuration, or after this node's removal.
             _log.debug("message ignored", type=str(message.type), reason=str(error))
 
     def _forget_if_down(self, member_id: int, now: float) -> None:
@@ -475,9 +475,10 @@ class RaftDriver:
             self._note_reconnections()
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
         if self._raw.role is Role.FOLLOWER and alone and self.backlog <= FAR_ENTRIES:
-            # The only voter need not wait for other votes. As a candidate it waits for its own
-            # disk; campaigning again would restart the election while a sync takes more than a
-            # tick. Each attempt reads the whole backlog, which may add other voters.
+            # The only voter need not wait for an election timeout. It does not campaign again as a
+            # candidate, because that would restart the election whenever a sync takes more than a
+            # tick. It also waits for a short backlog, because each attempt reads the whole backlog,
+            # which may add other voters.
             self._raw.campaign()
         if self._steady is not None:
             self._steady.tick()
@@ -599,7 +600,8 @@ class RaftDriver:
                 continue
             change, cluster, refusal = taken(entry, cluster)
             if refusal is not None:
-                # Every node refuses it, because all have the same membership at this index.
+                # Every node refuses this change, because all have the same membership at this
+                # index.
                 _log.warning("membership change refused", index=entry.index, reason=str(refusal))
                 errors[entry.index] = refusal
             changes.append((entry.index, change))
@@ -639,7 +641,7 @@ class RaftDriver:
         if self.member_id in cluster.removed:
             self._end_removed(0)
 
-    # Called by the transport (transport.TransportEvents)
+    # --- called by the transport (transport.TransportEvents) ---
 
     def receive(self, messages: Sequence[Message]) -> None:
         """Receive messages from a peer. Messages beyond the inbox's limit are dropped."""
@@ -686,7 +688,7 @@ class RaftDriver:
         """Stop this node, because the peer `member_id` reports that it was removed."""
         self._end_removed(member_id)
 
-    # Proposing
+    # --- proposing ---
 
     def propose_steady(self, data: bytes, settled: Settled) -> Proposal | None:
         """Append an entry by the steady path. Return None, with nothing changed, if it cannot."""
@@ -769,7 +771,7 @@ class RaftDriver:
         """Wait until the loop has run once more."""
         await self._round_done.wait()
 
-    # Reading
+    # --- reading ---
 
     @property
     def cluster(self) -> Cluster:

@@ -1,7 +1,7 @@
 """Linearizable reads: the read index requests in progress.
 
 The core asks the leader, and the leader has a majority confirm that it still leads. Lost requests
-are repeated. Must not know what is read.
+are repeated. This module must not depend on what is read.
 """
 
 import random as random_module

@@ -1,4 +1,4 @@
-"""The settings and the status of a node: values only."""
+"""The data classes for the settings and the status of the Raft node."""
 
 from dataclasses import dataclass, field
 

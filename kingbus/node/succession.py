@@ -1,9 +1,9 @@
-"""When to stand for election because the leader's process has ended.
+"""Decides when to stand for election after the leader's process has ended.
 
-Its host refuses connections at once, so there is no need to wait for the election timeout. The
-voters take turns. If several stood at the same moment, perhaps none would get a majority, and the
-next attempt would come only after the timeout. Must not know how a member finds out that a process
-has ended.
+The leader's host then refuses connections at once, so there is no need to wait for the election
+timeout. The voters stand one after another. If several stood at the same moment, perhaps none would
+get a majority, and the next attempt would come only after the timeout. This module must not depend
+on how a member finds out that a process has ended.
 """
 
 from collections.abc import Collection

@@ -1,8 +1,10 @@
-"""Group commit: combines pending messages into one write. Pure.
+"""Group commit: combines pending messages into one write.
 
 The core's append messages are taken strictly in order, and their responses may be sent once the
 write is durable. A message that only moves the commit index causes no write: the index also follows
 from what was applied, so it is stored with the next write.
+
+The functions of this module are pure: they perform no I/O.
 """
 
 from collections import deque
@@ -11,7 +13,7 @@ from dataclasses import dataclass, field
 from kingbus.raft.types import Entry, HardState, Message, Snapshot
 
 WRITE_BYTES_MAX = 64 << 20
-"""The limit of one write, and so of the time until its first response can be sent."""
+"""The most bytes in one write, which bounds the time until its first response can be sent."""
 
 
 @dataclass(slots=True)

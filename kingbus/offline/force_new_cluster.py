@@ -1,7 +1,8 @@
 """`kingbus storage recover --force-new-cluster`: examines a stopped member, then forces a cluster.
 
-Owns the order in which files are opened, and the information for the operator's decision. The steps
-that change something are in `node.force_new_cluster`. Must not know how the operator confirms it.
+This module opens the files in the right order, and collects the information for the operator's
+decision. The steps that change something are in `node.force_new_cluster`. This module must not
+depend on how the operator confirms the recovery.
 """
 
 import os
@@ -39,21 +40,24 @@ class CannotForceClusterError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Examined:
-    """A member that could become a new cluster; `summary` is in the order of output."""
+    """A stopped member that could become a new cluster.
+
+    `summary` has the facts that the operator sees before confirming, in the order of output.
+    """
 
     name: str
     summary: dict[str, Any]
     force: "partial[int]"
-    """Creates the new cluster and returns its id. Blocks."""
+    """A function that creates the new cluster and returns its id. It blocks."""
 
 
 @contextmanager
 def examined(data_dir: Path, *, key_file: Path | None = None) -> Iterator[Examined]:
-    """The member in a directory, which stays locked meanwhile. Blocks.
+    """Lock a data directory, and yield the member in it with a summary of its data. Blocks.
 
-    `key_file` has the cluster key that opens a sealed log; without it the directory's own is used.
-    Raises CannotForceClusterError, MemberRemovedError, RestartError, SecretError and the errors of
-    storage.
+    `key_file` has the cluster key that decrypts the log; without it, the directory's own key is
+    used. Raises CannotForceClusterError, MemberRemovedError, RestartError, SecretError and the
+    errors of storage.
     """
     keys = log_keys_of_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
@@ -90,7 +94,7 @@ def examined(data_dir: Path, *, key_file: Path | None = None) -> Iterator[Examin
 def _open_log(
     directory: DataDirectory, identity: Identity, keys: Keyring, form: AtRest = AS_THEY_ARE
 ) -> LogStore:
-    """Open the log with its own segment size and form: the disk may have no space for a segment."""
+    """Open the log with its existing segment size and form, since a new segment may not fit."""
     files = LocalFileSystem()
     newest = max(
         (files.file_bytes(path) for path in directory.log_path.glob("*-*.segment")),
@@ -175,7 +179,7 @@ def _force(
 
 
 def _new_id(identity: Identity) -> int:
-    """A random id, so that clusters forced from different members have different ids."""
+    """Draw a random cluster id, so that clusters forced from different members differ."""
     used = {0, identity.cluster_id, *identity.former_ids}
     while (found := int.from_bytes(os.urandom(8), "big")) in used:
         pass

@@ -1,8 +1,8 @@
 """`kingbus storage repair`: repairs a stopped member's directory with a peer's admin API.
 
-Owns the order of the steps and what is reported. `storage.repair` finds and proves damage in the
-log, `relay.check` compares the database with the log. A database that differs is renamed if the
-next start can rebuild it.
+This module orders the steps and reports them. `storage.repair` finds and proves damage in the log,
+and `relay.check` compares the database with the log. A database that differs is renamed if the next
+start can rebuild it.
 """
 
 import base64
@@ -31,11 +31,12 @@ class RepairRefusedError(KingbusError):
 
 
 def repaired(data_dir: Path, api: AdminClient, *, key_file: Path | None = None) -> Iterator[str]:
-    """Repair the directory, and report each step when it is done. Blocks.
+    """Repair the directory from a peer, and yield a message after each step. Blocks.
 
-    `key_file` has the cluster key that opens a sealed log; without it the directory's own is used.
-    Raises RepairRefusedError, AdminApiError, SecretError and the errors of storage. It may be
-    repeated at any time. A damaged database is rebuilt if the log still has everything in it.
+    `key_file` has the cluster key that decrypts the log; without it, the directory's own key is
+    used. A damaged database is rebuilt if the log still has all the entries that are needed. The
+    repair may be repeated at any time. Raises RepairRefusedError, AdminApiError, SecretError and
+    the errors of storage.
     """
     keys = log_keys_of_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:

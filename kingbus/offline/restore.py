@@ -1,11 +1,10 @@
-"""`kingbus storage restore`: creates the first data directory of a new cluster from an archive
-alone.
+"""`kingbus storage restore`: creates the first data directory of a new cluster from an archive.
 
-Owns the order of the steps, the identity of the new member, and the final report.
+This module orders the steps, chooses the identity of the new member, and makes the final report.
 `archive.restore_plan` decides what is restored, and `archive.restored_log` writes it.
 
 The directory is marked before anything is written, and gets its identity last. So no node starts
-with an incomplete one, and repeating the command starts again.
+with an incomplete directory, and repeating the command starts the restore again.
 """
 
 import os
@@ -35,9 +34,9 @@ from kingbus.storage.state_store import StateStore
 
 @dataclass(slots=True, kw_only=True)
 class Restoring:
-    """A restore that can start. `steps` yields the size of each part once it is written.
+    """A planned restore. Iterating over `steps` performs it, and yields each written part's size.
 
-    `newest` is the last file: first as planned, then as restored.
+    `newest` is the last binlog file: as planned at first, and as restored at the end.
     """
 
     plan: Plan
@@ -55,10 +54,10 @@ def restoring(
 ) -> Restoring:
     """Plan the restore of the configured archive into the configured data directory. Blocks.
 
-    Changes nothing before the first step. `first` and `last` name files, see `plan_restore`.
-    One that `takes_over` is no trial, whatever archive it starts with. `report` is called in
-    threads while the steps wait for the archive. Raises RestoreError, StoreError and StorageError,
-    here and in the steps.
+    Nothing is changed before the first step. `first` and `last` name files; see `plan_restore`.
+    With `takes_over` the new cluster is no trial, whatever archive it starts with. `report` is
+    called in threads while the steps wait for the archive. Raises RestoreError, StoreError and
+    StorageError, here and in the steps.
     """
     config = options.config
     check_free(config.data_dir)
@@ -79,7 +78,7 @@ def restoring(
 
 
 def _room(config: Config) -> int:
-    """The bytes of log that the reserve holds without a purge; see `retention.Usage`."""
+    """Return how many bytes of log the reserve holds without a purge; see `retention.Usage`."""
     reserve = config.reserve_data_size
     return reserve - index_share(reserve) - 3 * segment_bytes_within(reserve, config.segment_size)
 
@@ -129,10 +128,11 @@ def _steps(
 
 
 def _new_member(config: Config, index: int) -> tuple[Cluster, Identity]:
-    """A cluster with this member alone, and a new id: old members must not take it for theirs.
+    """Create the membership and identity of a cluster that has only this member.
 
-    Replicas and source know a cluster without a drawn identity by the id that its first members
-    had, so that one is kept.
+    The cluster gets a new id, so that old members do not take it for their cluster. The former id
+    is kept as `origin_id`, because without a random identity in the log, the server id and UUID
+    that replicas and the source know are derived from it.
     """
     former = Cluster.initial(config.cluster)
     member = former.named(config.name)

@@ -35,15 +35,17 @@ MEMBER: Final = "member"
 API: Final = "api"
 """The role in the certificate of a member's admin API, which gives no access anywhere."""
 AUTHORITY_NAME: Final = "kingbus cluster CA"
-"""The start of every generation's common name."""
+"""The prefix of the common name of every generation of the certificate authority."""
 VALID: Final = timedelta(days=90)
 RENEWED_BEFORE: Final = timedelta(days=30)
 CLOCKS_APART: Final = timedelta(days=1)
 """New certificates are valid from this much earlier, for members with slow clocks."""
 GENERATIONS_AHEAD: Final = 4
-"""How many later generations are trusted, for a member that was down while the key changed."""
+"""How many later generations of the CA are trusted, for a member that was down while they
+changed.
+"""
 GENERATIONS_MAX: Final = 200
-"""How many generations a member searches for the one that issued a certificate: 15 ms, once."""
+"""How many CA generations a member searches for a certificate's issuer. It takes 15 ms, once."""
 SERIAL_SUFFIX_BITS: Final = 80
 """The random part of a serial number that has a prefix of 64 bits. RFC 5280 allows 159 in all."""
 
@@ -53,7 +55,7 @@ _BOTH_ENDS: Final = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_
 _CURVE: Final = ec.SECP256R1()
 _SIGNATURE: Final = ec.ECDSA(hashes.SHA256())
 _ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-_KEY_BYTES: Final = 48  # 128 bits more than the order has: reducing them favours no key
+_KEY_BYTES: Final = 48  # 128 bits more than the curve's order, to avoid modulo bias
 _BEGIN: Final = datetime(2024, 1, 1, tzinfo=UTC)
 _END: Final = datetime(2124, 1, 1, tzinfo=UTC)
 
@@ -68,7 +70,9 @@ class Identity:
 
     @classmethod
     def of(cls, certificate: bytes) -> Self | None:
-        """The subject of a verified certificate (DER); None if it names no member."""
+        """Read the member's identity from a verified certificate (DER), or None if it names
+        none.
+        """
         shown = parsed(certificate)
         if shown is None:
             return None
@@ -88,7 +92,7 @@ class Identity:
             return None
 
     def name(self) -> x509.Name:
-        """The certificate's subject."""
+        """Return the X.509 subject of a certificate for this identity."""
         return x509.Name(
             [
                 x509.NameAttribute(NameOID.ORGANIZATION_NAME, f"{self.cluster_id:x}"),
@@ -107,10 +111,10 @@ class Issued:
     renewed_at: datetime
 
     def is_due(self, now: datetime) -> bool:
-        """Whether it is time to issue a new one.
+        """Return whether it is time to renew the certificate.
 
-        Also true if the clock was ahead when this one was issued, because other members would
-        refuse it for a long time.
+        That is also the case if the clock was ahead when the certificate was issued, because other
+        members would refuse it for a long time.
         """
         issued_at = self.renewed_at - VALID + RENEWED_BEFORE
         return not issued_at - CLOCKS_APART <= now < self.renewed_at
@@ -118,14 +122,17 @@ class Issued:
 
 @dataclass(frozen=True, kw_only=True)
 class Authority:
-    """One generation of the cluster's authority. Caches its results, for every connection."""
+    """One generation of the cluster's certificate authority.
+
+    Its derived values are cached, because every connection needs them.
+    """
 
     generation: int
     key: ec.EllipticCurvePrivateKey = field(repr=False)
 
     @staticmethod
     def of(secret: ClusterSecret, generation: int = 1) -> "Authority":
-        """The authority of a cluster key."""
+        """Derive the certificate authority of the given generation from a cluster key."""
         return _authority(secret.key, generation)
 
     @cached_property
@@ -134,7 +141,7 @@ class Authority:
         return fingerprint_of(self.key.public_key())
 
     def certificate(self) -> str:
-        """The authority's own certificate (PEM), with which members' certificates are verified."""
+        """Return the authority's own certificate (PEM), which verifies members' certificates."""
         return self._own.public_bytes(serialization.Encoding.PEM).decode()
 
     @cached_property
@@ -142,7 +149,7 @@ class Authority:
         return _certified(self, by=self)
 
     def followed_by(self, successor: "Authority") -> "Former":
-        """The record of this authority that is kept once `successor` has replaced it."""
+        """Cross-sign `successor`, and return the record that is kept of this replaced authority."""
         der = serialization.Encoding.DER
         return Former(
             certificate=self._own.public_bytes(der),
@@ -152,7 +159,7 @@ class Authority:
     def issue(
         self, identity: Identity, now: datetime, *, hosts: Sequence[x509.GeneralName] = ()
     ) -> Issued:
-        """A new certificate with a new key, for both client and server side of connections."""
+        """Issue a certificate with a new key, valid for both the client and the server side."""
         key = ec.generate_private_key(_CURVE)
         builder = self._builder(identity.name(), key.public_key(), now=now, until=now + VALID)
         builder = builder.add_extension(_for(*_BOTH_ENDS), critical=False)
@@ -173,9 +180,9 @@ class Authority:
     def issue_client(
         self, name: str, key: ClientKey, *, now: datetime, until: datetime, serial_prefix: int = 0
     ) -> str:
-        """A certificate (PEM) for a client's key; not valid for a member or a server.
+        """Issue a certificate (PEM) for a client's key, which is not valid for a member or server.
 
-        `serial_prefix` is that of the name's latest revocation.
+        `serial_prefix` is the prefix of serial numbers that the name's latest revocation has set.
         """
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         builder = self._builder(subject, key, now=now, until=min(until, _END), prefix=serial_prefix)
@@ -205,7 +212,7 @@ class Authority:
         )
 
     def has_issued(self, shown: x509.Certificate) -> bool:
-        """Whether this generation issued a certificate."""
+        """Return whether this generation of the authority issued the certificate."""
         if shown.issuer != self.name:
             return False
         try:
@@ -215,11 +222,13 @@ class Authority:
         return True
 
     def vouch(self, member: Identity, fingerprint: bytes) -> bytes:
-        """A signature that says that another authority's certificate is this member's."""
+        """Sign a statement that another CA's certificate, given by fingerprint, is this
+        member's.
+        """
         return self.key.sign(_vouched(member, fingerprint), _SIGNATURE)
 
     def has_vouched(self, member: Identity, fingerprint: bytes, signature: bytes) -> bool:
-        """Whether `vouch` of this generation returned the signature."""
+        """Return whether `signature` was made by `vouch` of this generation."""
         try:
             self.key.public_key().verify(signature, _vouched(member, fingerprint), _SIGNATURE)
         except InvalidSignature:
@@ -229,12 +238,13 @@ class Authority:
     @cached_property
     def name(self) -> x509.Name:
         """The authority certificate's subject."""
-        # With the key in the name, a chain is never tried with another generation's key.
+        # The name contains the key's fingerprint, so a chain is never tried with another
+        # generation's key.
         return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, _named(self.fingerprint))])
 
 
 def _vouched(member: Identity, fingerprint: bytes) -> bytes:
-    # No certificate begins like this, so the signature is of no use for one.
+    # No certificate begins with this text, so the signature cannot be misused to forge one.
     named = f"kingbus {member.role} {member.cluster_id:x} {member.member_id:x} "
     return named.encode() + fingerprint
 
@@ -279,7 +289,7 @@ def _named(fingerprint: str) -> str:
 
 
 def _generation_of(shown: x509.Certificate, key: bytes, first: int, ahead: int) -> int | None:
-    """The generation that a certificate names as its issuer."""
+    """Return the CA generation that a certificate names as its issuer, or None if none matches."""
     names = shown.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
     name = str(names[0].value) if names else ""
     if not name.startswith(_named("")):
@@ -301,16 +311,16 @@ class Trust:
 
     @classmethod
     def of(cls, secret: ClusterSecret, announced: ClusterKey | None) -> Self:
-        """The certificate authorities to trust, according to the log.
+        """Return the certificate authorities to trust, according to the log's key announcement.
 
-        A member that lacks a new key uses the former one. Until it has read an announcement in the
-        log, a former key that it was given may still be the valid one.
+        A member that lacks a new key uses the former key. Until the member has read an announcement
+        in the log, a former key that it was given may still be the valid key.
         """
         if announced is not None:
             present = secret.chosen(announced.former_id or announced.key_id)
         else:
             present = secret.others[0] if secret.others else None
-        # The generation counts for one key. It says nothing about the key that has replaced it.
+        # The announced generation applies only to the announced key, not to a key that replaced it.
         generation = max(announced.generation, 1) if announced and present else 1
         if present is None or present == secret:
             return cls(secret=secret, generation=generation)
@@ -322,30 +332,30 @@ class Trust:
         return Authority.of(self.secret, self.generation)
 
     def accepted(self) -> str:
-        """The certificates (PEM) of all accepted authorities."""
+        """Return the certificates (PEM) of all accepted authorities."""
         coming = trusted(self.next_secret, 1) if self.next_secret is not None else ""
         return trusted(self.secret, self.generation) + coming
 
     def after_seeing(self, certificate: bytes) -> "Trust":
-        """What to trust after another member has shown this certificate (DER).
+        """Return the trust to use after another member has shown this certificate (DER).
 
-        If a later generation issued it, the cluster changed to that one while this member was away,
-        and no longer accepts earlier ones.
+        If a later generation issued the certificate, the cluster changed to that generation while
+        this member was away, and no longer accepts earlier generations.
         """
         return self._issuer(certificate, GENERATIONS_MAX) or self
 
     def precedes(self, other: "Trust") -> bool:
-        """Whether `other` is later than this in the cluster's changes of key."""
+        """Return whether `other` has a later generation or cluster key than this trust."""
         if other.secret == self.secret:
             return other.generation > self.generation
         return other.secret == self.next_secret
 
     def has_issued(self, certificate: bytes) -> bool:
-        """Whether an accepted authority issued a certificate (DER)."""
+        """Return whether an accepted authority issued the certificate (DER)."""
         return self._issuer(certificate, GENERATIONS_AHEAD) is not None
 
     def has_vouched(self, member: Identity, fingerprint: bytes, signature: bytes) -> bool:
-        """Whether an accepted authority says that a certificate is this member's."""
+        """Return whether an accepted authority signed that a certificate is this member's."""
         accepted = [*_coming(self.secret, self.generation)]
         if self.next_secret is not None:
             accepted += _coming(self.next_secret, 1)
@@ -365,38 +375,42 @@ class Trust:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Former:
-    """A former authority's certificate, and the one that it signed for its successor (DER)."""
+    """A former authority's certificate, and the certificate that it signed for its successor
+    (DER).
+    """
 
     certificate: bytes
     successor: bytes
     ends_clients: bool = False
-    """Whether its client certificates are refused, even while it is the latest former one."""
+    """Whether this authority's client certificates are refused, even if it is the latest former
+    CA.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lineage:
-    """The authority for clients, and `former` ones that they may still trust, latest first."""
+    """The current certificate authority, and `former` ones that clients may trust, latest first."""
 
     trust: Trust
     former: tuple[Former, ...] = ()
 
     def chain(self) -> str:
-        """The chain (PEM) from a node's certificate to any authority that clients may trust."""
+        """Return the certificate chain (PEM) that links the current CA to each former CA."""
         return "".join(ssl.DER_cert_to_PEM_cert(each.successor) for each in self.former)
 
     def of_clients(self) -> str:
-        """The authorities (PEM) whose client certificates are accepted.
+        """Return the authorities (PEM) whose client certificates are accepted.
 
-        The latest former one is among them, so that one change of key locks nobody out.
+        They include the latest former authority, so that one change of key locks nobody out.
         """
         before = (each.certificate for each in self.former[:1] if not each.ends_clients)
         return self.trust.accepted() + "".join(map(ssl.DER_cert_to_PEM_cert, before))
 
 
 def is_or_follows(authority: x509.Certificate, former: Sequence[Former], fingerprint: str) -> bool:
-    """Whether an authority is the one with this fingerprint, or its successor.
+    """Return whether `authority` has this fingerprint, or is a proven successor of a CA that has.
 
-    The arguments are untrusted: both certificates and their order are checked.
+    The arguments are untrusted: both the certificates and their order are checked.
     """
     for each in former:
         if fingerprint_of(authority.public_key()) == fingerprint:
@@ -416,7 +430,7 @@ def is_or_follows(authority: x509.Certificate, former: Sequence[Former], fingerp
 
 
 def parsed(certificate: bytes) -> x509.Certificate | None:
-    """A certificate (DER) that another side has shown; None if only OpenSSL can read it."""
+    """Parse a peer's certificate (DER), or return None if only OpenSSL can read it."""
     try:
         return x509.load_der_x509_certificate(certificate)
     except UNREADABLE:
@@ -424,12 +438,12 @@ def parsed(certificate: bytes) -> x509.Certificate | None:
 
 
 def trusted(secret: ClusterSecret, generation: int) -> str:
-    """The certificates (PEM) of the present generation and later ones."""
+    """Return the CA certificates (PEM) of `generation` and the next GENERATIONS_AHEAD ones."""
     return "".join(each.certificate() for each in _coming(secret, generation))
 
 
 def of_any_generation(secret: ClusterSecret) -> str:
-    """The certificates (PEM) for somebody who has the key, but does not know the generation."""
+    """Return the CA certificates (PEM) of all generations, for a caller who only knows the key."""
     generations = range(1, GENERATIONS_MAX + 1)
     return "".join(Authority.of(secret, each).certificate() for each in generations)
 
@@ -440,7 +454,7 @@ def _coming(secret: ClusterSecret, generation: int) -> Iterator[Authority]:
 
 
 def fingerprint_of(key: object) -> str:
-    """SHA-256 of a public key in DER form, in hexadecimal; empty if no authority has such a key."""
+    """Return the SHA-256 of a public key (DER) in hexadecimal, or "" if it is not an EC key."""
     if not isinstance(key, ec.EllipticCurvePublicKey):
         return ""
     der = key.public_bytes(

@@ -1,7 +1,8 @@
-"""Which authority a cluster has at present, for commands that cannot read a running node's log.
+"""Records the cluster's current CA in a file, for commands that cannot read a running node's log.
 
-The cluster key alone does not say how often `ca rotate` has run, so a node notes that in its data
-directory. Nodes never read the note: without it, commands assume the first generation.
+The cluster key alone does not say how often `ca rotate` has run, so a node notes the generation in
+its data directory. Nodes never read the note. Without the note, commands assume the first
+generation.
 """
 
 from contextlib import suppress
@@ -13,13 +14,13 @@ from kingbus.security.secrets import ClusterSecret
 
 
 def note_trust(path: Path, trust: Trust) -> None:
-    """Write the note. Raises OSError. Blocks."""
+    """Write the current key id and CA generation to `path`. Raises OSError. Blocks."""
     text = f"{trust.secret.key_id} {trust.generation}\n"
     replace_file(path, text.encode(), mode=0o640)
 
 
 def noted_trust(path: Path, secret: ClusterSecret) -> Trust:
-    """What the node that wrote the note trusted when it last ran. Blocks."""
+    """Read which CA the node trusted when it last ran, or assume the first generation. Blocks."""
     with suppress(OSError, ValueError):
         key_id, generation = path.read_text().split()
         if (present := secret.chosen(key_id)) is not None:

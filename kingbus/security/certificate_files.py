@@ -1,6 +1,7 @@
 """Reads certificate files that operators provide, and says what is wrong with them.
 
-Every message names the file and the cause. Must not know what a certificate is for.
+Every message names the file and the cause. This module must not depend on what a certificate is
+for.
 """
 
 import ipaddress
@@ -25,7 +26,7 @@ from kingbus.syscalls import memory_file
 Name: TypeAlias = tuple[tuple[tuple[str, str], ...], ...]
 
 FILE_BYTES_MAX: Final = 1 << 20
-"""The bundle of all public authorities has a quarter of that."""
+"""The largest certificate file that is read. The bundle of all public CAs is a quarter of this."""
 
 _LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 _LABEL = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----", re.MULTILINE)
@@ -36,9 +37,9 @@ _DER_SEQUENCE = b"\x30"
 _NO_PAIR = frozenset({"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"})
 """OpenSSL's reasons for a key that does not belong to the certificate."""
 _UNKNOWN_ISSUER = frozenset({18, 19, 20, 21})
-"""Numbers of OpenSSL's `X509_V_ERR_...`."""
+"""The numbers of OpenSSL's `X509_V_ERR_...` errors that mean that the issuer is not trusted."""
 UNREADABLE: Final = (ValueError, x509.InvalidVersion)
-"""What `x509` raises for certificates that only OpenSSL reads, because it is less strict."""
+"""The errors that `x509` raises for certificates that only the less strict OpenSSL can read."""
 
 
 class CertificateError(KingbusError):
@@ -55,7 +56,7 @@ class Pair:
 
     cert: Path
     chain: tuple[x509.Certificate, ...]
-    """The node's own certificate comes first; empty if only OpenSSL can read the file."""
+    """The parsed certificates, the node's own first. Empty if only OpenSSL can read the file."""
     certificates: bytes = field(repr=False)
     key: bytes = field(repr=False)
 
@@ -70,7 +71,7 @@ class Pair:
         return self.chain[0].fingerprint(hashes.SHA256()) if self.chain else b""
 
     def outdated(self, now: datetime) -> str:
-        """Why the certificate is not valid now; empty if it is."""
+        """Return why the certificate is not valid at `now`, or an empty string if it is valid."""
         if not self.chain:
             return ""
         begins, expires = self.chain[0].not_valid_before_utc, self.chain[0].not_valid_after_utc
@@ -83,7 +84,7 @@ class Pair:
         return ""
 
     def unfit_for_servers(self) -> str:
-        """A message if the certificate is only for other purposes; otherwise empty."""
+        """Return a message if the certificate is not meant for servers, or else an empty string."""
         with suppress(IndexError, ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
             purposes = self.chain[0].extensions.get_extension_for_class(x509.ExtendedKeyUsage)
             if ExtendedKeyUsageOID.SERVER_AUTH not in purposes.value:
@@ -96,7 +97,9 @@ class Pair:
             raise CertificateError("cert", f"{self.cert} {problem}")
 
     def server_context(self) -> ssl.SSLContext:
-        """The TLS context of a server, 1.2 or later as in MySQL 8."""
+        """Build a server's TLS context with this certificate, for TLS 1.2 or later as in MySQL
+        8.
+        """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         self.load_into(context)
@@ -118,7 +121,7 @@ class RevocationList:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Authorities:
-    """The certificates with which others are verified, and their revocation lists."""
+    """The CA certificates of a file, with which peers or clients are verified, and their CRLs."""
 
     path: Path
     chain: tuple[x509.Certificate, ...]
@@ -127,17 +130,17 @@ class Authorities:
 
     @property
     def pem(self) -> str:
-        """The certificates alone, because text around them may be in any encoding."""
+        """The certificates as PEM, without the file's other text, which may be in any encoding."""
         encoded = (each.public_bytes(serialization.Encoding.PEM) for each in self.chain)
         return b"".join(encoded).decode()
 
     @property
     def can_sign(self) -> bool:
-        """Whether at least one is an authority's, not that of a server or a client."""
+        """Whether at least one of the certificates belongs to a CA, not to a server or a client."""
         return not self.chain or any(map(_can_sign, self.chain))
 
     def refusal(self, pair: Pair) -> str:
-        """Why a client with these authorities refuses a server's certificate; empty if it does not.
+        """Return why a client with these CAs would refuse `pair`, or "" if it would accept it.
 
         A handshake in memory decides, because a chain can be wrong in many ways. Raises OSError.
         """
@@ -160,14 +163,14 @@ class Authorities:
         return ""
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Make a context verify others with them. Raises OSError."""
+        """Make `context` verify the other side with these authorities. Raises OSError."""
         with _in_memory(self.text) as (file,):
             context.load_verify_locations(file)
         if self.can_sign:
             set_chain_rules(context)
 
     def outdated(self, now: datetime) -> str:
-        """A message if all of them, or a revocation list, have expired; otherwise empty."""
+        """Return a message if all CA certificates or a revocation list have expired, or else ""."""
         for each in self.lists:
             if each.expires is not None and now > each.expires:
                 return f"{self.path} has a revocation list that expired on {_shown(each.expires)}"
@@ -201,7 +204,7 @@ def read_pair(cert: Path, key: Path) -> Pair:
 
 
 def misfit(certificate: x509.Certificate | None, host: str) -> str:
-    """Why clients would refuse a certificate for this host; empty if they accept it."""
+    """Return why clients would refuse a certificate for `host`, or "" if they would accept it."""
     names = _names(certificate) if certificate is not None else []
     if any(_fits(name, host) for name in names):
         return ""
@@ -226,7 +229,7 @@ def read_authorities(path: Path) -> Authorities:
 
 
 def read_authorities_of_clients(path: Path) -> Authorities:
-    """Like `read_authorities`, with the file's revocation lists, which apply to clients only."""
+    """Read a CA file like `read_authorities`, and also its revocation lists for clients."""
     found = read_authorities(path)
     lists = [_revocation_list(path, each, found.chain) for each in _LIST.findall(found.text)]
     return replace(found, lists=tuple(lists))
@@ -250,7 +253,10 @@ def load_pem(context: ssl.SSLContext, certificates: bytes, key: bytes) -> None:
 
 @contextmanager
 def _in_memory(*texts: bytes) -> Iterator[list[str]]:
-    """Paths of in-memory files: `ssl` reads only files, but a sealed key must not be on a disk."""
+    """Yield paths of in-memory files with these texts.
+
+    `ssl` reads only files, but a private key that is stored encrypted must not reach a disk.
+    """
     with ExitStack() as stack:
         paths = []
         for text in texts:
@@ -263,7 +269,7 @@ def _in_memory(*texts: bytes) -> Iterator[list[str]]:
 
 
 def _no_passphrase() -> str:
-    # Otherwise OpenSSL would ask at the terminal, and a service would hang.
+    # Without this callback, OpenSSL would ask at the terminal, and a service would hang.
     raise ssl.SSLError("the key has a passphrase")
 
 
@@ -301,7 +307,7 @@ def _has_key(text: bytes) -> bool:
 
 
 def _content(text: bytes) -> str:
-    """What a PEM file contains, for messages."""
+    """Describe what a PEM file contains, for an error message."""
     labels = [label.decode().lower() for label in _LABEL.findall(text)]
     return f"a {labels[0]}" if labels else "nothing in PEM form"
 
@@ -318,7 +324,7 @@ def _parsed(text: bytes) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(x509.load_pem_x509_certificates(text))
     except UNREADABLE:
-        return ()  # OpenSSL decides
+        return ()  # leave the verdict to OpenSSL, which is less strict
 
 
 def _parsed_list(path: Path, text: bytes) -> x509.CertificateRevocationList:
@@ -352,7 +358,7 @@ def _is_signed(found: x509.CertificateRevocationList, by: x509.Certificate) -> b
 
 
 def _subject(authority: x509.Certificate) -> Name:
-    """The subject in the form of `getpeercert`."""
+    """Return a CA certificate's subject in the form that `getpeercert` uses."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=authority.public_bytes(serialization.Encoding.DER))
     found: Any = context.get_ca_certs()
@@ -386,13 +392,13 @@ def _belongs(key: bytes, certificate: x509.Certificate) -> bool:
 
 
 def _reason(error: Exception) -> str:
-    """OpenSSL's reason, for messages."""
+    """Return OpenSSL's reason for an error in readable form."""
     reason = getattr(error, "reason", None) or str(error)
     return str(reason).replace("_", " ").lower()
 
 
 def _names(certificate: x509.Certificate) -> list[object]:
-    """The hosts and addresses that a certificate is for, as clients see them."""
+    """Return the host names and IP addresses in a certificate's subjectAltName."""
     try:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):

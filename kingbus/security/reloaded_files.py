@@ -1,6 +1,7 @@
 """Reads files again when they change, and keeps the previous content while they are unusable.
 
-Decides when a change is complete, and logs it. Must not know what the files contain.
+This module decides when a change is complete, and logs the change. It must not depend on what the
+files contain.
 """
 
 import threading
@@ -21,23 +22,26 @@ Stamps = tuple[tuple[int, ...] | None, ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertificateState:
-    """A certificate in use. `file` is empty if the cluster issued it; `problem` says why it or its
-    new files cannot be used.
+    """The state of a certificate in use, for the status and the metrics.
+
+    `file` is empty if the cluster issued the certificate. `problem` says why the certificate, or
+    its new files, cannot be used.
     """
 
     use: str
-    """`admin`, `peer`, `server` or `source`."""
+    """The certificate's purpose: `admin`, `peer`, `server` or `source`."""
     file: str = ""
     expires: datetime | None = None
     problem: str = ""
     is_outdated: bool = False
-    """Whether what is in use is not valid now."""
+    """Whether the certificate in use has expired or is not valid yet."""
 
 
 class KeptFiles(Generic[T]):
-    """Files and the `value` read from them. Thread-safe; all methods block.
+    """A `value` that is read from files, and read again when the files change.
 
-    `key` is the configuration key that names the files.
+    `key` is the configuration key that names the files. The class is thread-safe, and its methods
+    block.
     """
 
     def __init__(
@@ -47,7 +51,7 @@ class KeptFiles(Generic[T]):
         read: Callable[[], T],
         outdated: Callable[[T, datetime], str],
     ) -> None:
-        """Read the files. Raises CertificateError; `outdated` ones only cause a warning."""
+        """Read the files. Raises CertificateError, but `outdated` content only causes a warning."""
         self.key = key
         self._files = tuple(files)
         self._read = read
@@ -66,10 +70,11 @@ class KeptFiles(Generic[T]):
         return bool(self.problem and self._outdated(self.value, datetime.now(UTC)))
 
     def refresh(self, objection: Callable[[T], str] = lambda _: "") -> bool:
-        """Read the files again if they changed; whether there is a new `value`.
+        """Read the files again if they have changed, and return whether there is a new `value`.
 
-        A problem is reported only if it is still there at the next call, because two files are
-        replaced one after the other. `objection` says why valid content must not be used yet.
+        A problem is reported only if it is still there at the next call, because a certificate and
+        its key are replaced one after the other. `objection` returns why valid content must not be
+        used yet.
         """
         with self._lock:
             stamps = self._stamps()
@@ -103,7 +108,7 @@ class KeptFiles(Generic[T]):
 
 
 def _stamp(path: Path) -> tuple[int, ...] | None:
-    """A value that changes with the file, its permissions, or a symbolic link on its path."""
+    """Return a value that changes with the file, its permissions, or a symlink on its path."""
     try:
         found = path.stat()
     except (OSError, ValueError):

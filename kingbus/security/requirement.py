@@ -1,4 +1,4 @@
-"""REQUIRE of an account: what a login's connection must fulfil, as in MySQL."""
+"""An account's REQUIRE clause: the TLS conditions that a login must fulfil, as in MySQL."""
 
 import ssl
 from collections.abc import Iterable, Mapping
@@ -25,10 +25,10 @@ _SHORT: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Secured:
-    """TLS of a connection, and the client's certificate if one was verified.
+    """The TLS properties of a connection, and the client's certificate if one was verified.
 
-    `name` is the certificate's common name, empty if there are several, `serial` its number. Times
-    are in seconds since 1970.
+    `name` is the certificate's common name, and is empty if there are several. `serial` is the
+    certificate's serial number. Times are in seconds since 1970.
     """
 
     protocol: str = ""
@@ -42,7 +42,7 @@ class Secured:
     is_verified: bool = False
 
     def __str__(self) -> str:
-        """For log lines, so that it can be compared with the account's REQUIRE."""
+        """Describe the connection for a log line, in terms that can be compared with REQUIRE."""
         if not self.protocol:
             return "no TLS"
         shown = f"a certificate with SUBJECT {quoted(self.subject)} ISSUER {quoted(self.issuer)}"
@@ -50,11 +50,15 @@ class Secured:
 
 
 PLAIN: Final = Secured()
-"""Without TLS."""
+"""The properties of a connection without TLS."""
 
 
 def secured(protocol: str, cipher: str, certificate: Mapping[str, Any] | None) -> Secured:
-    """`certificate` is the result of `SSLSocket.getpeercert`: empty if it was not verified."""
+    """Collect the TLS properties of a connection.
+
+    `certificate` is the result of `SSLSocket.getpeercert`, which is empty if no certificate was
+    verified.
+    """
     if not certificate:
         return Secured(protocol=protocol, cipher=cipher)
     subject = certificate["subject"]
@@ -73,7 +77,7 @@ def secured(protocol: str, cipher: str, certificate: Mapping[str, Any] | None) -
 
 
 def one_line(name: Iterable[Iterable[tuple[str, str]]]) -> str:
-    """A name as MySQL compares it: /C=SE/O=Example/CN=client, in the form of OpenSSL 3."""
+    """Format an X.509 name as MySQL with OpenSSL 3 compares it: /C=SE/O=Example/CN=client."""
     return "".join(
         "/" + "+".join(f"{_SHORT.get(kind, kind)}={_printable(value)}" for kind, value in part)
         for part in name
@@ -81,7 +85,7 @@ def one_line(name: Iterable[Iterable[tuple[str, str]]]) -> str:
 
 
 def _printable(value: str) -> str:
-    # Otherwise one value could pass for two attributes.
+    # Escape the separators, or one value could pass for two attributes.
     value = value.replace("/", "\\/").replace("+", "\\+")
     return "".join(
         chr(byte) if 0x20 <= byte <= 0x7E else f"\\x{byte:02X}" for byte in value.encode()
@@ -90,7 +94,11 @@ def _printable(value: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Requirement:
-    """`kind` is `mysql.user`'s ssl_type: ANY for REQUIRE SSL, SPECIFIED for the other fields."""
+    """An account's REQUIRE clause.
+
+    `kind` is the `ssl_type` of `mysql.user`: ANY for REQUIRE SSL, X509 for REQUIRE X509, and
+    SPECIFIED if a subject, issuer or cipher is required.
+    """
 
     kind: str = ""
     subject: str = ""
@@ -99,7 +107,7 @@ class Requirement:
 
     @classmethod
     def stored(cls, record: TlsRequirement) -> "Requirement":
-        """Decode the form in the log."""
+        """Build the requirement from its protobuf form in the log."""
         return cls(
             kind=record.kind,
             subject=record.subject,
@@ -108,7 +116,9 @@ class Requirement:
         )
 
     def to_record(self) -> TlsRequirement | None:
-        """The form in the log; None if nothing is required."""
+        """Convert the requirement to its protobuf form for the log, or None if nothing is
+        required.
+        """
         if not self.kind:
             return None
         return TlsRequirement(
@@ -117,11 +127,11 @@ class Requirement:
 
     @property
     def needs_certificate(self) -> bool:
-        """Whether it requires a certificate. As in MySQL, CIPHER alone does, too."""
+        """Whether the client needs a certificate. As in MySQL, CIPHER alone requires one too."""
         return self.kind in {"X509", "SPECIFIED"}
 
     def is_met(self, by: Secured) -> bool:
-        """Whether an account with this requirement may log in over this connection."""
+        """Return whether an account with this requirement may log in over this connection."""
         match self.kind:
             case "":
                 return True
@@ -135,11 +145,11 @@ class Requirement:
                     and self.issuer in {"", by.issuer}
                     and self.cipher in {"", by.cipher}
                 )
-            case _:  # from a later version
+            case _:  # an unknown kind, written by a later version
                 return False
 
     def __str__(self) -> str:
-        """The text for SHOW CREATE USER."""
+        """Return the text after REQUIRE in SHOW CREATE USER."""
         if self.kind != "SPECIFIED":
             return {"": "NONE", "ANY": "SSL"}.get(self.kind, self.kind)
         said = {"SUBJECT": self.subject, "ISSUER": self.issuer, "CIPHER": self.cipher}
@@ -147,9 +157,9 @@ class Requirement:
 
 
 def quoted(text: str) -> str:
-    """A string literal."""
+    """Quote `text` as an SQL string literal."""
     return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
 
 NONE: Final = Requirement()
-"""REQUIRE NONE."""
+"""The requirement of an account with REQUIRE NONE."""

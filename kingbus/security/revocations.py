@@ -1,9 +1,9 @@
-"""Revoked client certificates.
+"""Decides whether a client certificate is revoked.
 
-Those of the cluster's authority are in the log, by their common name. A revocation draws a random
-prefix, and from then on only certificates whose serial number begins with it are valid. So no clock
-decides which certificate came before the revocation. Other authorities have revocation lists with
-serial numbers.
+Revocations by the cluster's own authority are stored in the log, by common name. Each revocation
+draws a random prefix, and from then on only certificates whose serial number begins with that
+prefix are valid. So no clock decides which certificate came before the revocation. Other
+authorities have revocation lists with serial numbers.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,8 +16,9 @@ from kingbus.security.certificate_files import RevocationList
 from kingbus.security.requirement import Secured, one_line
 
 CLOCK_TOLERANCE_SECONDS: Final = 3600
-"""For revocations without a prefix: the leader that issued a certificate may have had a faster
-clock than the one that revoked it."""
+"""The margin for revocations that go by time instead of a serial prefix. The leader that issued a
+certificate may have had a faster clock than the leader that revoked it.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,7 +36,9 @@ class Revocations:
 
     @classmethod
     def of(cls, announced: ClusterKey | None) -> Self:
-        """The revocations in the log, which are part of the cluster key's announcement."""
+        """Read the revocations from the log, where they are part of the cluster key's
+        announcement.
+        """
         revoked = announced.revoked if announced else ()
         return cls(
             times={each.name: each.time for each in revoked},
@@ -45,17 +48,19 @@ class Revocations:
         )
 
     def next_issue(self, name: str) -> int:
-        """The earliest time of issue of a valid certificate of this name; 0 if any will do."""
+        """Return the earliest issue time at which a certificate for `name` is valid, or 0 for
+        any.
+        """
         if name not in self.times or name in self.serial_prefixes:
             return 0
         return self.times[name] + CLOCK_TOLERANCE_SECONDS + 1
 
     def with_lists(self, lists: Iterable[RevocationList]) -> Self:
-        """The same revocations, with these lists of other authorities."""
+        """Return a copy of these revocations with the revocation lists of other authorities."""
         return replace(self, lists=tuple(lists))
 
     def include(self, client: Secured) -> bool:
-        """Whether a client's certificate is revoked."""
+        """Return whether a client's certificate is revoked."""
         if not client.is_verified:
             return False
         if client.issuer.startswith(f"/CN={AUTHORITY_NAME} ") and self._precedes_revocation(client):

@@ -1,11 +1,11 @@
 """Secrets: values that are never printed, and the cluster key, which seals passwords in the log.
 
-Owns `Secret` (a string whose repr hides it) and `ClusterSecret` (AES-GCM with one key per cluster).
-The key itself is never in the log. A `ClusterKey` command announces its id and a known text sealed
-with it, so that a node with another key finds out at its start and not at a failover. The purpose
-of each sealed text is part of its associated data, so a sealed password cannot be used elsewhere in
-the log. A key may be replaced by another one, which the announcement then contains, sealed with the
-one before.
+This module has `Secret` (a string whose repr hides it) and `ClusterSecret` (AES-GCM with one key
+per cluster). The key itself is never in the log. A `ClusterKey` command announces its id and a
+known text sealed with it, so that a node with another key finds out at its start and not at a
+failover. The purpose of each sealed text is part of its associated data, so a sealed password
+cannot be used elsewhere in the log. A key may be replaced by another one, which the announcement
+then contains, sealed with the one before.
 
 AES-GCM as in NIST SP 800-38D: a 256-bit key and a new random 96-bit nonce for each text.
 """
@@ -68,7 +68,7 @@ class Secret:
         self._text = text
 
     def reveal(self) -> str:
-        """The text itself, for the code that has to send it."""
+        """Return the secret text, for the code that has to send it."""
         return self._text
 
     def __repr__(self) -> str:
@@ -93,9 +93,9 @@ class Secret:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSecret:
-    """The key of a cluster. `key_id` identifies it without revealing it.
+    """The encryption key of a cluster. `key_id` identifies the key without revealing it.
 
-    `others` are former keys and perhaps the next one: they only open what was sealed with them.
+    `others` are former keys and perhaps the next key. They are only used to decrypt.
     """
 
     key_id: str
@@ -104,14 +104,16 @@ class ClusterSecret:
 
     @classmethod
     def of(cls, key: bytes) -> Self:
-        """The secret for a key of exactly 32 bytes. Raises SecretError for another length."""
+        """Build the secret for a key of exactly 32 bytes. Raises SecretError for another length."""
         if len(key) != KEY_BYTES:
             raise SecretError(f"a key has {KEY_BYTES} bytes, this one has {len(key)}")
         return cls(key_id=hashlib.sha256(b"kingbus key id" + key).hexdigest()[:16], key=key)
 
     @classmethod
     def received(cls, keys: bytes) -> ClusterSecret:
-        """The secret in a reply from another member: its key, then the others. SecretError."""
+        """Parse a peer's reply, which has the current key and then the others. Raises
+        SecretError.
+        """
         first, *others = [keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)] or [
             b""
         ]
@@ -119,7 +121,7 @@ class ClusterSecret:
 
     @classmethod
     def generate(cls) -> Self:
-        """A new random key."""
+        """Generate a new random key."""
         return cls.of(random_source.token_bytes(KEY_BYTES))
 
     @classmethod
@@ -157,18 +159,20 @@ class ClusterSecret:
         return [each.key_id for each in (self, *self.others)]
 
     def chosen(self, key_id: str) -> ClusterSecret | None:
-        """The secret with this key in use and the rest as others; None if the key is unknown."""
+        """Return this secret with `key_id` as the current key, or None if that key is unknown."""
         if key_id == self.key_id:
             return self
         found = next((each for each in self.others if each.key_id == key_id), None)
         return self.followed_by(found) if found is not None else None
 
     def joined_by(self, key: ClusterSecret) -> ClusterSecret:
-        """This secret with one more key among the others."""
+        """Return this secret with `key` added to its `others`."""
         return replace(self, others=(replace(key, others=()), *self.others)[: KEYS_MAX - 1])
 
     def followed_by(self, key: ClusterSecret) -> ClusterSecret:
-        """A secret that uses another key, and has this one and its others as others."""
+        """Return a secret with `key` as the current key, and all keys of this secret as
+        `others`.
+        """
         known = (replace(self, others=()), *self.others)
         others = tuple(each for each in known if each.key_id != key.key_id)
         return replace(key, others=others[: KEYS_MAX - 1])
@@ -200,7 +204,7 @@ class ClusterSecret:
         return command_pb2.Sealed(key_id=self.key_id, nonce=nonce, ciphertext=ciphertext)
 
     def open(self, sealed: command_pb2.Sealed, purpose: str) -> str:
-        """The text that was sealed, with this key or one of the others. Raises WrongKeyError."""
+        """Decrypt a sealed text with this key or one of the `others`. Raises WrongKeyError."""
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -220,7 +224,7 @@ class ClusterSecret:
         return plain.decode()
 
     def announce(self) -> command_pb2.ClusterKey:
-        """The announcement of this key for the log: its id, and a known text sealed with it."""
+        """Build this key's announcement for the log: its id, and a known text encrypted with it."""
         from kingbus.pb import command_pb2
 
         return command_pb2.ClusterKey(
@@ -228,10 +232,10 @@ class ClusterSecret:
         )
 
     def announce_after(self, former: ClusterSecret, *, handed: bool) -> command_pb2.ClusterKey:
-        """The announcement that this key replaces a former one.
+        """Build the announcement that this key replaces the key `former`.
 
-        With `handed`, it contains this key, sealed with the former one, so that members get it from
-        the log.
+        With `handed`, the announcement contains this key, encrypted with the former key, so that
+        members get the new key from the log.
         """
         announced = self.announce()
         announced.former_id = former.key_id
@@ -240,9 +244,10 @@ class ClusterSecret:
         return announced
 
     def taken(self, announced: command_pb2.ClusterKey) -> ClusterSecret:
-        """The secret that uses the announced key, if it is known or sealed in the announcement.
+        """Return this secret with the announced key as its current key.
 
-        Raises WrongKeyError.
+        The key must be known already, or be contained in the announcement. Otherwise raises
+        WrongKeyError.
         """
         found = self.chosen(announced.key_id)
         if found is None and announced.HasField("handed"):
@@ -262,16 +267,17 @@ class ClusterSecret:
 
 
 def is_private(*, mode: int, owner: int, reader: int) -> bool:
-    """Whether a file's mode is narrow enough for a key.
+    """Return whether a file's permissions are strict enough for a key.
 
-    root may hand one to a service through a group: Kubernetes mounts a Secret like that.
+    Only the owner may have access, except that a file of root may be readable by its group.
+    Kubernetes mounts a Secret like that.
     """
     is_handed_over = owner == 0 and reader != 0
     return not mode & (0o037 if is_handed_over else 0o077)
 
 
 def read_secret_file(path: Path) -> Secret:
-    """The first line of a password file, with its spaces. Raises SecretError, naming the file."""
+    """Read the first line of a password file, keeping its spaces. Raises SecretError."""
     try:
         first, _, rest = read_text(path, FILE_BYTES_MAX).partition("\n")
     except TextFileError as error:
@@ -282,7 +288,7 @@ def read_secret_file(path: Path) -> Secret:
 
 
 def read_token_file(path: Path) -> Secret:
-    """The first line of a file, as an HTTP header can carry it. Raises SecretError."""
+    """Read a token from the first line of a file, fit for an HTTP header. Raises SecretError."""
     token = read_secret_file(path).reveal().strip()
     if not token:
         raise SecretError(f"{path} is empty")
@@ -292,7 +298,10 @@ def read_token_file(path: Path) -> Secret:
 
 
 def _unreadable(path: Path, error: Exception) -> str:
-    """The file and the reason. What is not like a path may be the secret, given in its place."""
+    """Return the message for an unreadable file.
+
+    A value that does not look like a path is not shown, because it may be the secret itself.
+    """
     reason = error.strerror if isinstance(error, OSError) else str(error)
     if os.path.lexists(Path(*path.parts[: 2 if path.is_absolute() else 1])):
         return f"{path}: {reason}"

@@ -1,7 +1,8 @@
-"""Calls: a request and its reply.
+"""Sends a call, a request with a reply, to a member.
 
 This is the caller's side. It also works for a node that is not a member yet and only knows an
-address. Must not know what the methods mean, or which connections are kept (kept_connections.py).
+address. This module must not depend on what the methods mean, or on which connections are kept
+(kept_connections.py).
 """
 
 import ssl
@@ -61,14 +62,12 @@ async def call_url(
     dial: Dial = dial,
     keep: Callable[[Connection], bool] | None = None,
 ) -> CallReply:
-    """Call the member at a peer URL.
+    """Call the member at a peer URL, and return its reply.
 
-    If the member accepts further calls on the connection, it is passed to `keep`, which may return
-    False to refuse it.
-
-    Raises HelloRefusedError when it refuses the connection, and PeerUnreachableError when there is
-    no connection, no reply in time or an invalid one. Unless the error says that the request was
-    not sent, it is unknown whether it was received.
+    If the member accepts further calls, the connection is passed to `keep`, which may return False
+    to decline it. Raises HelloRefusedError if the member refuses the connection, and
+    PeerUnreachableError if there is no connection, no reply in time, or an invalid reply. Unless
+    the error says that the request was not sent, the member may have received it.
     """
     seconds = min(timeout_seconds, DIAL_SECONDS_MAX)
     was_sent = False
@@ -117,7 +116,8 @@ async def greet(
     # Check the certificate only after the hello, so that the other side can log who connected to it
     # by mistake.
     problem = connection.doubt(hello, reply) if connection.doubt is not None else ""
-    # A node that is told that it was removed stops for good, so only a member's word counts.
+    # A node that is told that it was removed stops for good, so it believes that only from a peer
+    # with a valid certificate.
     if not reply.accepted and not (problem and reply.code == Refusal.REMOVED):
         raise HelloRefusedError(reply.code, reply.reason)
     if problem:

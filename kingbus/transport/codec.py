@@ -5,8 +5,8 @@
 
 The CRC covers length, type and body; for a message it covers only the header, because every entry
 has its own CRC32 there, which is checked on arrival and stored with the entry. Payloads are sent by
-reference and received into one buffer, from which each entry is copied once. Must not know sockets,
-or who may talk to whom.
+reference and received into one buffer, from which each entry is copied once. This module must not
+depend on sockets, or on who may talk to whom.
 """
 
 import struct
@@ -52,7 +52,7 @@ PROBE_BYTES_MAX = 256
 _BUFFER_BYTES = 256 << 10  # a few frames of small messages; larger frames get a larger buffer
 _BUFFER_BYTES_KEPT = 4 << 20  # a buffer that grew larger for one huge frame is released
 _ROOM_BYTES = 64 << 10  # with less space after a frame, data moves to the front
-_SMALL_BYTES = 4 << 10  # below this size, joining buffers costs less than another one for sendmsg
+_SMALL_BYTES = 4 << 10  # smaller buffers are joined, which is cheaper than sending each
 
 Buffer = bytes | bytearray | memoryview
 P = TypeVar("P", bound=ProtobufMessage)
@@ -228,7 +228,8 @@ def encode_message(message: Message) -> list[Buffer]:
     header = raft_pb2.Message()
     header.type, header.to, header.sender = message.type, message.to, message.from_
     header.term, header.index = message.term, message.index
-    # Setting a field costs much more than finding that it has its default.
+    # Set fields only if they have values, because setting a protobuf field is much slower than this
+    # test.
     if message.log_term or message.commit:
         header.log_term, header.commit = message.log_term, message.commit
     if message.vote or message.reject or message.reject_hint:

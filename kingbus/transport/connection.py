@@ -1,10 +1,9 @@
-"""One connection to a peer: receives into a buffer and sends a list of buffers, both without
-copies.
+"""One connection to a peer, which receives and sends buffers without copying them.
 
-Plain sockets use recv_into and sendmsg, TLS as few calls (tls.py). SO_SNDBUF is not set: that would
-limit the buffer to net.core.wmem_max, usually about 200 KiB, while the kernel's own tuning reaches
-4 MiB. Other streams of trio's work as well, for hosts that connect in another way (`Dial`). Must
-not know what the bytes mean.
+Plain sockets use recv_into and sendmsg, and TLS needs equally few calls (tls.py). SO_SNDBUF is not
+set: that would limit the buffer to net.core.wmem_max, usually about 200 KiB, while the kernel's own
+tuning reaches 4 MiB. Other trio streams work as well, for programs that connect in another way
+(`Dial`). This module must not depend on what the bytes mean.
 """
 
 import os
@@ -161,9 +160,11 @@ async def dial(
     ssl_context: ssl.SSLContext | None = None,
     names_host: bool = False,
 ) -> Connection:
-    """Connect over TCP, as `Dial`; with a context over TLS, whatever the URL's scheme.
+    """Connect to a peer URL over TCP. Implements `Dial`.
 
-    With `names_host`, a member that has a certificate for its host presents it.
+    With `ssl_context` the connection uses TLS, whatever the URL's scheme. With `names_host`, the
+    URL's host is sent as the server name, so that a member with a certificate for that host
+    presents it.
     """
     address = PeerAddress.parse(url)
     if address.scheme == "https" and ssl_context is None:

@@ -1,9 +1,9 @@
-"""Who may talk to whom: the answer to a hello, decided by the membership as applied here.
+"""Decides whether to accept the hello with which every peer connection begins.
 
-Every connection begins with a hello. The order of the checks matters: a sender is told that it was
-removed only after it has named this cluster. A sender that is unknown here is refused only if this
-member's membership is at least as new as the sender's: otherwise the sender may be a leader that
-was added since. Must not know sockets.
+The decision uses the membership that this node has applied. The order of the checks matters: a
+sender is told that it was removed only after it has named this cluster. An unknown sender is
+refused only if this member's membership is at least as new as the sender's, because otherwise the
+sender may be a leader that was added since. This module must not depend on sockets.
 """
 
 from dataclasses import dataclass
@@ -19,7 +19,7 @@ PEER_URLS_MAX = 16  # far more addresses than a machine has
 
 
 class Lane(Enum):
-    """What a connection is for."""
+    """The purpose of a peer connection. Each lane has a connection of its own."""
 
     URGENT = "urgent"
     """The lane for votes, heartbeats and responses, none of which takes long to send."""
@@ -30,7 +30,7 @@ class Lane(Enum):
 
 
 class Refusal:
-    """The codes of a HelloReply."""
+    """The codes with which a HelloReply refuses a connection."""
 
     VERSION = "version"
     CLUSTER = "cluster-mismatch"

@@ -1,8 +1,8 @@
-"""Keeps connections after a call for the next one to the same member.
+"""Keeps connections open after a call, for the next call to the same member.
 
 Members call each other every second, and a TLS handshake costs more than such a call. Only calls
-that may be repeated use a kept connection, because its end may be noticed only after the call was
-sent. Must not know how a connection is opened.
+that may be repeated use a kept connection, because a closed connection may be noticed only after
+the call was sent. This module must not depend on how a connection is opened.
 """
 
 from collections.abc import Callable

@@ -67,7 +67,8 @@ class LaneReceiver:
         with self._scope:
             while True:
                 if tls is not None and tls.is_empty and not buffer.pending_bytes:
-                    # An idle loop has emptied the inbox, so its reads need not wait for room.
+                    # An idle event loop has emptied the inbox, so these reads need not wait for
+                    # space in it.
                     if await idle_reads.wait_readable(tls.socket.fileno(), self._read_record):
                         self._read_record()
                     count, self._undecoded = self._undecoded, 0

@@ -1,6 +1,6 @@
-"""Answering calls: the methods of this member, and who may use them.
+"""Answers the calls of peers, and checks who may use each method.
 
-Must not know how a call arrives.
+This module must not depend on how a call arrives.
 """
 
 from collections.abc import Awaitable, Callable

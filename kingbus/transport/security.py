@@ -1,7 +1,7 @@
-"""How a member's connections are secured, and what a certificate must say for a hello to count.
+"""Secures a member's connections, and checks that a hello matches its sender's certificate.
 
-`Security` is what `Transport` is given; `AsGiven` uses the contexts of a caller. Must not know
-where keys and certificates come from.
+`Transport` takes an object that implements `Security`; `AsGiven` is the implementation that uses a
+caller's TLS contexts. This module must not depend on where keys and certificates come from.
 """
 
 import ssl

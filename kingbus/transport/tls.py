@@ -1,7 +1,7 @@
-"""TLS on a socket: many records with one system call.
+"""Runs TLS on a socket, reading and writing many records with one system call.
 
-OpenSSL would read and write each record of 16 KiB by itself, and wake the other side for it. So it
-works in memory here. Must not know who may connect.
+OpenSSL would read and write each record of 16 KiB separately, and wake the other side for each. So
+here OpenSSL works on memory buffers. This module must not depend on who may connect.
 """
 
 import socket
@@ -27,7 +27,7 @@ SEND_BYTES: Final = 256 << 10
 """The most bytes encrypted for one send: many records, but still within the processor's cache."""
 RECEIVE_BYTES_FIRST: Final = 32 << 10
 RECEIVE_BYTES_MAX: Final = 256 << 10
-"""The most received with one call; connections with little traffic have a smaller buffer."""
+"""The most bytes received with one call. Connections with little traffic use a smaller buffer."""
 _GOODBYE_SECONDS: Final = 1.0
 _HEAD_BYTES: Final = 3
 _RECORD_BYTES: Final = 16 << 10
@@ -226,7 +226,7 @@ class TlsStream(trio.abc.Stream):
     def _receive(self, space: memoryview) -> int:
         """Receive available bytes; 0 means that the stream `_has_ended` or has none yet."""
         count, room = 0, len(space)
-        # A read leaves bytes in OpenSSL only if it fills the space.
+        # OpenSSL can hold decrypted bytes only if the previous read filled its space.
         is_held, self.is_empty = not self.is_empty and self._tls.pending() > 0, False
         try:
             while count < room:

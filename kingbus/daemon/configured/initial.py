@@ -131,7 +131,9 @@ class SourcePassword:
         return self.password() == password
 
     async def replace(self, password: Secret) -> None:
-        """Store this password. Raises KingbusErrors if the source refuses it."""
+        """Store `password` in the log. Raises a KingbusError if the source refuses a login with
+        it.
+        """
         body = {"channel": self._channel, "mysql_password": password.reveal()}
         await self._operations().forward("PUT", CHANGE_PASSWORD, body)
 
@@ -333,9 +335,10 @@ class ConfiguredListener:
         self._is_done = False
 
     async def open(self) -> None:
-        """Open the configured listener once, if the log has none; `listener.settle` stores it.
+        """Open the configured listener once, if the log has no listener for this node.
 
-        Raises KingbusErrors if binding fails, which may be retried.
+        `listener.settle` later stores the listener in the log. Raises a KingbusError if binding
+        fails, and may then be called again.
         """
         settings, stored = self._settings, self._listener.stored
         if self._is_done or settings.listen is None or settings.server_password is None:

@@ -22,7 +22,7 @@ _log = log.get_logger("daemon")
 
 _SALT_BYTES: Final = 16
 _COST: Final = {"n": 1 << 14, "r": 8, "p": 1, "dklen": 32}
-"""16 MiB and about 50 ms, as for the users of a listener."""
+"""The scrypt parameters. A digest takes 16 MiB and about 50 ms, as for a listener's users."""
 
 
 class PasswordMemory:

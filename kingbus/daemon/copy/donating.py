@@ -33,9 +33,9 @@ _log = log.get_logger("copy")
 
 POLL_SECONDS: Final = 1.0
 IDLE_SECONDS_MAX: Final = 120.0
-"""An unused offer ends after this time.
+"""An unused offer of files ends after this time.
 
-It is long because a recipient is silent while it verifies a file or the index.
+The time is long because a recipient is silent while it verifies a file or the index.
 """
 BUSY_SECONDS: Final = 0.25
 """The node counts as busy for this long after a commit."""

@@ -31,7 +31,7 @@ TAKEN_READS_MAX: Final = 4
 FIRST_READS: Final = 4
 """The limit of reads in flight before the first reply shows how fast the link is."""
 QUIET_READS_MIN: Final = 4
-"""Without semi-sync commits, even a near donor gets this many reads, so both sides work at once."""
+"""The fewest reads in flight while no semi-sync commits arrive, so that both sides work at once."""
 NEAR_SECONDS: Final = 0.01
 """This much of a measured round trip is ignored, so that a loaded donor does not seem distant."""
 ROUND_TRIP_SECONDS_PER_READ: Final = 0.0025
@@ -40,7 +40,7 @@ ROUND_TRIP_SECONDS_PER_READ: Final = 0.0025
 A distant recipient therefore sends the donor no more reads per second than a near recipient.
 """
 SLOW_READ_SECONDS: Final = 2.5
-"""A read that takes longer shows that the link is full. It is a quarter of a read's timeout."""
+"""A read that takes longer than this, a quarter of its timeout, shows that the link is full."""
 BUSY_QUEUE_SECONDS: Final = 0.25
 """During semi-sync commits, a read is already slow if it exceeds the round trip by this much.
 

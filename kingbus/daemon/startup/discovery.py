@@ -91,7 +91,10 @@ class PeerQuestions:
         return await ask_cluster(url, name=self._name, dial=self._security.dial)
 
     async def admit(self, prepared: Prepared) -> None:
-        """Get the joined cluster's key. Raises BootstrapError if it is needed now and missing."""
+        """Fetch the cluster key after a join, and record whether the cluster requires TLS.
+
+        Raises BootstrapError if the key is needed to connect to the peers and cannot be fetched.
+        """
         if self._key is None and prepared.key_id:
             problem = await self._fetch_key_as_successor(prepared)
             if problem and prepared.requires_tls:

@@ -74,12 +74,12 @@ class Joining:
 async def joined(
     joining: Joining, config: Config, directory: DataDirectory, *, listens: Address, key_id: str
 ) -> Config:
-    """Make this node a member if necessary; returns the configuration to run with.
+    """Join the cluster unless this node is a member already, and return the configuration to use.
 
-    `listens` is where the peer port will listen; it is bound already. `key_id` identifies the
-    configured cluster key (empty: none). If the directory has a log, or has joined before, the node
-    is already a member and is not added again. Raises JoinRefusedError, RestartError,
-    MemberRemovedError, and the errors of the API and of listening.
+    `listens` is the already bound address of the peer port. `key_id` identifies the configured
+    cluster key, and is empty if there is none. If the directory has a log, or has joined before,
+    the node is not added again. Raises JoinRefusedError, RestartError, MemberRemovedError, and the
+    errors of the API and of listening.
     """
     with joining.api:
         if directory.has_log or await _in_thread(joined_cluster, directory) is not None:
@@ -97,7 +97,8 @@ async def joined(
         try:
             members = await _added(joining, config, directory, listens=listens, key_id=key_id)
         except (AdminApiError, AdmissionError):
-            # A node that was replaced may be started as it was at first, with a token that is used.
+            # After `member replace`, a node may be started with its original command, whose token
+            # is already used. It can then still join by invitation.
             has_key = config.cluster_key_file is None or bool(key_id)
             try:
                 found = await invited(config, listens) if joining.token and has_key else None

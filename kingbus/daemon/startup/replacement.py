@@ -142,4 +142,4 @@ class ReplacedError(KingbusError):
 
 
 class DialledError(KingbusError):
-    """Members of a cluster dial an empty node, but none invites it."""
+    """Members of a cluster connect to an empty node's peer port, but none sends an invitation."""

@@ -40,7 +40,7 @@ class Sockets:
 
     def _refuse_peers(self) -> None:
         if self.peer is not None:
-            with suppress(OSError):  # it has never listened
+            with suppress(OSError):  # the socket has never listened
                 self.peer.shutdown(socket.SHUT_RD)
 
 

@@ -67,7 +67,10 @@ class Introduction:
 
     @classmethod
     def ask(cls, api: AdminClient, token: TokenText) -> Self:
-        """Ask the admin API. The answer is not verified yet. Blocks. Raises AdminApiError."""
+        """Ask the admin API for the cluster's CA and peer URLs, which are not verified yet.
+
+        Blocks. Raises AdminApiError.
+        """
         reply = api.post_join({"id": token.id})
         try:
             return cls(

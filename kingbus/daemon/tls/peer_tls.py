@@ -1,9 +1,9 @@
-"""TLS between members with the cluster's own certificates; implements `transport.security`.
+"""Secures connections between members with TLS. Implements `transport.security.Security`.
 
-A member that has the cluster key issues its own certificate and renews it by itself. Until it has
-the key, it uses encryption without proving its identity. Until certificates are required, any
-server at a member's address is accepted as that member, and members of earlier versions are used
-without TLS. Must not know how the key arrives.
+A member that has the cluster key issues and renews its own certificate. Until it has the key, it
+encrypts without proving its identity. Until certificates are required, any server at a member's
+address is accepted as that member, and members of earlier versions are contacted without TLS. This
+module must not depend on how the key arrives.
 """
 
 import ssl
@@ -42,11 +42,11 @@ def identity_of(stored: StoredIdentity) -> Identity:
 
 
 class PeerTls:
-    """The TLS connections of a member. `identity` is None for a node that is not a member.
+    """Opens and accepts a member's TLS connections. `identity` is None for a non-member.
 
-    `secret` returns the cluster key once it is here, `trust` the trusted authorities once the log
-    has them, `newcomers` the members that have never taken part. With `is_plain`, connections to
-    members do not use TLS.
+    `secret` returns the cluster key once this node has it. `trust` returns the trusted authorities
+    once the log has them. `newcomers` returns the members that have never taken part. With
+    `is_plain`, connections to members do not use TLS.
     """
 
     def __init__(
@@ -223,7 +223,7 @@ class PeerFiles:
     """Why the authorities in use refuse the certificate in use; None before the first refresh."""
 
     async def refresh(self) -> bool:
-        """Load changed files; returns whether there were any."""
+        """Reload the certificate files that have changed, and return whether any had."""
         return await self.runner(self._refresh)
 
     def _refresh(self) -> bool:
