@@ -1,6 +1,6 @@
 """Renames savepoints, because their names may contain any application's data.
 
-A new name is never longer than the old one.
+A new name is no longer than the old one, unless a very short name follows many others.
 """
 
 import hashlib
