@@ -94,7 +94,7 @@ class EventReader:
         high, low = u64[places + GTID_UUID], u64[places + GTID_UUID + 8]
         numbers = u64[places + GTID_NUMBER]
         if (numbers - 1 > GTID_NUMBER_MAX - 1).any():  # 0 wraps around
-            raise MalformedEventError("an invalid GTID")
+            raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (high[1:] != high[:-1]) | (low[1:] != low[:-1])
         changes |= numbers[1:] != numbers[:-1] + 1
         firsts, lasts = _runs(changes)
@@ -163,7 +163,7 @@ class EventReader:
         domains, servers = u32[places + GTID_DOMAIN], u32[places + GTID_SERVER]
         numbers = u64[places + GTID_SEQUENCE]
         if (numbers - 1 > GTID_NUMBER_MAX - 1).any():  # 0 wraps around
-            raise MalformedEventError("an invalid GTID")
+            raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (domains[1:] != domains[:-1]) | (servers[1:] != servers[:-1])
         changes |= numbers[1:] != numbers[:-1] + 1
         firsts, lasts = _runs(changes)
@@ -197,11 +197,11 @@ class EventReader:
         runs: list[Run] = []
         view = self._buffer.view
         if (types == EventType.GTID_MARIADB).any():
-            raise MalformedEventError("GTID events of MySQL and of MariaDB in one file")
+            raise MalformedEventError("GTID events of MySQL and of MariaDB are mixed in one file")
         for place, stop in zip(places.tolist(), stops.tolist(), strict=True):
             gtid = Gtid.decode(view[place:stop], crc_bytes=0)
             if not gtid.uuid and not allow_anonymous:
-                raise AnonymousTransactionError("a transaction without a GTID")
+                raise AnonymousTransactionError("the source sent a transaction without a GTID")
             last = (
                 runs[-1]
                 if runs and (runs[-1].uuid, runs[-1].tag) == (gtid.uuid, gtid.tag)
@@ -209,7 +209,7 @@ class EventReader:
             )
             number = gtid.number if gtid.uuid else 1 if last is None else last.last + 1
             if not 0 < number <= GTID_NUMBER_MAX or gtid.transaction_length > LENGTH_MAX:
-                raise MalformedEventError("an invalid GTID or transaction length")
+                raise MalformedEventError("a GTID event has an invalid GTID or transaction length")
             if last is not None and last.last + 1 == number:
                 last.last = number
             else:
@@ -228,14 +228,14 @@ class EventReader:
         lengths: NDArray[np.uint64] = lead.astype(np.uint64)
         if (lead >= 0xFB).any():
             if (has_length & (at + _INTEGER_BYTES[lead] > stops)).any():
-                raise MalformedEventError("an invalid transaction length")
+                raise MalformedEventError("a GTID event has an invalid transaction length")
             wide = self._buffer.unaligned("<u8")[at + 1]
             lengths = np.where(lead == 0xFC, wide & 0xFFFF, lengths)
             lengths = np.where(lead == 0xFD, wide & 0xFF_FFFF, lengths)
             lengths = np.where(lead == 0xFE, wide, lengths)
         lengths[~has_length] = 0
         if (lengths > LENGTH_MAX).any():
-            raise MalformedEventError("an invalid transaction length")
+            raise MalformedEventError("a GTID event has an invalid transaction length")
         return lengths.astype(np.int64)
 
     def query_classes(self, places: Indexes, stops: Indexes) -> Codes:

@@ -79,7 +79,7 @@ class FormatDescription:
         text = bytes(event[_SERVER_VERSION]).split(b"\0", 1)[0].decode("utf-8", "replace")
         number = _NUMBER.match(text)
         if number is None:
-            raise MalformedEventError(f"server version {text!r} in a FORMAT_DESCRIPTION")
+            raise MalformedEventError(f"invalid server version {text!r} in a FORMAT_DESCRIPTION")
         algorithm, table_end = ChecksumAlgorithm.NONE, len(event)
         if tuple(int(part) for part in number.groups()) >= _FIRST_WITH_CHECKSUMS:
             table_end -= 1 + CRC_BYTES
@@ -149,7 +149,9 @@ class Gtid:
         if type_ == EventType.GTID_TAGGED:
             return _decode_tagged(event, end)
         if end < GTID_BYTES_MIN:
-            raise MalformedEventError(f"a {name_of(type_)} event of {len(event)} bytes")
+            raise MalformedEventError(
+                f"a {name_of(type_)} event of {len(event)} bytes is too short"
+            )
         length = _transaction_length(event, end)
         if type_ == EventType.ANONYMOUS_GTID:
             return cls(uuid=b"", tag="", number=0, transaction_length=length)

@@ -104,7 +104,9 @@ class FileTracker:
         """
         state = self._state
         if not state.expects_description:
-            raise MalformedStreamError(f"a second FORMAT_DESCRIPTION, {state.place()}")
+            raise MalformedStreamError(
+                f"the source sent a second FORMAT_DESCRIPTION, {state.place()}"
+            )
         described = FormatDescription.decode(event)
         state.reader.crc_bytes = described.crc_bytes
         # From 11.7 on, events that are cached before they are written only have the end position.
@@ -159,7 +161,9 @@ class FileTracker:
             state.held.check_head(body)
             return
         if not state.expects_previous_gtids:
-            raise MalformedStreamError(f"a PREVIOUS_GTIDS event, {state.place()}")
+            raise MalformedStreamError(
+                f"the source sent an unexpected PREVIOUS_GTIDS event, {state.place()}"
+            )
         previous = decode_previous_gtids(event, crc_bytes=state.reader.crc_bytes)
         # Check for a gap while the event still counts as expected, which keeps the file's first
         # batch from being cut.
@@ -181,7 +185,9 @@ class FileTracker:
             state.held.check_head(previous.encode())
             return
         if not state.expects_previous_gtids:
-            raise MalformedStreamError(f"a GTID_LIST event, {state.place()}")
+            raise MalformedStreamError(
+                f"the source sent an unexpected GTID_LIST event, {state.place()}"
+            )
         last = position_in_gtid_list(event, crc_bytes=state.reader.crc_bytes)
         if state.domains.lacks(previous, last):
             raise GapError(previous.subtract(state.resume.executed))
@@ -194,7 +200,10 @@ class FileTracker:
         """Handle a heartbeat, whose position may lie after events that the source has skipped."""
         state = self._state
         if heartbeat.file_name != state.file or state.expects_description:
-            raise MalformedStreamError(f"a heartbeat for {heartbeat.file_name}, {state.place()}")
+            raise MalformedStreamError(
+                f"the source unexpectedly sent a heartbeat for {heartbeat.file_name}, "
+                f"{state.place()}"
+            )
         position = heartbeat.position
         if not heartbeat.is_whole:
             position = state.cursor + ((position - state.cursor) & U32)
@@ -214,7 +223,9 @@ class FileTracker:
         if position == state.cursor:
             return
         if position < state.cursor or state.transactions.open is not None:
-            raise MalformedStreamError(f"a {what} at {position}, {state.place()}")
+            raise MalformedStreamError(
+                f"the source unexpectedly sent a {what} at {position}, {state.place()}"
+            )
         if state.resume.by_position and state.is_held_file:
             raise MalformedStreamError(
                 f"the source skips to {position} in a dump by position, {state.place()}"

@@ -26,7 +26,9 @@ class LargeEventParser:
         state = self._state
         event = state.buffer.view[at + EVENT_AT : stop]
         if not state.file or state.expects_description:
-            raise MalformedStreamError("an event before the FORMAT_DESCRIPTION of its file")
+            raise MalformedStreamError(
+                "the source sent an event before the FORMAT_DESCRIPTION of its file"
+            )
         code = int(CLASS_OF_TYPE[header.type])
         if header.type == EventType.QUERY:
             text = query_text(event, crc_bytes=state.reader.crc_bytes, size=header.size)
@@ -34,7 +36,8 @@ class LargeEventParser:
         if ONE_BY_ONE[header.type] or code in {EventClass.GTID, EventClass.FILE}:
             # Only PREVIOUS_GTIDS can be this large, with a million intervals.
             raise EventTooLargeError(
-                f"a {name_of(header.type)} event of {header.size} bytes, {state.place()}"
+                f"a {name_of(header.type)} event of {header.size} bytes is too large for the "
+                f"relay to read, {state.place()}"
             )
         if header.size < len(event):
             raise MalformedStreamError(

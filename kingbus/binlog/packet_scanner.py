@@ -83,7 +83,8 @@ class PacketScanner:
             if at:  # keep the packets before it
                 self._scan(offsets[:at], int(offsets[at]))
             raise MalformedStreamError(
-                f"packet sequence number {numbers[at]} instead of {state.sequence}, {state.place()}"
+                f"the source sent packet sequence number {numbers[at]} instead of "
+                f"{state.sequence}, {state.place()}"
             )
         state.sequence = (state.sequence + len(numbers)) & 0xFF
         stops = np.append(offsets[1:], stop)
@@ -127,7 +128,7 @@ class PacketScanner:
             self._large.add(state.large, at, stop)
             return
         if length == 0:
-            raise MalformedStreamError(f"an empty packet, {state.place()}")
+            raise MalformedStreamError(f"the source sent an empty packet, {state.place()}")
         mark = data[at + PACKET_HEADER]
         payload = state.buffer.view[at + PACKET_HEADER : stop]
         if mark == 0xFE and length < 9:
@@ -181,7 +182,8 @@ class PacketScanner:
             and (header.is_artificial or not state.is_mariadb)
         ):
             raise MalformedStreamError(
-                f"an artificial {name_of(header.type)} event, {state.place()}"
+                f"the source unexpectedly sent an artificial {name_of(header.type)} event, "
+                f"{state.place()}"
             )
         else:
             if header.type == EventType.PREVIOUS_GTIDS:

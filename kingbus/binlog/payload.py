@@ -117,7 +117,9 @@ class PayloadReader:
             try:
                 unpacked += self._unpack.decompress(step)
             except zstandard.ZstdError as error:
-                raise MalformedEventError(f"a compressed transaction: {error}") from error
+                raise MalformedEventError(
+                    f"a compressed transaction cannot be decompressed: {error}"
+                ) from error
             if not self._unpack.eof:
                 break
             step, self._unpack = self._unpack.unused_data, None
@@ -135,7 +137,9 @@ class PayloadReader:
         while len(events) >= HEADER_BYTES:
             size = _size(events)
             if size < HEADER_BYTES:
-                raise MalformedEventError(f"an event of {size} bytes in a compressed transaction")
+                raise MalformedEventError(
+                    f"an event of {size} bytes in a compressed transaction is too short"
+                )
             if len(events) < min(size, EVENT_BYTES_MAX):
                 break
             event = bytes(memoryview(events)[: min(size, EVENT_BYTES_MAX)])

@@ -42,7 +42,9 @@ class RunParser:
     def parse(self, offsets: Indexes, stops: Indexes) -> None:
         """Parse ordinary events, which take one packet each and are stored as they are."""
         if not self._state.file or self._state.expects_description:
-            raise MalformedStreamError("an event before the FORMAT_DESCRIPTION of its file")
+            raise MalformedStreamError(
+                "the source sent an event before the FORMAT_DESCRIPTION of its file"
+            )
         while len(offsets):
             count = self._parse_contiguous(offsets, stops)
             offsets, stops = offsets[count:], stops[count:]

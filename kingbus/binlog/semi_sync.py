@@ -235,7 +235,9 @@ class SemiSyncStream:
     def _refuse(self, at: int, number: int) -> None:
         found = self._buffer.data[at + 3]
         if found != number:
-            raise MalformedStreamError(f"packet sequence number {found} instead of {number}")
+            raise MalformedStreamError(
+                f"the source sent packet sequence number {found} instead of {number}"
+            )
         raise MalformedStreamError(
             "an event has no semi-sync header, unlike the others of the stream"
         )

@@ -104,7 +104,7 @@ class Transactions:
                     "where its GTID event says that it ends"
                 ) from error
             raise AnonymousTransactionError(
-                f"a transaction without a GTID at position {begin} of {file}"
+                f"the source sent a transaction without a GTID at position {begin} of {file}"
             ) from error
         except InconsistentTransactionError as error:
             raise InconsistentTransactionError(

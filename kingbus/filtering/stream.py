@@ -250,5 +250,5 @@ class FilteredStream:
 def _size(event: BytesLike) -> int:
     size = int.from_bytes(event[EVENT_SIZE_AT : EVENT_SIZE_AT + 4], "little")
     if size < HEADER_BYTES:
-        raise MalformedEventError(f"an event of {size} bytes")
+        raise MalformedEventError(f"an event of {size} bytes is shorter than an event header")
     return size

@@ -71,7 +71,9 @@ class ZlibCodec:
             # stream.
             plain: bytes = stream.decompress(data, size + 1)
         except isal_zlib.error as error:  # type: ignore[misc]  # its stub says an instance
-            raise MalformedPacketError(f"a compressed packet: {error}") from None
+            raise MalformedPacketError(
+                f"a compressed packet cannot be decompressed: {error}"
+            ) from None
         if len(plain) != size or not stream.eof or stream.unused_data:
             raise _wrong_size(size)
         return plain
@@ -94,7 +96,9 @@ class ZstdCodec:
                 raise _wrong_size(size)
             plain = zstd.decompress(data, bytes_max=size, allow_extra_data=False)
         except zstandard.ZstdError as error:
-            raise MalformedPacketError(f"a compressed packet: {error}") from None
+            raise MalformedPacketError(
+                f"a compressed packet cannot be decompressed: {error}"
+            ) from None
         if len(plain) != size:
             raise _wrong_size(size)
         return plain

@@ -41,7 +41,9 @@ async def read_ranges(
                     parts.clear()
                 row = await walk.next_row()
                 if row is None or data_at > at:
-                    raise RangeError(f"position {at} of {file.served_name} is not held")
+                    raise RangeError(
+                        f"position {at} of {file.served_name} is not in the log or the archive"
+                    )
                 if at == start and row.row.end_position < start:
                     continue
                 batch = await walk.batch(row)
