@@ -1,5 +1,6 @@
-"""The command line, started by `main.main`, which lists the commands.
+"""The command line. `main.main` starts it and lists the commands.
 
-`kingbus X` is in `X.py` or `X/`, and `common` has what they share. Commands call the admin API
-through the typed methods of `AdminClient`, and import slow modules only when they run.
+The command `kingbus X` is in `X.py` or `X/`, and `common` has the code that commands share.
+Commands call the admin API through the typed methods of `AdminClient`, and import slow modules only
+when they run.
 """

@@ -29,7 +29,9 @@ def audit(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Show who changed what, from where, and what was refused, newest last."""
+    """Show the audit log: who changed what and from where, and what was refused. The newest line is
+    last.
+    """
     with client(admin, token_file) as api:
         lines = api.get_audit(limit=limit)
     if as_json:
@@ -39,7 +41,9 @@ def audit(
 
 
 def _result(refusal: str) -> str:
-    """A reason alone, such as "n3 was removed from the cluster", could be read as a success."""
+    """Format the RESULT column. A refusal gets the prefix "failed", because a reason such as "n3
+    was removed from the cluster" could be read as a success.
+    """
     if not refusal:
         return "done"
     return refusal if refusal == CHANGE_STARTED else f"failed: {refusal}"

@@ -38,7 +38,9 @@ def note(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Make the archive keep all files that a backup needs; replaces one of the same name."""
+    """Register a backup, so that the archive keeps all files needed to roll it forward. A backup
+    with the same name is replaced.
+    """
     if bool(gtids) == (backup is not None):
         raise UsageError("give one of --gtids and --backup")
     gtids = gtids or _gtids_of(backup)

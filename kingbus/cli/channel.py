@@ -28,7 +28,7 @@ _COLUMNS = {
 
 
 def show_channels(channels: list[ChannelData], *, as_json: bool) -> None:
-    """The channels, one per line."""
+    """Print the channels as a table, or as JSON."""
     show_json(channels) if as_json else show_table(channels, _COLUMNS)
 
 
@@ -39,7 +39,9 @@ def add(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Add a channel; then `source set --channel` and, on each node, `server start --channel`."""
+    """Add a channel. Afterwards, run `source set --channel` and, on each node, `server start
+    --channel`.
+    """
     with client(admin, token_file) as api:
         show_channels(api.post_channels({"name": name}), as_json=as_json)
     confirm(f"added channel {name}", as_json=as_json)
@@ -49,7 +51,7 @@ def add(
 def list_channels(
     admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
 ) -> None:
-    """List the channels; the default one has no name."""
+    """List the channels. The default channel has no name."""
     with client(admin, token_file) as api:
         show_channels(api.get_channels(), as_json=as_json)
 
@@ -63,7 +65,7 @@ def bind(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Limit a user to one channel, also through the default channel's port."""
+    """Limit a user to one channel. The limit also applies on the default channel's port."""
     with client(admin, token_file) as api:
         api.put_channels_users({"user": user, "name": channel})
     say(f"{user} is limited to channel {channel}" if channel else f"{user} may use every channel")

@@ -32,8 +32,10 @@ def events(
     as_json: Json = False,
 ) -> None:
     """Show what happened: leaders, members, sources, failovers, replicas, purges and warnings.
+
     The newest event comes last.
-    With --json and --follow each event is a JSON object on its own line.
+
+    With --json and --follow, each event is a JSON object on its own line.
     """
     with client(admin, token_file) as api:
         found = api.get_events(limit=limit)
@@ -48,7 +50,9 @@ def events(
 
 
 def _follow(api: "AdminClient", found: Sequence[JournalData], *, as_json: bool) -> None:
-    """Show new events. If the node does not answer, try again."""
+    """Print the given events, then poll for new events and print them until interrupted. Keep
+    trying if the node does not answer.
+    """
     last, problem = 0, ""
     while True:
         if as_json:
@@ -62,7 +66,10 @@ def _follow(api: "AdminClient", found: Sequence[JournalData], *, as_json: bool) 
 
 
 def _next(api: "AdminClient", last: int, problem: str) -> tuple[list[JournalData], str]:
-    """The events after `last`, or why there are none; the same `problem` is shown once."""
+    """Fetch the events after the id `last`, and return them with an error text or "".
+
+    If the node does not answer, the error is printed unless it equals the previous `problem`.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     try:

@@ -41,7 +41,9 @@ def list_instances(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """List the recorded servers, dead ones too, and whether a guard could promote each now."""
+    """List the recorded servers, including dead servers, and show whether a guard could promote
+    each of them now.
+    """
     with client(admin, token_file) as api:
         rows = api.get_instances(channel=channel)
     if as_json:
@@ -111,12 +113,12 @@ def remove(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Forget a server. Its data and its replication are not changed."""
+    """Remove a server from the cluster's records. Its data and its replication are not changed."""
     with client(admin, token_file) as api:
         rows = api.get_instances(channel=channel, compare=False)
         api.delete_instances({"address": server}, channel=channel)
         for row in rows:
             if row["address"] == server and row["identity"]:
-                with suppress(AdminApiError):  # refused if it is still attached, or never was
+                with suppress(AdminApiError):  # refused if the server is attached, or never was
                     api.delete_replicas({"uuid": row["identity"]}, channel=channel)
     say(f"removed {server} from the instances")

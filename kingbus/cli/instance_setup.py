@@ -56,7 +56,7 @@ def add(
     """Make a server that has the source's data a read-only replica of the relay, and record it.
 
     A replica keeps its delay, its filters and its other sources. If the command refuses, the server
-    goes on as before.
+    keeps working as before.
     """
     from kingbus.procedures.adoption.runner import Adoption
     from kingbus.procedures.readiness.notes import about_server
@@ -102,9 +102,9 @@ def seed(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Copy the data to a server, wait for its restart, and add it.
+    """Copy the data to a server, wait for its restart, and make it a replica of the relay.
 
-    If it is interrupted, run it again.
+    If the command is interrupted, run it again.
     """
     from kingbus.procedures.adoption.runner import Adoption
     from kingbus.procedures.rejoin import rights
@@ -124,7 +124,8 @@ def seed(
     )
     with working(channel) as stack:
         member = AnyMember(stack, admin, token_file)
-        # First, because it refuses a relay that no replica could be attached to.
+        # Create the Rejoin before copying, because its constructor refuses a relay that no replica
+        # could attach to.
         work = Rejoin(member, replace(adding, is_seeded=True), _say_now)
         copy = Seed(
             member,

@@ -44,10 +44,10 @@ def verify(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Compare a server's tables and rows with the source's, while applications write.
+    """Compare a server's tables and rows with the source's, while applications keep writing.
 
-    It changes no server, and records the result in the cluster. The exit status is 0 only if every
-    table was compared and is equal.
+    The command changes no server, and records the result in the cluster. The exit status is 0 only
+    if every table was compared and is equal.
     """
     from kingbus.inputs.table_patterns import TablePatterns
     from kingbus.procedures.verify.runner import Verification, VerifyOptions

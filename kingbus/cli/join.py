@@ -32,10 +32,10 @@ def join(
 ) -> None:
     """Add this node to a running cluster, then run it.
 
-    With a token it needs no other credentials, except --cert if the member has
-    tls.admin.client-ca; without one it needs the admin token. Its peer-url may be a wildcard, such
-    as http://0.0.0.0:9590: the cluster then uses the address that the request came from. Repeating
-    a finished join just starts the node.
+    With --token, no other credentials are needed, except --cert if the member has
+    tls.admin.client-ca. Without --token, the admin token is needed. The node's peer-url may be a
+    wildcard, such as http://0.0.0.0:9590: the cluster then uses the address that the request came
+    from. Repeating a finished join just starts the node.
     """
     from kingbus import daemon
     from kingbus.admin.api.token_text import MalformedTokenError, TokenText
@@ -49,7 +49,8 @@ def join(
     hint = "check that the node is running, and that --via is its admin-url"
     credentials = (token_file or found.auth.token_file) if shown is None else None
     keys = [found.cluster_key_file] if found.cluster_key_file is not None else []
-    # The token's fingerprint proves the cluster, whatever server answers at the URL.
+    # With a join token, TLS need not verify the server: the fingerprint in the token authenticates
+    # the cluster.
     api = client(via, credentials, hint=hint, key_files=keys, is_public=shown is not None)
     logins.note_member(via, str(found.admin_url))
     options = daemon.options_of(found, joining=Joining(api=api, learner=learner, token=shown))

@@ -27,13 +27,15 @@ Force = Annotated[
 
 
 def warn_of_clients(clients: list[str] | None) -> None:
-    """Name the clients whose certificates the next rotation ends."""
+    """Warn about the clients whose certificates will become invalid at the next rotation."""
     if clients:
         complain(f"before the next change, issue new certificates to {', '.join(clients)}")
 
 
 def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: float) -> list[str]:
-    """Wait until the former key is no longer valid; otherwise returns whom that waits for."""
+    """Wait up to `seconds` until the former key is no longer valid. Return the members that the
+    rotation still waits for, or an empty list.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     deadline = time.monotonic() + seconds
@@ -43,7 +45,7 @@ def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: floa
         except AdminApiError as error:
             if error.status != 404:
                 raise
-            return list(changed["waits_for"])  # a node of 0.2.0 says no more than this
+            return list(changed["waits_for"])  # a node of 0.2.0 lacks the route
         if status["former_key_id"] is None:
             return []
         if time.monotonic() >= deadline:
@@ -62,7 +64,7 @@ def rotate_key(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Replace the cluster key, and seal the secrets in the log with the new one."""
+    """Replace the cluster key, and encrypt the secrets in the log with the new key."""
     seconds = seconds_of("--wait", wait)
     with client(admin, token_file) as api:
         changed = api.post_cluster_key_rotate({"force": True} if force else None)

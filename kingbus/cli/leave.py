@@ -25,7 +25,8 @@ def leave(
 ) -> None:
     """Remove this node from its cluster and stop it.
 
-    The member is found by the id in data-dir; without a directory, by its name and peer-url.
+    The member is identified by the id in data-dir, or by its name and peer-url if there is no data
+    directory.
     """
     from kingbus.daemon.startup.join import leaving
 
@@ -33,7 +34,7 @@ def leave(
     hint = "check that the node is running, and that --via is its admin-url"
     if via is None:
         hint = "if this node is not running, name another member with --via"
-    # Whichever member is asked, the request names this node.
+    # Any member may handle the request, because the request itself names the node to remove.
     url = via or AnyUrl(found.admin_url)
     keys = [key_file_of(found)]
     with client(url, token_file or found.auth.token_file, hint=hint, key_files=keys) as api:

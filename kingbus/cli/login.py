@@ -1,7 +1,8 @@
-"""`kingbus login`: stores a cluster's admin URLs, its authority and the credentials.
+"""`kingbus login`: stores a cluster's admin URLs, its certificate authority (CA) and the
+credentials.
 
-A cluster's authority is taken from --ca, from the cluster key of this machine's node, or from the
-node itself, if its fingerprint is the one that the user knows.
+The CA is taken from --ca, from the cluster key of this machine's node, or from the node itself if
+the user confirms its fingerprint.
 """
 
 import sys
@@ -46,7 +47,7 @@ def login(
     ] = "",
     token_file: TokenFile = None,
 ) -> None:
-    """Store admin URL, authority and credentials for later commands.
+    """Store the admin URL, certificate authority and credentials for later commands.
 
     An https URL is always verified, by the first of these that exists: --ca, the login, the cluster
     key, the system's authorities. Later commands send the token only to nodes of the same cluster.
@@ -70,10 +71,11 @@ def login(
 
 
 def _trusted_on_member(url: str, config: "Config", fingerprint: str) -> "ClientTls":
-    """Like `_trusted`, but with the cluster key.
+    """Return the TLS settings that verify the node, using the CA derived from this machine's
+    cluster key.
 
-    A new cluster has a key only a moment after its nodes are ready, and its nodes have no
-    certificates before.
+    The call retries briefly, because a new cluster gets its key, and its nodes their certificates,
+    only a moment after the nodes are ready.
     """
     from kingbus.admin.api.client import AdminApiError, AdminClient, UntrustedError
     from kingbus.admin.api.client_tls import ClientTls
@@ -96,7 +98,9 @@ def _trusted_on_member(url: str, config: "Config", fingerprint: str) -> "ClientT
 
 
 def _trusted(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
-    """The settings that verify the node from now on. Sends no credentials."""
+    """Return the TLS settings that will verify the node from now on, asking the user to confirm an
+    unknown CA. No credentials are sent.
+    """
     from kingbus.admin.api.client import AdminClient, UntrustedError
 
     if not fingerprint:
@@ -118,25 +122,31 @@ def _trusted(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
 
 
 def _former(reply: AuthorityData) -> list[str]:
-    """The former authorities; none from a node of an earlier version."""
+    """Return the cluster's former CA certificates. A node of an earlier version reports none."""
     return list(reply.get("former", ()))
 
 
 def _with_own(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
-    """The settings with the authority's later generations, if it is the cluster's own."""
+    """Replace the trusted CA by the cluster's current CA if it is a generation of that CA;
+    otherwise add the cluster's CA.
+
+    Settings that name no CA are returned unchanged.
+    """
     known = {fingerprint for fingerprint, _ in _certificates(tls.authorities)}
     own = {fingerprint for fingerprint, _ in _certificates("".join(_former(reply)))}
     if not known:
         return tls
     if known.isdisjoint({reply["fingerprint"], *own}):
-        # Other members may still show certificates that the cluster issued.
+        # Other members may still present certificates that the cluster's CA issued.
         return replace(tls, authorities=tls.authorities + reply["certificate"])
     return replace(tls, authorities=reply["certificate"], also_system=False)
 
 
 def _check(url: str, found: list[str], fingerprint: str) -> str:
-    """The fingerprint that the user trusts: the authority's own, which is the first one found, or
-    that of a former one. Raises UsageError for any other.
+    """Return the fingerprint that the user trusts, from --fingerprint or after a prompt.
+
+    `found` has the current CA's fingerprint first, followed by those of former CAs. Raises
+    UsageError for any other fingerprint.
     """
     expected = fingerprint.lower().removeprefix("sha256:").replace(":", "")
     if expected:
@@ -159,7 +169,9 @@ def _check(url: str, found: list[str], fingerprint: str) -> str:
 
 
 def _checked(url: str, tls: "ClientTls | None", token: str) -> logins.Login:
-    """The login to store, once the node has accepted the credentials."""
+    """Try the credentials at the node, prompting for them on a terminal if necessary, and return
+    the login to store.
+    """
     from kingbus.admin.api.client import AdminApiError, AdminClient
     from kingbus.security.secrets import Secret
 
@@ -189,7 +201,11 @@ def _checked(url: str, tls: "ClientTls | None", token: str) -> logins.Login:
 
 
 def _identity(api: "AdminClient", *, waits: bool) -> ClusterIdentity:
-    """No other member stands in without it, and a new cluster has it only after a moment."""
+    """Fetch the cluster's identity, and wait briefly for it if `waits` is set.
+
+    A new cluster has an identity only after a moment, and a login without an identity cannot fall
+    back to other members.
+    """
     deadline = time.monotonic() + (_IDENTITY_SECONDS_MAX if waits else 0)
     while not (found := identity_at(api)).fingerprint and time.monotonic() < deadline:
         time.sleep(0.2)
@@ -197,7 +213,9 @@ def _identity(api: "AdminClient", *, waits: bool) -> ClusterIdentity:
 
 
 def _certificates(text: str) -> Iterator[tuple[str, str]]:
-    """Fingerprint and PEM of each certificate whose key has the type of the authority's."""
+    """Yield the fingerprint and PEM text of each certificate that has an elliptic-curve key, as the
+    cluster's CA does.
+    """
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import Encoding

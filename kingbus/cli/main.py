@@ -1,8 +1,9 @@
-"""The `kingbus` command: its subcommands, and errors as one line and an exit code.
+"""Builds the `kingbus` command from its subcommands, and turns errors into one line and an exit
+code.
 
-Exit codes: 0 done, 1 refused or failed, 2 usage or configuration. A traceback is shown only if
-KINGBUS_TRACEBACK is set. Only the subcommand that was named is imported, and it imports slow
-modules where it needs them.
+The exit code is 0 for success, 1 for a refusal or failure, and 2 for wrong usage or configuration.
+A traceback is shown only if KINGBUS_TRACEBACK is set. Only the named subcommand is imported, and it
+imports slow modules where it needs them.
 """
 
 import functools
@@ -56,7 +57,7 @@ The module of `kingbus X` defines `X` or `X_group`.
 """
 SUBCOMMANDS = {module.partition(".")[0]: f"kingbus.cli.{module}" for module in _MODULES}
 _COMPLETION = "_KINGBUS_COMPLETE"
-"""Set by a shell that asks for completions."""
+"""The environment variable that a shell sets when it asks for tab completions."""
 
 
 def _version(is_requested: bool) -> None:
@@ -78,7 +79,9 @@ def _root(
 
 @functools.cache
 def command_tree(only: str | None = None) -> Any:
-    """All subcommands, or `only` one, with options. Cached: typer inspects every function."""
+    """Build the command tree with all subcommands, or with `only` one. The result is cached,
+    because typer inspects every function.
+    """
     app = typer.Typer(
         name="kingbus",
         help="A MySQL binlog relay cluster.",
@@ -135,12 +138,12 @@ def invoke(arguments: list[str] | None = None) -> int:
 
 
 def _unexpected(error: Exception) -> int:
-    # typer's usage errors are not public; they have a message and an exit code.
+    # typer's usage errors have no public class, so recognize them by their message and exit code.
     message = getattr(error, "format_message", None)
     code = getattr(error, "exit_code", 1)
     if callable(message):
         text = str(message())
-        if text.startswith("Got unexpected extra argument"):  # it may be a password
+        if text.startswith("Got unexpected extra argument"):  # the argument may be a password
             text = "too many arguments; see --help, and quote a value that has spaces"
         if "\n" in text:  # the help of a group without a command
             sys.stderr.write(text + "\n")
@@ -154,7 +157,9 @@ def _unexpected(error: Exception) -> int:
 
 
 def main() -> None:
-    """The entry point of the installed command."""
+    """Run the command line and exit with its code. This is the entry point of the installed
+    `kingbus` program.
+    """
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Otherwise the output of `kingbus events --follow` would be held back when it is piped.
         sys.stdout.reconfigure(line_buffering=True)

@@ -36,7 +36,9 @@ PeerUrl = Annotated[str, typer.Option("--peer-url", help="Where the other member
 
 
 def show_members(members: Sequence[MemberData], *, as_json: bool) -> None:
-    """Show members as a table; only the data of `/cluster` says who leads and who is up."""
+    """Print the members as a table or as JSON. The leader and the UP column are known only if the
+    data comes from `/cluster`.
+    """
     if as_json:
         show_json(members)
         return
@@ -51,7 +53,8 @@ def _show_changed(api: "AdminClient", members: Sequence[MemberData], *, as_json:
     from kingbus.admin.api.client import AdminApiError
 
     if not as_json:
-        # The table also shows the leader. A node that was just removed may not answer any more.
+        # Fetch `/cluster`, so that the table also shows the leader. A node that was just removed
+        # may no longer answer.
         with contextlib.suppress(AdminApiError):
             members = api.get_cluster()
     show_members(members, as_json=as_json)
@@ -78,10 +81,10 @@ def add(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Add a member; then start it with `initial-cluster-state: existing`.
+    """Add a member. Afterwards, start its node with `initial-cluster-state: existing`.
 
-    Until it has taken part, anyone who presents its id gets the cluster key. So start it right
-    away, or give it the cluster-key-file. `kingbus join` does both steps at once.
+    Until the new member has connected, anyone who presents its id gets the cluster key. So start
+    the node right away, or give it the cluster-key-file. `kingbus join` does both steps at once.
     """
     body: AddMember = {"name": name, "peer_url": peer_url, "learner": learner}
     if admin_url is not None:
@@ -135,7 +138,7 @@ def remove(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Remove a member; it stops, and its data directory cannot be used again."""
+    """Remove a member. Its node stops, and its data directory cannot be used again."""
     with client(admin, token_file) as api:
         _show_changed(api, api.delete_members({"name": name}), as_json=as_json)
     confirm(f"removed {name} from the cluster", as_json=as_json)
@@ -157,10 +160,10 @@ def replace(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Replace a member that lost its data; then start its node on an empty directory.
+    """Replace a member that lost its data. Afterwards, start its node on an empty directory.
 
     With NEW_NAME, replace a voter by another member, or by a learner that has caught up. Without
-    it, the member must be down, and repeating the command is harmless.
+    NEW_NAME, the member must be down, and repeating the command is harmless.
     """
     body: ReplaceMember = {"name": name}
     if new_name is not None:
@@ -190,7 +193,8 @@ def _after_replacing(
         yield f"start its node on an empty data directory, configured as before{address}"
     elif found is None or not found["isUp"]:
         yield _start_added(new_name)
-    # A member passes its listener on only under its own name, and not if it was removed first.
+    # A replacement inherits the listener only if it has the same name and the old member was not
+    # removed first.
     if found is None:
         yield f"if `kingbus status` shows no listener for {successor}: {START_LISTENER}"
     elif not found["listener"]:

@@ -64,8 +64,8 @@ def sql(
 ) -> None:
     """Print the statements that attach a replica to the whole cluster.
 
-    MySQL 8.0.23 and later then follows all changes of the nodes by itself. The password is that in
-    KINGBUS_SERVER_PASSWORD, otherwise a placeholder.
+    A replica with MySQL 8.0.23 or later then follows all changes of the nodes by itself. The
+    statements contain the password in KINGBUS_SERVER_PASSWORD, or else a placeholder.
     """
     seconds = math.ceil(seconds_of("--net-timeout", net_timeout)) if net_timeout else None
     with client(admin, token_file) as api:
@@ -96,7 +96,8 @@ def _cautions(source: SyncerStatusData) -> Iterator[str]:
     """Yield warnings about the servers that need more than the printed statements."""
     from kingbus.servers.semi_sync import BEFORE_MOVING
 
-    # A lost source still has semi-sync on, so its applier would wait for acknowledgements.
+    # A former source that crashed still has semi-sync on, so its applier would wait for
+    # acknowledgements.
     lost = [old["mysql_addr"] for old in source.get("retired", ()) if old.get("awaits_rejoin")]
     if names := ", ".join(filter(None, lost)):
         rejoin = "`kingbus source rejoin HOST:PORT --as USER`"
@@ -116,7 +117,8 @@ def forget(
 ) -> None:
     """Forget a replica that will not return, so that no files are kept for it.
 
-    `kingbus status` shows those that are away. One that attaches again is known again.
+    `kingbus status` shows the replicas that are away. A replica that attaches again is recorded
+    again.
     """
     with client(admin, token_file) as api:
         away = [

@@ -107,9 +107,9 @@ def standalone(
     server_user: str | None,
     settings: Mapping[str, object] | None = None,
 ) -> Any:
-    """The options of a node without a configuration file; `settings` are further keys of one.
+    """Build the daemon options for a node that runs without a configuration file.
 
-    Raises UsageError and ConfigError.
+    `settings` are additional configuration keys. Raises UsageError or ConfigError.
     """
     if data_dir is None:
         raise UsageError("--data-dir is needed with --source")
@@ -126,13 +126,14 @@ def standalone(
     found = config.parse(
         {
             "name": socket.gethostname()[:64] or "kingbus",
-            # Never dialled, because there is no peer listener. It only has to be valid.
+            # Nobody connects to this URL, because the node has no peer listener. It only has to be
+            # valid.
             "peer-url": daemon.NO_PEER_URL,
             "data-dir": str(data_dir),
             "source": {
                 "addr": address,
                 "user": user,
-                # People write mysql:// for MariaDB too.
+                # Detect the flavor for mysql://, because people also write that scheme for MariaDB.
                 "flavor": "mariadb" if scheme == "mariadb" else "auto",
                 "password-file": password_file,
             },

@@ -1,4 +1,6 @@
-"""`kingbus status`: the verdict and the problems, the databases, and then the cluster."""
+"""`kingbus status`: prints the verdict and the problems, then the database servers, and then the
+relay cluster.
+"""
 
 import io
 import os
@@ -55,7 +57,9 @@ EMPTY_SCREEN = "\x1b[H\x1b[2J"
 
 _FORBIDDEN = 403
 _NO_FAULT = {_FORBIDDEN, 404, 405}
-"""The account lacks the right, an older node lacks the route, or a channel was just removed."""
+"""The HTTP statuses that do not indicate a fault: the account lacks the right, an older node lacks
+the route, or a channel was just removed.
+"""
 _CERTIFICATE_COLUMNS = {"use": "USE", "expires": "EXPIRES", "file": "FILE", "problem": "PROBLEM"}
 
 
@@ -87,7 +91,8 @@ def status(
             if as_json and not isinstance(error, UsageError):
                 _show_failure(admin, error, as_json=True)
             raise
-        # The usual exit code of an error is 1, which monitors would take for DEGRADED.
+        # Exit with the code for DOWN. The usual exit code of an error is 1, which monitors would
+        # read as DEGRADED.
         _show_failure(admin, error, as_json=as_json)
         raise typer.Exit(EXIT_CODES[DOWN]) from None
     findings = findings_of(report, admin, token_file)
@@ -110,7 +115,7 @@ def _show_failure(admin: str, error: KingbusError, *, as_json: bool) -> None:
 
 
 def verdict_as_json(verdict: Verdict, findings: Sequence[Finding]) -> dict[str, object]:
-    """The keys that `status` and `doctor` share."""
+    """Return the JSON keys for the verdict and the problems, which `status` and `doctor` share."""
     return {
         "verdict": {"status": verdict.status, "reason": verdict.reason},
         "problems": [each.as_problem() for each in findings],
@@ -118,7 +123,7 @@ def verdict_as_json(verdict: Verdict, findings: Sequence[Finding]) -> dict[str, 
 
 
 def watched(show: Callable[[], None], pause: Callable[[float], None] = time.sleep) -> None:
-    """Show it repeatedly, each time on an empty screen, until Ctrl-C."""
+    """Call `show` repeatedly, each time on a cleared screen, until Ctrl-C."""
     with suppress(KeyboardInterrupt):
         while True:
             page = io.StringIO()
@@ -130,9 +135,10 @@ def watched(show: Callable[[], None], pause: Callable[[float], None] = time.slee
 
 
 def _show_or_complain(admin: str, token_file: "Path | None", *, verbose: bool) -> None:
-    """Show the status or the error, because a watching user wants to see when the node is back.
+    """Show the status, or the error if the node is down, so that a watching user sees when the node
+    is back.
 
-    Raises AdminApiError if the credentials or the authority are wrong, as waiting cannot help.
+    Raises AdminApiError if the credentials or the CA are wrong, because waiting cannot help.
     """
     from kingbus.admin.api.client import AdminApiError, UntrustedError
 
@@ -169,7 +175,7 @@ def fetch_report(admin: str, token_file: "Path | None") -> Report:
             report["cluster_status"] = api.get_cluster_status()
         report["cluster"] = as_of(report["cluster_status"], report["cluster"])
         named = [each["name"] for each in report["channels"] if each["name"]]
-        for name in named if report["source"]["status"] else ():  # each would wait for a leader
+        for name in named if report["source"]["status"] else ():  # skipped without a leader
             try:
                 report["named_sources"][name] = api.get_binlog_syncer_status(channel=name)
             except AdminApiError as error:
@@ -180,7 +186,9 @@ def fetch_report(admin: str, token_file: "Path | None") -> Report:
 
 
 def _default_source(api: "AdminClient") -> SourceStatus:
-    """Does not raise: the rest of the report is also useful without a leader."""
+    """Fetch the default channel's source status. An error is returned as an unknown status, because
+    the rest of the report is useful even without a leader.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     try:
@@ -207,7 +215,9 @@ def _noting_failure(report: Report, path: str) -> Iterator[None]:
 def findings_of(
     report: Report, admin: str, token_file: "Path | None", more: Sequence[Finding] = ()
 ) -> list[Finding]:
-    """The problems and `more`, with commands that reach the cluster in the same way as this one."""
+    """Return the report's findings plus `more`, adding this command's --admin and --token-file to
+    the commands that they suggest.
+    """
     options = {}
     if not isinstance(admin, AnyUrl) and admin != os.environ.get(ADMIN_VARIABLE, DEFAULT_ADMIN_URL):
         options["admin"] = shell_word(admin)
@@ -247,7 +257,9 @@ def _show(report: Report, findings: Sequence[Finding], *, verbose: bool) -> None
 
 
 def _show_first_screen(report: Report, findings: Sequence[Finding], sites: Sequence[Site]) -> None:
-    """Show the verdict and the problems, and for sites the four answers and the instances."""
+    """Print the verdict and the problems. For each site (a channel's database servers), also print
+    its summary and its instances.
+    """
     verdict = verdict_of(report["cluster"], findings)
     above, later = first_screen.split_problems(verdict, findings, sites)
     say(*first_screen.top_lines(verdict, above, len(later), is_site=bool(sites)))
@@ -287,7 +299,9 @@ def _show_details(report: Report) -> None:
 
 
 def _at_rest(at_rest: AtRestData | None) -> str | None:
-    """One line: how entries are stored, what that saves, and for how much of the log."""
+    """Describe in one line how log entries are compressed and encrypted, how much space that saves,
+    and how many segments it covers.
+    """
     if at_rest is None:
         return None
     words = []

@@ -38,7 +38,7 @@ def create(
 ) -> None:
     """Print a token with which one node can join: kingbus join --token TOKEN.
 
-    At most 64 can be open.
+    At most 64 tokens can be valid and unused at a time.
     """
     seconds = _seconds(ttl)
     from kingbus.admin.api.token_text import TokenText, hash_of, new_secret
@@ -68,7 +68,9 @@ def _show(tokens: list[TokenData], *, as_json: bool) -> None:
 def list_tokens(
     admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
 ) -> None:
-    """List the tokens, without their secrets; used and expired ones are listed for another day."""
+    """List the join tokens, without their secrets. Used and expired tokens stay listed for another
+    day.
+    """
     with client(admin, token_file) as api:
         _show(api.get_tokens(), as_json=as_json)
 

@@ -91,9 +91,9 @@ def create(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Create an account and print its password, which is only shown here.
+    """Create an account and print its password, which cannot be shown again.
 
-    With --channel it reaches and changes only that channel.
+    With --channel, the account can access and change only that channel.
     """
     body: CreateUser = {"name": name, "role": role}
     _set_host(body, host)
@@ -127,7 +127,7 @@ def change(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Change an account; what is not given stays."""
+    """Change an account. Settings that are not given stay unchanged."""
     if all_tables and tables:
         raise UsageError("give --tables or --all-tables, not both")
     if no_queries and (queries_as is not None or queries_password_file is not None):
@@ -169,7 +169,9 @@ def change(
 def _set_capture(
     body: CreateUser | ChangeUser, tables: list[str] | None, account: str | None, file: Path | None
 ) -> None:
-    """An empty value is an error: an unset shell variable must not remove a filter."""
+    """Add --tables and --queries-as to the request body. An empty value is an error, so that an
+    unset shell variable cannot remove a filter.
+    """
     from kingbus.inputs.table_patterns import TablePatterns
 
     if tables:
@@ -202,16 +204,18 @@ def _described(account: NewUserData, to: Path | None) -> str:
 
 
 def _set_host(body: CreateUser | ChangeUser | NameUser, host: str) -> None:
-    """A node of 0.2.0 refuses `host`, so it is only sent if it is given."""
+    """Add `host` to the request body only if it is given, because a node of 0.2.0 refuses the
+    field.
+    """
     if host:
         body["host"] = host
 
 
 @contextmanager
 def _password_file(to: Path | None) -> Iterator[tuple[Path, int] | None]:
-    """Create the file of --to before the request, and remove it if that fails.
+    """Create the file of --to before the request, and remove the file if the request fails.
 
-    Yields its path and its open descriptor.
+    Yields the file's path and its open descriptor, or None without --to.
     """
     if to is None:
         yield None
@@ -263,7 +267,7 @@ def list_users(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """List the accounts; with --channel only those that are bound to it."""
+    """List the accounts. With --channel, list only the accounts bound to that channel."""
     with client(admin, token_file) as api:
         _show(api.get_users(channel=channel), as_json=as_json)
 

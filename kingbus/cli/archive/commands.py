@@ -48,7 +48,7 @@ def status(
 def list_files(
     admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
 ) -> None:
-    """List the files in the archive; exit 1 if some cannot be read."""
+    """List the files in the archive. Exits with 1 if some cannot be read."""
     with client(admin, token_file) as api:
         archive, files = api.get_archive(), api.get_archive_files()
     show_json(files) if as_json else show_table(files, _COLUMNS)
@@ -87,7 +87,7 @@ def decrypt(
     config: _Config = None,
     key_file: _KeyFile = None,
 ) -> None:
-    """Write archived files as plain binlog files; needs no node."""
+    """Write archived files to a directory as plain binlog files. Needs no running node."""
     from kingbus.cli.archive.encryption import decrypt_files, store_of
 
     decrypt_files(store_of(source, config, key_file), files or (), to)
@@ -97,7 +97,9 @@ def decrypt(
 def keys(
     source: _Source = None, config: _Config = None, key_file: _KeyFile = None, as_json: Json = False
 ) -> None:
-    """Show which keys the archive still needs; exit 1 if one is missing. Needs no node."""
+    """Show which encryption keys the archive still needs, and exit with 1 if a key is missing.
+    Needs no running node.
+    """
     from kingbus.cli.archive.encryption import key_uses, store_of
 
     store = store_of(source, config, key_file)
@@ -137,9 +139,10 @@ def import_files(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Check existing binlog files and make an archive of them; needs no node.
+    """Check existing binlog files and import them into an archive. Needs no running node.
 
-    Relay logs and other files are left out. Of several copies of a file, the longest is used.
+    Relay logs and other files are left out. If there are several copies of a file, the longest copy
+    is used.
     """
     from kingbus.archive.imports.sequence import Selection
     from kingbus.cli.archive.file_import import imported
@@ -172,7 +175,7 @@ def import_files(
 
 
 class ArchiveDamagedError(KingbusError):
-    """Something is missing or damaged in an archive."""
+    """A verification has found missing or damaged files in an archive."""
 
     hint = (
         "if the log still has a damaged file, move its object and entry away, and it is archived "
@@ -196,7 +199,7 @@ def verify(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Read all archived files and check them; exit 1 if something is missing or damaged."""
+    """Read and verify all archived files. Exits with 1 if a file is missing or damaged."""
     from kingbus.cli.archive.verify import ArchiveInStore, ArchiveOfNode, store_at, verified
 
     if source is not None and config is None:

@@ -29,7 +29,9 @@ HEADERS_AT_ONCE: Final = 8
 
 
 class KeyUse(TypedDict):
-    """One line of `archive keys`; `key` is "none" for clear objects."""
+    """One row of `kingbus archive keys`. `key` is "none" for the row that counts unencrypted
+    objects.
+    """
 
     key: str
     line: int | None
@@ -39,7 +41,9 @@ class KeyUse(TypedDict):
 
 
 def store_of(source: str | None, config: Path | None, key_file: Path | None) -> EncryptingStore:
-    """The archive that the options name."""
+    """Open the archive named by --config, or by --from and --key-file. Raises UsageError for other
+    combinations.
+    """
     if config is not None and key_file is None:
         return store_at(source, config)
     if config is not None or source is None or source.startswith("s3://"):
@@ -52,7 +56,9 @@ def store_of(source: str | None, config: Path | None, key_file: Path | None) -> 
 
 
 def key_uses(store: EncryptingStore) -> list[KeyUse]:
-    """Which keys the archive needs, from the header of every object. Raises ArchiveErrors."""
+    """Read the header of every object to find out which keys the archive needs. Raises
+    ArchiveError.
+    """
     names = [name for prefix in (FILES, CATALOGUE, PIECES) for name in store.names(prefix)]
     names += list_keys(store)[-1:]
     current, held = store.current_key_id(), store.keys.key_ids if store.keys else []
@@ -92,9 +98,10 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
 
 
 def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
-    """Decrypt the named files, or all of them, into `directory`.
+    """Decrypt the named files, or all files, into `directory`.
 
-    If a file is damaged or its key is lost, the others are written before the error is raised.
+    If a file is damaged or its key is lost, the other files are still written before the error is
+    raised.
     """
     catalogue = Catalogue(store)
     catalogue.take(catalogue.load())
@@ -146,7 +153,9 @@ def _file(store: Store, file: ArchivedFile) -> Iterator[bytes]:
 
 
 def _object(store: Store, key: str) -> Iterator[bytes]:
-    """The content of a file that has no entry; it stays compressed."""
+    """Yield the content of a stored file that has no catalogue entry. The content is not
+    decompressed.
+    """
     at = 0
     while chunk := store.get(key, at, CHUNK_BYTES):
         yield chunk

@@ -1,4 +1,6 @@
-"""Performs `kingbus archive import`, with its store, progress and result."""
+"""Performs `kingbus archive import`: opens the store, shows the progress and summarizes the
+result.
+"""
 
 import fcntl
 import os
@@ -34,7 +36,10 @@ from kingbus.servers.server_info import POSITION
 def imported(
     directory: Path, to: str, file: Path | None, selection: Selection, *, uuid: str, purged: str
 ) -> dict[str, Any]:
-    """Import; returns a summary. Nothing is written before all files are checked. Blocks."""
+    """Import a directory's binlog files into an archive, and return a summary.
+
+    Nothing is written until all files have been checked. Blocks.
+    """
     uuid, before = _parsed(uuid, purged)
     archive, store = _opened(to, file)
     folder = None if archive.is_s3 else Path(archive.to)
@@ -43,7 +48,7 @@ def imported(
     if folder is not None and folder.resolve() == directory.resolve():
         raise UsageError("--to must name another directory than the one with the files")
     if folder is None or os.path.lexists(folder):
-        ImportWriter(store, archive.compression)  # wrong keys show before hours of reading
+        ImportWriter(store, archive.compression)  # reports a wrong key before the slow scan
     found = find_files(directory, without=folder)
     if not found.files:
         raise ImportRefusedError(
@@ -110,12 +115,14 @@ def _about(source: ReceiverSession) -> Iterator[str]:
 
 @contextmanager
 def _claimed(folder: Path | None) -> Iterator[None]:
-    """Create the directory, and keep out a second import, which would share unfinished files."""
+    """Create and lock the archive's directory. The lock keeps out a second import, which would
+    write to the same unfinished files.
+    """
     if folder is None:
         yield
         return
     try:
-        folder.parent.stat()  # more than one missing level is a typo, or a missing mount
+        folder.parent.stat()  # a missing parent suggests a typo or an unmounted disk
         make_directory(folder, mode=0o770)
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
@@ -134,7 +141,9 @@ def _claimed(folder: Path | None) -> Iterator[None]:
 
 @contextmanager
 def _progress(what: str, total: int) -> Iterator[Callable[[str], None]]:
-    """A bar on a terminal, otherwise regular lines."""
+    """Show progress as a bar on a terminal, and otherwise as periodic lines. Yields the function to
+    call at the start of each file.
+    """
     done, reported_at = 0, time.monotonic()
     with progress_bar(what, total=total, counts_bytes=False) as update:
 

@@ -1,6 +1,7 @@
 """Performs `kingbus archive verify`, and shows its progress.
 
-Goes through all files, with a node or directly in the store. `archive.verify` defines the faults.
+All files are read, either through a node or directly from the store. `archive.verify` defines the
+faults.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,16 +27,18 @@ NOT_FOUND: Final = 404
 
 
 class ToVerify(NamedTuple):
-    """Names and sizes of the files, and the faults found without reading them: file, problem."""
+    """The (name, size) of each file to verify, and the (file, problem) of each fault found without
+    reading the files.
+    """
 
     files: Sequence[tuple[str, int]]
     faults: list[tuple[str, str]]
     gaps: Sequence[tuple[str, str]]
-    """Accepted gaps: the file after each, and its set."""
+    """The accepted gaps, each as the name of the following file and the missing GTID set."""
 
 
 class Verification(TypedDict):
-    """The result, as `--json` prints it."""
+    """The result of `kingbus archive verify`, in the form that `--json` prints."""
 
     files: int
     bytes: int
@@ -49,7 +52,9 @@ class Archive(Protocol):
     def files(self) -> ToVerify: ...
 
     def check(self, name: str, advance: Callable[[int], None]) -> str:
-        """A file's fault, or ""; calls `advance` with the bytes of each part."""
+        """Verify one file, and return its fault or "". `advance` is called with the size of each
+        part that was read.
+        """
         ...
 
 
@@ -74,7 +79,7 @@ class ArchiveOfNode:
                 part = self._api.post_archive_verify_file({"file": name, "chunk": chunk})
             except AdminApiError as error:
                 if error.status == NOT_FOUND:
-                    return ""  # it was deleted meanwhile
+                    return ""  # the file has been deleted since it was listed
                 raise
             advance(part["size"])
             if part["problem"]:
@@ -120,7 +125,9 @@ class ArchiveInStore:
 
 
 def verified(archive: Archive) -> Verification:
-    """Check everything; returns numbers, faults and accepted gaps."""
+    """Verify every file of an archive. Return the number of files and bytes read, the faults and
+    the accepted gaps.
+    """
     files, faults, gaps = archive.files()
     missing = {name for name, problem in faults if problem.endswith("is missing")}
     read = 0
@@ -143,7 +150,9 @@ def verified(archive: Archive) -> Verification:
 
 
 def store_at(place: str | None, file: Path) -> "EncryptingStore":
-    """The store at a URL or path, or the configured one, with the keys of a configuration file."""
+    """Open the archive at a URL or path, or else the configured archive, with the keys from a
+    configuration file.
+    """
     from kingbus.config import AuthSection, TlsSection
     from kingbus.daemon.startup.archive import open_store
     from kingbus.daemon.startup.options import options_of
@@ -153,7 +162,7 @@ def store_at(place: str | None, file: Path) -> "EncryptingStore":
         config = with_archive(config, place)
     if config.archive is None:
         raise UsageError(f"{file} has no archive section: name the archive with --from")
-    # Nothing else of the configuration is needed here, including its secrets.
+    # Drop the other sections of the configuration, so that their secrets need not be readable.
     without = {"source": None, "server": None, "channels": (), "auth": AuthSection()}
     only = config.model_copy(update={"tls": TlsSection(), **without})
     return open_store(options_of(only))

@@ -1,4 +1,4 @@
-"""`kingbus binlog ...`: the binlog files that are held, their events, and purges."""
+"""`kingbus binlog ...`: lists a node's binlog files and their events, and purges files."""
 
 import sys
 from collections.abc import Sequence
@@ -27,7 +27,7 @@ binlog_group = typer.Typer(
 )
 
 NAMED_MAX = 20
-"""The number of replicas that are named before a purge."""
+"""The maximum number of replicas that the warning before a purge lists by name."""
 
 _FILE_COLUMNS = {
     "name": "FILE",
@@ -80,13 +80,14 @@ def purge(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Purge files on all members, except those that replicas are reading.
+    """Purge binlog files on all members, except the files that replicas are reading.
 
-    Names disconnected replicas that still need a purged file. On a terminal it asks first.
+    The command warns about disconnected replicas that still need one of the files. On a terminal,
+    it then asks for confirmation.
     """
     if bool(to) == bool(before):
         raise UsageError("give either --to FILE or --before TIME")
-    with suppress(UsageError):  # the node says what is wrong with it
+    with suppress(UsageError):  # the node reports an invalid time itself
         before = before and moment_of("--before", before, UTC).isoformat()
     until: PurgeBinlogs = {"to": to} if to else {"before": before}
     with client(admin, token_file) as api:
@@ -101,7 +102,7 @@ def purge(
 
 
 def kept_note(to: str, files: Sequence[str]) -> str:
-    """Why `files` are left although those before `to` were to be purged; "" if they all are."""
+    """Explain why files before `to` remain after a purge. Return "" if all of them were purged."""
     if not to or not files or files[0] == to:
         return ""
     return (
@@ -111,7 +112,9 @@ def kept_note(to: str, files: Sequence[str]) -> str:
 
 
 def _name_cut_off(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool:
-    """Name the replicas that lose files that they need; returns whether there may be any."""
+    """Warn about replicas that still need the files to be purged. Return whether there may be any
+    such replica.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     try:
@@ -120,7 +123,7 @@ def _name_cut_off(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool
         if not error.status:
             raise
         if error.status != 503:
-            return False  # the purge reports errors itself; an earlier version does not know this
+            return False  # the purge reports errors itself, and older nodes lack the route
         complain(f"kingbus: warning: replicas may still need these files: {error}")
         return True
     for replica in lost[:NAMED_MAX]:
@@ -135,7 +138,9 @@ def _name_cut_off(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool
 
 
 def is_on_terminal() -> bool:
-    """Whether somebody can be asked."""
+    """Return whether stdin and stderr are a terminal, so that the user can be asked for
+    confirmation.
+    """
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
@@ -172,7 +177,9 @@ def events(
 
 
 def add_rows(api: "AdminClient", channel: str, file: str, events: list[dict[str, Any]]) -> None:
-    """Add the decoded `rows` to events of a file."""
+    """Fetch and decode a file's row events, and add the result to each event under the key
+    `rows`.
+    """
     from kingbus.cli.binlog.file_sources import NodeFiles
 
     node = NodeFiles(api, channel)

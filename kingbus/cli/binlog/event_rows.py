@@ -1,4 +1,4 @@
-"""Decoded row events, for `kingbus binlog events --rows`."""
+"""Decodes and prints row events, for `kingbus binlog events --rows`."""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
@@ -9,17 +9,19 @@ from kingbus.mysql.versions import version_of
 
 READ_BYTES: Final = 1 << 20
 EVENT_BYTES_MAX: Final = 16 << 20
-"""Larger events are not fetched."""
+"""The size of the largest event that is fetched for decoding."""
 DESCRIPTION_BYTES_MAX: Final = 1 << 10
 
 Read = Callable[[int, int], bytes]
-"""Bytes of the file: offset and how many at most."""
+"""A function that reads from a binlog file, given an offset and a maximum number of bytes."""
 
 
 def decode_rows(
     events: Sequence[dict[str, Any]], read: Read, *, gaps: Sequence[Sequence[int]]
 ) -> None:
-    """Add `rows` to each event; null unless it is a row event."""
+    """Add the decoded rows to each event under the key `rows`. The value is None for events other
+    than row events.
+    """
     from kingbus.rows.decoded_rows import RowDecoder
 
     has_crc, is_mariadb = _file_format(read)
@@ -35,10 +37,10 @@ def decode_rows(
 
 
 def _file_format(read: Read) -> tuple[bool, bool]:
-    """Whether events have a checksum, and whether they are MariaDB's.
+    """Return whether the file's events have checksums, and whether they come from MariaDB.
 
-    The file's first event shows it. If that is no longer held, the first held event's checksum is
-    tested.
+    The file's FORMAT_DESCRIPTION event shows both. If that event is no longer stored, the checksum
+    of the first stored event is tested instead.
     """
     from kingbus.binlog.checksum import is_intact
     from kingbus.binlog.event_types import EventType
@@ -47,7 +49,7 @@ def _file_format(read: Read) -> tuple[bool, bool]:
 
     start = read(FIRST_POSITION, DESCRIPTION_BYTES_MAX)
     if not start:
-        return True, False  # nothing is held, so there is nothing to decode
+        return True, False  # the file is empty, so there is nothing to decode
     header = EventHeader.decode(start)
     if header.type == EventType.FORMAT_DESCRIPTION:
         description = FormatDescription.decode(start[: header.size])
@@ -58,7 +60,9 @@ def _file_format(read: Read) -> tuple[bool, bool]:
 
 
 class _Window:
-    """The last part that was read. Events are read in order."""
+    """A read buffer that keeps the part of the file that was fetched last. That is enough, because
+    events are read in order.
+    """
 
     def __init__(self, read: Read) -> None:
         self._read = read
@@ -84,7 +88,7 @@ def show_rows(event: dict[str, Any]) -> None:
 
 
 def row_lines(event: dict[str, Any]) -> Iterator[str]:
-    """One line for each row of an event."""
+    """Yield one line of text for each decoded row of an event."""
     for row in event["rows"] or ():
         if "error" in row:
             yield f"({row['error']})"

@@ -42,7 +42,9 @@ def export(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Copy binlog files, byte-identical to the source's. Repeat the command to continue."""
+    """Copy binlog files to a directory, byte-identical to the source's. Repeat the command to
+    resume or extend an export.
+    """
     from kingbus.cli.binlog import export_writer
 
     gtids = _gtid_set(gtid)

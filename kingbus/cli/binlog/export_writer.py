@@ -1,9 +1,9 @@
 """Writes binlog files to a directory, byte-identical to the source's.
 
-Chooses the files, and ensures that those in the directory are correct: each is written under
-another name and renamed when complete, and existing bytes are compared before the export continues.
-An existing file with other content is never replaced. Must not know where the bytes come from, or
-how progress is shown.
+This module chooses the files, and ensures that the files in the directory are correct. Each file is
+written under a temporary name and renamed when complete, and existing bytes are compared before an
+export is resumed. An existing file with different content is never replaced. This module must not
+depend on where the bytes come from, or on how progress is shown.
 """
 
 import json
@@ -19,11 +19,15 @@ from kingbus.durable_files import sync_directory, without_others
 from kingbus.errors import KingbusError
 
 READ_BYTES: Final = 4 << 20
-"""Bytes per read: the maximum that the admin API returns."""
+"""The size of one read, which is the most that the admin API returns per request."""
 HEAD_BYTES: Final = 1 << 10
-"""Bytes compared at the start: the FORMAT_DESCRIPTION, which has the file's creation time."""
+"""The number of bytes compared at the start of an existing file. They cover the FORMAT_DESCRIPTION
+event, which has the file's creation time.
+"""
 TAIL_BYTES: Final = 64 << 10
-"""Bytes compared at the end of existing ones: more than a crash can leave unwritten."""
+"""The number of bytes compared at the end of an existing file, which is more than a crash can leave
+unwritten.
+"""
 
 
 class ExportError(KingbusError):
@@ -32,9 +36,10 @@ class ExportError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeldFile:
-    """A file to export, with the bytes held as `size` and the GTID set before it as `previous`.
+    """A binlog file that can be exported. `size` is the number of stored bytes, and `previous` is
+    the GTID set before the file.
 
-    That includes an accepted gap, which is `missing_before` the file.
+    `previous` includes `missing_before`, the GTIDs of any accepted gap just before the file.
     """
 
     name: str
@@ -46,18 +51,22 @@ class HeldFile:
 
 
 class FileSource(Protocol):
-    """Where the files come from. All methods raise KingbusErrors."""
+    """The node or data directory from which files are exported. All methods may raise
+    KingbusError.
+    """
 
     def files(self) -> list[HeldFile]:
-        """Oldest first."""
+        """Return the available binlog files, oldest first."""
         ...
 
     def executed(self) -> GtidSet:
-        """The GTIDs of all files together, and of everything before them."""
+        """Return the executed GTID set at the end of the last file."""
         ...
 
     def read(self, name: str, offset: int, size_max: int) -> bytes:
-        """Bytes of a file; empty after its end."""
+        """Read up to `size_max` bytes of a file from an offset. Return no bytes beyond the file's
+        end.
+        """
         ...
 
 
@@ -75,9 +84,10 @@ class Exported:
 def chosen(
     source: FileSource, *, first: str = "", last: str = "", gtids: GtidSet | None = None
 ) -> list[HeldFile]:
-    """The files from `first` to `last` with a transaction of `gtids`; by default all.
+    """Return the files from `first` to `last` that contain a transaction of `gtids`; by default,
+    all files.
 
-    Raises ExportError for a name that is not held.
+    Raises ExportError if a named file does not exist.
     """
     files = source.files()
     names = [file.name for file in files]
@@ -104,7 +114,9 @@ def chosen(
 def gaps_among(
     source: FileSource, files: Sequence[HeldFile], gtids: GtidSet | None
 ) -> list[HeldFile]:
-    """The files after an accepted gap that lies between the chosen ones, or has requested GTIDs."""
+    """Return the files that follow an accepted gap, if the gap lies between the chosen files or
+    contains requested GTIDs.
+    """
     held = source.files()
     names = [file.name for file in held]
     places = [names.index(file.name) for file in (*files[:1], *files[-1:]) if file.name in names]
@@ -124,9 +136,10 @@ def export(
     *,
     progress: Callable[[str, int], object] = lambda _name, _bytes: None,
 ) -> Iterator[Exported]:
-    """Write files one after the other; `progress` is called with the number of bytes added.
+    """Export the files one after another, and yield each file's result.
 
-    Raises ExportError, and the source's errors; repeat the export to continue.
+    `progress` is called with the file's name and the number of bytes added. Raises ExportError and
+    the errors of `source`; repeating the export resumes it.
     """
     try:
         directory.mkdir(mode=0o750, parents=True, exist_ok=True)
@@ -177,7 +190,9 @@ class _Export:
         )
 
     def _present(self) -> int:
-        """How many correct bytes exist. If the file is incomplete, they are in its partial file."""
+        """Return the number of correct bytes that an earlier export has left. An incomplete file is
+        moved back to its `.partial` name.
+        """
         size = _size(self._final)
         if size is not None:
             if size > self._file.size or not self._is_same(self._final, size):
@@ -194,7 +209,9 @@ class _Export:
         return size
 
     def _is_same(self, path: Path, size: int) -> bool:
-        """Whether an existing file of that size begins and ends like the source's."""
+        """Return whether an existing file of this size has the same first and last bytes as the
+        source's file.
+        """
         head, tail = min(HEAD_BYTES, size), min(TAIL_BYTES, size)
         with path.open("rb") as opened:
             for start, count in ((0, head), (size - tail, tail)):
@@ -204,7 +221,9 @@ class _Export:
         return True
 
     def _read(self, offset: int, size: int) -> bytes:
-        """These bytes; fewer only at the file's end."""
+        """Read `size` bytes of the source's file from an offset. Fewer bytes are returned only at
+        the file's end.
+        """
         data = b""
         while len(data) < size:
             more = self._source.read(self._file.name, offset + len(data), size - len(data))
@@ -215,7 +234,8 @@ class _Export:
 
     def _write(self, present: int) -> None:
         with open(self._partial, "r+b" if present else "wb", opener=without_others) as opened:
-            # An earlier version may have begun the file. Some file systems have no modes.
+            # Tighten the permissions, in case an earlier version created the file. Some file
+            # systems do not support permissions.
             with suppress(OSError):
                 os.fchmod(opened.fileno(), os.fstat(opened.fileno()).st_mode & 0o640)
             opened.truncate(present)
@@ -225,7 +245,8 @@ class _Export:
             try:
                 os.fsync(opened.fileno())
             except OSError:
-                # It is readable, but may only be in memory.
+                # After a failed sync, the data can be read back but may exist only in memory, so
+                # remove the file.
                 self._partial.unlink()
                 raise
         self._partial.replace(self._final)

@@ -1,4 +1,6 @@
-"""Where exported files come from: a running node's admin API, or a stopped node's directory."""
+"""Reads binlog files for an export, from a running node's admin API or from a stopped node's data
+directory.
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
@@ -42,7 +44,9 @@ class NodeFiles:
         ]
 
     def gaps(self, name: str) -> list[list[int]]:
-        """The parts of a file that are not held, as positions. Raises ExportError."""
+        """Return the [start, end] positions of the parts of a file that the node does not store.
+        Raises ExportError.
+        """
         for row in self._api.get_binlog_files(gtids=False, channel=self._channel):
             if row["name"] == name:
                 return row["gaps"]
@@ -59,16 +63,18 @@ class NodeFiles:
 
 
 async def _inline(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
-    """Run it directly, because there is no event loop to block."""
+    """Call a blocking function directly instead of in a thread, because no other task could be
+    delayed.
+    """
     return function(*args)
 
 
 class DirectoryFiles:
-    """The files in the data directory of a stopped node. A context manager.
+    """The binlog files in the data directory of a stopped node. Use it as a context manager.
 
-    Opens the log like a start: takes the lock, and removes unsynced bytes that a crash left at the
-    end. A sealed log is opened with the cluster key in `key_file`, or the directory's own. Raises
-    the storage's errors and SecretError.
+    The log is opened as at a node's start: the directory is locked, and unsynced bytes that a crash
+    left at the end are removed. A sealed (encrypted) log is opened with the cluster key in
+    `key_file`, or else with the directory's own key. Raises storage errors and SecretError.
     """
 
     def __init__(self, path: Path, key_file: Path | None = None, channel: str = "") -> None:
@@ -126,7 +132,7 @@ class DirectoryFiles:
 
     @property
     def log(self) -> "ChannelLog":
-        """The log, for one run of trio at a time."""
+        """The channel's log. Only one `trio.run` may use it at a time."""
         return self._relay
 
     def files(self) -> list[HeldFile]:
@@ -160,11 +166,15 @@ class DirectoryFiles:
 
 
 _SEGMENT_BYTES = 1 << 20
-"""Nothing is appended, so the free space that a start requires is not needed."""
+"""The segment size for opening the log. It is small because nothing is appended, so the free space
+that a node's start requires is not needed.
+"""
 
 
 def _apply_committed(relays: "Relays", log: "LogStore") -> None:
-    """Apply again the batches whose rows a killed node had deferred."""
+    """Apply the committed batches whose index rows the node had not yet written when it was
+    killed.
+    """
     committed = min(log.initial_state()[0].commit, log.last_index())
     for index in range(relays.applied_index + 1, committed + 1):
         if not relays.apply_steady(log.read(index, index + 1, 0)[0]):

@@ -88,7 +88,9 @@ def find(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Find transactions by time, GTID, table, connection, statement or size, in log and archive."""
+    """Find transactions in the log and the archive by time, GTID, table, connection, statement or
+    size.
+    """
     check_key_file(key_file, data_dir)
     texts = {"time": time, "from": since, "to": until}
     times = {name: moment_of(f"--{name}", text) if text else None for name, text in texts.items()}
@@ -145,7 +147,9 @@ def _search_node(
     limit: int,
     take: Callable[[Any], object],
 ) -> dict[str, Any]:
-    """The last line of the reply. Raises UsageError for invalid options."""
+    """Run the search on a node, passing each reply line to `take`, and return the last line. Raises
+    UsageError for invalid options.
+    """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.procedures.mistakes.finding import search
 
@@ -165,7 +169,9 @@ def _search_directory(
     limit: int,
     take: Callable[[Mapping[str, Any]], None],
 ) -> tuple[bool, str]:
-    """Search the directory; returns whether the limit was reached, and perhaps a warning."""
+    """Search a stopped node's data directory. Return whether the limit was reached, and a warning
+    or "".
+    """
     import trio
 
     from kingbus.cli.binlog.file_sources import DirectoryFiles
@@ -198,7 +204,7 @@ def _show(transactions: list[dict[str, Any]]) -> None:
     columns = {"side": "SIDE", **_COLUMNS} if "side" in transactions[0] else _COLUMNS
     if not any(each.get("connection") for each in transactions):
         columns = {name: title for name, title in columns.items() if name != "connection"}
-    if any(each.get("xa") for each in transactions):  # a node of an earlier version does not say
+    if any(each.get("xa") for each in transactions):  # older nodes do not report XA
         columns = {**columns, "xa": "XA"}
         columns["statement"] = columns.pop("statement")
     for each in transactions:

@@ -1,4 +1,4 @@
-"""The command that `binlog find` suggests for what it has found."""
+"""Builds the follow-up command that `kingbus binlog find` suggests for its results."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -9,9 +9,10 @@ _ROW_KINDS: Final = frozenset({"insert", "update", "delete"})
 
 
 def suggestion(transactions: Sequence[Mapping[str, Any]], options: Mapping[str, object]) -> str:
-    """One line about the last transaction, or "". The command in it changes nothing.
+    """Return one line that suggests a read-only command for the last transaction found, or "".
 
-    Those of `options` that are set are repeated, so that it asks the same node and channel.
+    The `options` that are set are repeated in the command, so that it asks the same node and
+    channel.
     """
     if not transactions or not transactions[-1]["gtid"]:
         return ""

@@ -1,6 +1,6 @@
 """`kingbus ca issue`, `issued`, `revoke` and `revoked`: certificates for clients.
 
-The keys are created here, and stay here.
+A client's private key is created by the command, and is never sent to the cluster.
 """
 
 import os
@@ -64,7 +64,9 @@ def issue(
 def issued(
     admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
 ) -> None:
-    """List the clients with valid certificates. The next rotation ends outdated ones."""
+    """List the clients with valid certificates. Certificates marked as outdated become invalid at
+    the next rotation.
+    """
     with client(admin, token_file) as api:
         _show(api.get_authority_certificates(), "expires", _ISSUED, as_json=as_json)
 
@@ -103,6 +105,8 @@ def _show(
     *,
     as_json: bool,
 ) -> None:
-    """Show the names in this state."""
+    """Print the certificates whose field `state` is set: the valid ones for "expires", or the
+    revoked ones for "revoked".
+    """
     shown = [each for each in found if each[state]]
     show_json(shown) if as_json else show_table(shown, columns)

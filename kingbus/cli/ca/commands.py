@@ -42,7 +42,9 @@ def show(
 
 
 def _of_node(file: Path) -> AuthorityData:
-    """The data of `GET /authority`, from the node's own cluster key. Raises SecretError."""
+    """Derive the data of `GET /authority` from the local node's cluster key, without a request.
+    Raises SecretError.
+    """
     from kingbus.security.authority_note import noted_trust
     from kingbus.security.secrets import ClusterSecret
     from kingbus.storage.layout import AUTHORITY_FILE
@@ -59,7 +61,7 @@ def rotate_authority(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Issue new certificates for the members, and refuse earlier ones."""
+    """Issue new certificates for the members, and stop accepting their earlier certificates."""
     with client(admin, token_file) as api:
         changed = api.post_cluster_ca_rotate({"force": True} if force else None)
         warn_of_clients(changed.get("clients"))

@@ -32,11 +32,13 @@ _Reply = TypeVar("_Reply")
 _GONE = 410
 STATE_TRIES = 20
 STATE_LEAD_MAX = 4096
-"""Maximum distance of the compared index: what a loaded cluster applies in a second or two."""
+"""How many entries ahead of the nodes the compared index may be. A loaded cluster applies this many
+in a second or two.
+"""
 
 
 class DifferError(KingbusError):
-    """Nodes that should be equal differ."""
+    """A scrub has found that the nodes' logs or relay states differ."""
 
     hint = (
         "A running node repairs damage by itself, so scrub again. If one still differs, "
@@ -54,7 +56,7 @@ class NotHeldError(NotComparedError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """A member; its client may be used by one thread at a time."""
+    """A member's name and API client. Only one thread may use the client at a time."""
 
     name: str
     api: "AdminClient"
@@ -97,7 +99,9 @@ def _nodes(stack: ExitStack, admin: str, token_file: Path | None) -> list[Node]:
 
 
 class _AllNodes:
-    """Calls all nodes at once; fails if one does not answer."""
+    """Sends each request to all nodes in parallel, and raises NotComparedError if any node does not
+    answer.
+    """
 
     def __init__(self, nodes: Sequence[Node], pool: ThreadPoolExecutor) -> None:
         self._nodes = nodes
@@ -150,7 +154,9 @@ def _compared(nodes: Sequence[Node], pool: ThreadPoolExecutor) -> dict[str, Any]
 
 
 def _file_ranges(node: Node, first: int, through: int) -> Iterator[tuple[str, int, int]]:
-    """The log divided into its files: name, first and last index."""
+    """Divide the log's index range by binlog file, and yield each file's name, first index and last
+    index.
+    """
     held = node.api.get_binlog_files(gtids=False)
     files = [file for file in held if file["first_index"] <= through]
     begins = [("before the first file", first)]
@@ -161,9 +167,10 @@ def _file_ranges(node: Node, first: int, through: int) -> Iterator[tuple[str, in
 
 
 def _compare(all_nodes: _AllNodes, begin: int, end: int, update: Update) -> tuple[int, list[str]]:
-    """The first index compared, and the differences found, each naming a node.
+    """Compare the nodes' log entries from `begin` to `end`, skipping entries that a node has purged
+    in the meantime.
 
-    Entries that a node has purged in the meantime are skipped.
+    Returns the first index compared, and a message for each difference that names the node.
     """
     wrong: dict[str, None] = {}
     at = begin
@@ -191,12 +198,14 @@ def _compare(all_nodes: _AllNodes, begin: int, end: int, update: Update) -> tupl
 
 
 def _first_held(all_nodes: _AllNodes) -> int:
-    """The first index that every node holds."""
+    """Return the first log index that every node still stores."""
     return max(view["first_index"] for view in all_nodes.statuses().values())
 
 
 def _differing(values: dict[str, str]) -> list[str]:
-    """The nodes that differ from the majority; all of them if there is none."""
+    """Return the names of the nodes whose value differs from the most common value; all names if
+    there is a tie.
+    """
     counts = Counter(values.values())
     if len(counts) <= 1:
         return []
@@ -207,15 +216,19 @@ def _differing(values: dict[str, str]) -> list[str]:
 
 
 def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
-    """Compare the relay state of all nodes at one index, which may be ahead of them."""
+    """Compare the relay state of all nodes at one log index, and return a summary and the
+    differences.
+
+    Under load the index is chosen ahead of the nodes, so that none has passed it yet.
+    """
     lead = 0
     for _ in range(STATE_TRIES):
         index = max(view["applied_index"] for view in all_nodes.statuses().values()) + lead
         try:
             found = all_nodes.state_hashes(index)
         except NotComparedError as error:
-            # If a node had passed the index, choose a higher one. If the index was not reached, the
-            # load has ended.
+            # If a node had passed the index, look further ahead. If the index was never reached,
+            # the load has ended, so stop looking ahead.
             lead = min(2 * lead + 1, STATE_LEAD_MAX) if isinstance(error, NotHeldError) else 0
             continue
         hashes = {name: answer["state_hash"] for name, answer in found.items()}

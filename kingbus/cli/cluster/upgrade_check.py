@@ -36,9 +36,10 @@ _ORDER = {"learner": 0, "voter": 1, "leader": 2}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """What is known about a member; `applied` is None if it does not answer.
+    """The observed state of a member. `applied` is its applied index, or None if it does not
+    answer.
 
-    One that `is_late` needs too long for what it lacks.
+    `is_late` means that the member takes too long to catch up.
     """
 
     name: str
@@ -56,13 +57,14 @@ def upgrade_check(
 ) -> None:
     """Show which members can be stopped now, one at a time, without stopping the cluster.
 
-    Exit code 1 if there is one that cannot.
+    Exits with 1 if any member cannot be stopped.
     """
     from kingbus.node.lag import CAUGHT_UP_SECONDS
 
     members, warnings = _members(admin, token_file)
     if len({each.applied for each in members} - {None}) > 1:
-        # Sample twice to see who lags in time: older members report only their applied index.
+        # Sample twice to find the members that lag in time, because older members report only their
+        # applied index.
         time.sleep(CAUGHT_UP_SECONDS)
         members = compared(members, _members(admin, token_file)[0])
     has_leader = any(each.role == "leader" for each in members)
@@ -88,8 +90,10 @@ def upgrade_check(
 
 
 def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[str]]:
-    """The members, from the node that answers, and warnings about the upgrade. Members that it does
-    not know enough are asked.
+    """Return the members' states and any warnings about the upgrade.
+
+    The data comes from the node at `admin`. A member whose applied index that node does not report
+    is asked directly.
     """
     with client(admin, token_file) as api:
         known = api.get_cluster()
@@ -107,7 +111,8 @@ def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[
             Member(
                 name=member["name"],
                 role="leader" if member["isLeader"] else role,
-                # The log has a restarted member's version only a moment later.
+                # Prefer the member's own report, because the log records a restarted member's
+                # version a moment later.
                 version=(status.get("version") if status else None) or member["version"],
                 log_version=status.get("log_version") if status else None,
                 applied=applied,
@@ -119,13 +124,15 @@ def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[
 
 
 def _refused_login(admin: str, token_file: "Path | None") -> tuple[str, str] | None:
-    """Why the next leader could not pull from a source that this one pulls from, and what to do."""
+    """Return the reason and the advice if a new leader could not log in to a source that the
+    current leader is connected to; otherwise None.
+    """
     with client(admin, token_file) as api:
         channels = [""]
         with suppress(KingbusError):  # a node of 0.1.0 has no such route
             channels += [each["name"] for each in api.get_channels() if each["name"]]
         for channel in channels:
-            with suppress(KingbusError):  # no source, or no leader, which the rows show
+            with suppress(KingbusError):  # no source or no leader; the table shows that
                 if refusal := refused_login(api.get_binlog_syncer_status(channel=channel)):
                     return refusal
     return None
@@ -134,7 +141,9 @@ def _refused_login(admin: str, token_file: "Path | None") -> tuple[str, str] | N
 def _open_members(
     known: Sequence[ClusterMemberData], statuses: Mapping[str, MemberStatusData]
 ) -> list[str]:
-    """The warning about members that will require credentials after the upgrade, if any."""
+    """Return a warning if some members will require credentials after the upgrade while others will
+    not; otherwise an empty list.
+    """
     from kingbus.state.authentication import AUTHENTICATION_VERSION
 
     problems = [each for status in statuses.values() for each in problems_of(status)]
@@ -144,7 +153,7 @@ def _open_members(
     versions = [reported.get(each["Id"]) or 0 for each in known]
     if len(known) < 2 or min(versions) >= AUTHENTICATION_VERSION:
         return []
-    # Before the first member is upgraded, none of them warns.
+    # No member reports this problem until the first one is upgraded, so probe the members directly.
     warning = mixed_warning(
         {
             each["name"]: probe(each["adminURLs"][0], each["peerURLs"][0])
@@ -156,7 +165,7 @@ def _open_members(
 
 
 def _applied_of(member: ClusterMemberData, token_file: "Path | None", *, via: str) -> int | None:
-    """A member's own answer, if it can be reached."""
+    """Ask a member directly for its applied index; return None if it cannot be reached."""
     for url in member["adminURLs"][:1]:
         with suppress(KingbusError), client(url, token_file, via=via) as api:
             status = api.get_status()
@@ -173,7 +182,9 @@ def compared(before: Sequence[Member], now: Sequence[Member]) -> list[Member]:
 
 
 def rows_of(members: Sequence[Member], *, can_reconnect: bool = True) -> list[dict[str, Any]]:
-    """The members, in the order in which to stop them, and why one cannot be stopped now."""
+    """Build one table row per member, in the order in which to stop them, each with the reason if
+    the member cannot be stopped now.
+    """
     newest = max((each.applied or 0 for each in members), default=0)
     behind = {
         each.name: newest - each.applied if each.applied is not None else None for each in members
@@ -230,7 +241,7 @@ def _answer(row: Mapping[str, Any]) -> str:
 
 
 def verdict_of(rows: Sequence[Mapping[str, Any]]) -> str:
-    """The result in one sentence."""
+    """Summarize in one sentence which members can be stopped now."""
     able = [
         row["name"] if row["behind"] is not None else f"{row['name']} (which does not answer)"
         for row in rows
@@ -244,7 +255,9 @@ def verdict_of(rows: Sequence[Mapping[str, Any]]) -> str:
 
 
 def note_of(members: Sequence[Member]) -> str:
-    """The consequences of mixed versions; empty if there are none."""
+    """Describe the consequences of mixed log versions; return "" if all members have the same
+    version.
+    """
     versions = {each.log_version for each in members if each.log_version}
     if len(versions) < 2:
         return ""

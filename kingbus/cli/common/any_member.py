@@ -1,4 +1,4 @@
-"""For long commands: switches to another member if the present one stops answering."""
+"""Lets long-running commands switch to another member if the current member stops answering."""
 
 from contextlib import ExitStack, suppress
 from functools import cache
@@ -18,10 +18,14 @@ ASK_SECONDS_MAX = 3.0
 
 
 class AnyMember:
-    """`api` is the member to ask. The others are those that it has named."""
+    """A connection to the cluster that can switch members. `api` is the current member's client,
+    and the alternatives come from its member list.
+    """
 
     def __init__(self, stack: ExitStack, admin: str, token_file: Path | None) -> None:
-        """`stack` closes the clients. Raises KingbusErrors."""
+        """Connect to the member at `admin` and fetch the member list. `stack` closes the clients.
+        Raises KingbusError.
+        """
         self._stack = stack
         self._admin = admin
         self._token_file = token_file
@@ -30,7 +34,9 @@ class AnyMember:
         self._announcer = announcer_at(self.api, self._members)
 
     def change(self) -> bool:
-        """Switch to a member that answers, preferably an up-to-date one; False if none does."""
+        """Switch to a member that answers, preferably one that has caught up. Return False if no
+        member answers.
+        """
         found = [each for each in map(self._reached, self._members) if each is not None]
         if not found:
             return False
@@ -44,7 +50,7 @@ class AnyMember:
         return True
 
     def refresh(self) -> None:
-        """Ask for the members again; a guard outlives changes of them."""
+        """Fetch the member list again, because a long-running guard outlives membership changes."""
         with suppress(KingbusError):
             self._members = self.api.get_cluster(seconds=ASK_SECONDS_MAX)
 
@@ -52,9 +58,11 @@ class AnyMember:
         return client(url, self._token_file, via=self._admin, announcer=self._announcer)
 
     def _reached(self, member: ClusterMemberData) -> tuple[str, bool] | None:
-        """Its URL, and whether it has caught up with a leader; None if it does not answer there.
+        """Return a member's URL and whether the member has caught up with a leader; None if the
+        member does not answer at that URL.
 
-        From here, a URL such as the default one may lead to a node of another cluster.
+        The member id is checked because, from this machine, a URL such as the default one may lead
+        to a node of another cluster.
         """
         from kingbus.cli.common.member_client import is_catching_up
 

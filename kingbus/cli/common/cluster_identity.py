@@ -1,7 +1,7 @@
-"""What tells one cluster from another, before any credentials are sent.
+"""Identifies a node's cluster before any credentials are sent.
 
-Cluster and member ids cannot: they follow from the configuration, so all clusters that are made
-from one manifest share them, like their admin URLs.
+Cluster and member ids cannot serve for that. They are derived from the configuration, so all
+clusters created from one manifest share them, as well as their admin URLs.
 """
 
 from collections.abc import Sequence
@@ -17,15 +17,19 @@ ASK_SECONDS_MAX = 3.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterIdentity:
-    """The cluster's random identity, and its authority's fingerprint. Empty where unknown."""
+    """A cluster's random identity (`drawn`) and the fingerprint of its certificate authority. Each
+    is empty if unknown.
+    """
 
     drawn: str = ""
     fingerprint: str = ""
 
     def matches(self, other: "ClusterIdentity") -> bool | None:
-        """Whether it is the same cluster; None if that cannot be told.
+        """Return whether both identities belong to the same cluster; None if that cannot be
+        determined.
 
-        Earlier versions report only the fingerprint. Another one may be that of a changed key.
+        Earlier versions report only the fingerprint. A different fingerprint proves nothing,
+        because the cluster's key may have changed.
         """
         if self.drawn and other.drawn:
             return self.drawn == other.drawn
@@ -54,8 +58,10 @@ def identity_at(api: "AdminClient", *, seconds: float = ASK_SECONDS_MAX) -> Clus
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Announcer:
-    """The cluster that has named a member's URL. Not `all_report` an identity while one runs 0.1.0,
-    which must stay reachable for its upgrade.
+    """The cluster whose member list supplied a URL.
+
+    `all_report` says whether every member reports an identity. It is False while a member runs
+    0.1.0, which reports none but must stay reachable for its upgrade.
     """
 
     identity: ClusterIdentity
@@ -63,7 +69,7 @@ class Announcer:
 
 
 def announcer_at(api: "AdminClient", members: "Sequence[ClusterMemberData]") -> Announcer:
-    """The cluster of a node that has listed these members. Raises AdminApiError."""
+    """Describe the cluster of the node that returned this member list. Raises AdminApiError."""
     versions = [each.get("version") or "" for each in members]
     has_oldest = any(each.startswith("0.1.") for each in versions)
     return Announcer(identity=identity_at(api), all_report=not has_oldest)

@@ -34,14 +34,17 @@ def client(
     is_public: bool = False,
     asks_others: bool = True,
 ) -> "AdminClient":
-    """A client for the admin API. Raises UsageError for an invalid URL, token or certificate file.
+    """Create a client for the admin API. Raises UsageError for an invalid URL, token or certificate
+    file.
 
     `hint` is shown if no node answers and the URL is not from --admin. `via` is the admin URL of
-    the node that named this one, whose login is used; this one must be of that cluster, the
-    `announcer`, looked up unless it is given. `key_files` may have the cluster's key, from which
-    its authority is derived. With `is_public` the node is not verified, so there must be no token.
-    Without --admin, another member of the login is asked if that one is down; commands about one
-    node turn off `asks_others`.
+    the node whose member list supplied `admin`. The login of `via` is then used, and the node at
+    `admin` must belong to the same cluster, the `announcer`, which is looked up unless it is given.
+
+    `key_files` may contain the cluster key, from which the cluster's CA is derived. With
+    `is_public` the node's certificate is not verified, so no token may be sent. Without --admin,
+    another member of the stored login is asked if the node is down; commands about one specific
+    node set `asks_others` to False.
     """
     from kingbus.admin.api.client import AdminApiError, AdminClient
     from kingbus.cli.common.member_client import MemberClient
@@ -102,22 +105,24 @@ def client(
 
 
 def _means_login(admin: str, token_file: Path | None, login: logins.Login) -> bool:
-    """Whether the URL or the token is the login's. Otherwise the node may be of any cluster."""
+    """Return whether the URL or the token comes from the stored login. Otherwise the node may
+    belong to any cluster.
+    """
     return isinstance(admin, AnyUrl) or (token_file is None and bool(login.token))
 
 
 def _announcer_of(admin: str, token_file: Path | None) -> Announcer:
-    """The cluster that commands for this URL go to. Raises AdminApiError."""
+    """Identify the cluster that commands for this admin URL reach. Raises AdminApiError."""
     with client(admin, token_file) as api:
         return announcer_at(api, api.get_cluster())
 
 
 def is_url(text: str) -> bool:
-    """Whether a text is `http://HOST:PORT` or `https://HOST:PORT`."""
+    """Return whether a text has the form `http://HOST:PORT` or `https://HOST:PORT`."""
     try:
         parts = urlsplit(text)
-        if "@" in parts.path + parts.query + parts.fragment:  # a password that ends the host early
+        if "@" in parts.path + parts.query + parts.fragment:  # a password containing /, ? or #
             return False
         return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
-    except ValueError:  # the port
+    except ValueError:  # the port is invalid
         return False

@@ -1,6 +1,7 @@
-"""The state of a source, a listener and an archive in the user's words, for `show_fields`.
+"""Converts the API's status of a source, a listener or an archive into labelled values for
+`show_fields`.
 
-What does not apply is left out; `--json` has every field. Older nodes send fewer of them.
+Fields that do not apply are left out; `--json` prints every field. Older nodes send fewer fields.
 """
 
 from collections.abc import Mapping
@@ -28,7 +29,9 @@ _SUMMARY: Final = {
 
 
 def source_fields(source: Data) -> dict[str, object]:
-    """From the data of `/binlog/syncer/status`."""
+    """Return the labelled fields that describe a source, from the data of
+    `/binlog/syncer/status`.
+    """
     address = source.get("current_addr") or source.get("mysql_addr")
     retired = [each["mysql_addr"] or each["server_uuid"] for each in source.get("retired", ())]
     chosen, promotion = source.get("chosen_because"), source.get("promotion")
@@ -62,7 +65,9 @@ def source_fields(source: Data) -> dict[str, object]:
 
 
 def encryption(source: Data) -> str:
-    """Whether the connection to the source is encrypted, and the mode that was asked for."""
+    """Describe whether the connection to the source is encrypted, and which TLS mode is
+    configured.
+    """
     is_encrypted, mode = source.get("is_encrypted"), source.get("tls")
     unknown = "unknown" if source["status"] == "running" else "not connected"
     state = {True: "yes", False: "no", None: unknown}[is_encrypted]
@@ -72,7 +77,9 @@ def encryption(source: Data) -> str:
 
 
 def listener_fields(listener: Data) -> dict[str, object]:
-    """From the data of `/binlog/server/status`."""
+    """Return the labelled fields that describe a listener, from the data of
+    `/binlog/server/status`.
+    """
     fields = {
         "State": listener["status"],
         "Address": listener["addr"],
@@ -83,7 +90,7 @@ def listener_fields(listener: Data) -> dict[str, object]:
 
 
 def archive_fields(archive: Data) -> dict[str, object]:
-    """From the data of `/archive`."""
+    """Return the labelled fields that describe an archive, from the data of `/archive`."""
     missing = archive.get("files_missing")
     fields = {
         "Location": archive["target"],
@@ -107,7 +114,7 @@ def archive_fields(archive: Data) -> dict[str, object]:
 
 
 def summary_fields(summary: Data) -> dict[str, object]:
-    """From the summary of `storage recover` or `storage restore`."""
+    """Return the labelled fields for the summary of `storage recover` or `storage restore`."""
     return {
         _SUMMARY.get(key, key.replace("_", " ").capitalize()): value
         for key, value in summary.items()
@@ -142,7 +149,7 @@ def _place(data: Data, file: str, position: str) -> str | None:
 
 
 def _clock(ahead: int | None) -> str | None:
-    if ahead is None or abs(ahead) <= 1:  # the source tells its time in whole seconds
+    if ahead is None or abs(ahead) <= 1:  # the source reports its time in whole seconds
         return None
     return f"{duration(abs(ahead))} {'ahead' if ahead > 0 else 'behind'}"
 

@@ -1,7 +1,7 @@
-"""The error of a command that is used wrongly."""
+"""Defines the exception for invalid command-line usage."""
 
 from kingbus.errors import KingbusError
 
 
 class UsageError(KingbusError):
-    """A wrong use of the command; exit code 2."""
+    """The command was given invalid arguments or options. The program exits with code 2."""

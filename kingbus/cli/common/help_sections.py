@@ -1,6 +1,7 @@
-"""Lays out `--help`: commands by what a person wants to do, and the everyday options first.
+"""Lays out `--help`, grouping commands by purpose and listing the everyday options first.
 
-A command or option that is not named here is listed last, so a new one is never hidden.
+A command or option that this module does not name is listed last, so that a new one is never
+hidden.
 """
 
 import shutil
@@ -118,7 +119,8 @@ def _write_sections(command: Any, path: str, context: Any, formatter: Any) -> No
         if (record := parameter.get_help_record(context)) is not None
     }
     arguments = _take_rows(options, [name for name in options if not name.startswith("-")])
-    # Without --admin, a --token-file belongs to the node that the command runs.
+    # In a command without --admin, --token-file configures the node that the command runs, so it is
+    # not a connection option.
     connection = _take_rows(options, list(_CONNECTION)) if "--admin" in options else {}
     everyday = _take_rows(options, EVERYDAY.get(path, "").split())
     column_max = min(_OPTION_COLUMN_MAX, formatter.width * 2 // 5)
@@ -141,7 +143,8 @@ def _write_commands(
     """Write each command under its purpose, with the whole first paragraph of its help.
 
     Programs find the commands by reading on from "Commands:" and taking each word that is indented
-    by two spaces. So this section comes last, and the purposes are indented by one space.
+    by two spaces. This section therefore comes last, and the purposes are indented by only one
+    space.
     """
     rows = {
         name: (name, " ".join((subcommand.help or "").partition("\n\n")[0].split()))

@@ -1,7 +1,8 @@
-"""The stored logins: for each cluster its admin URLs, its authority and the credentials.
+"""Stores the logins of `kingbus login`: each cluster's admin URLs, its certificate authority and
+the credentials.
 
-One JSON file that only its owner may read, in `$XDG_CONFIG_HOME/kingbus` or `~/.config/kingbus`.
-Commands without a URL use the latest login.
+They are in one JSON file that only its owner may read, in `$XDG_CONFIG_HOME/kingbus` or
+`~/.config/kingbus`. Commands without a URL use the latest login.
 """
 
 import json
@@ -26,11 +27,11 @@ PATH_VARIABLE = "KINGBUS_LOGINS"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Login:
-    """The login to one cluster. `urls` are its members' admin URLs, the one given by the user
-    first.
+    """The stored login to one cluster. `urls` are its members' admin URLs, starting with the URL
+    that the user gave.
 
-    `is_own` means that the authority is the cluster's own, so it signs for nobody else.
-    `identity` tells its members from another cluster's node at the same address.
+    `is_own` means that the trusted CA is the cluster's own, which signs for no other server.
+    `identity` distinguishes the cluster's members from another cluster's node at the same address.
     """
 
     urls: tuple[str, ...]
@@ -43,13 +44,16 @@ class Login:
 
     @classmethod
     def of(cls, data: dict[str, Any]) -> Self:
-        """Decode the JSON. Raises TypeError and KeyError."""
+        """Build a login from its stored JSON object. Raises TypeError or KeyError if the object is
+        invalid.
+        """
         return cls(**{**data, "urls": tuple(map(str, data["urls"]))})
 
     def others(self, url: str) -> tuple[str, ...]:
-        """The members that may stand in for the one at `url`.
+        """Return the URLs of the members that can be used instead of the member at `url`.
 
-        The credentials must stay encrypted, and a remote member's loopback URL is not that member.
+        They must have the same scheme, so that credentials stay encrypted. Loopback URLs are
+        excluded if `url` is remote, because they would not reach that member.
         """
         scheme = urlsplit(url).scheme
         return tuple(
@@ -61,9 +65,10 @@ class Login:
         )
 
     def with_members(self, members: "Sequence[MemberData]") -> Self:
-        """The login with these members.
+        """Return a copy of the login with the URLs of these members.
 
-        The user's URL stays first even if its member is gone: commands about one node mean it.
+        The URL that the user gave stays first even if its member was removed, because commands
+        about one node refer to that URL.
         """
         urls = [self.urls[0], *(url for each in members for url in each["adminURLs"])]
         return replace(self, urls=tuple(dict.fromkeys(urls)))
@@ -81,14 +86,15 @@ class Logins:
     all: tuple[Login, ...] = ()
 
     def of(self, url: str, *, counts_authority: bool = True) -> Login | None:
-        """The login for an admin URL.
+        """Return the stored login for an admin URL; None if there is none.
 
-        A member that joined after the login is not among the URLs. The latest login is used for it
-        if the cluster's own authority proves that it is a member, before anything is sent. So this
-        does not work with another authority.
+        A member that joined after the login is not among the stored URLs. The latest login is used
+        for such an https URL if that login trusts only the cluster's own CA, because TLS then
+        proves membership before anything is sent. This does not work with another CA.
         """
         url = url.rstrip("/")
-        # The user's own URL counts first: two clusters may both announce a loopback URL.
+        # Prefer the login made with exactly this URL, because two clusters may both announce the
+        # same loopback URL.
         for login in sorted(self.all, key=lambda each: each.urls[0] != url):
             if url in login.urls:
                 return login
@@ -99,9 +105,10 @@ class Logins:
         return None
 
     def with_login(self, login: Login) -> "Logins":
-        """The logins with this one, which replaces those that share a URL with it.
+        """Return the logins with this login added first, replacing any login that shares a URL with
+        it.
 
-        Another cluster's stays, if its members only announce the same URLs.
+        The login of a different cluster is kept if its members merely announce the same URLs.
         """
         others = (
             each
@@ -112,12 +119,12 @@ class Logins:
         return replace(self, all=(login, *others))
 
     def without(self, url: str) -> "Logins":
-        """The logins without the one that has this URL."""
+        """Return the logins except those that contain this URL."""
         return replace(self, all=tuple(each for each in self.all if url not in each.urls))
 
 
 def path() -> Path:
-    """The path of the file."""
+    """Return the path of the logins file."""
     if named := os.environ.get(PATH_VARIABLE):
         return Path(named)
     base = os.environ.get("XDG_CONFIG_HOME")
@@ -125,7 +132,9 @@ def path() -> Path:
 
 
 def load() -> Logins:
-    """Read the file; no logins if it is missing. Raises UsageError if the file is not safe."""
+    """Read the logins file; a missing file means no logins. Raises UsageError if the file is
+    invalid or readable by other users.
+    """
     file = path()
     try:
         status = file.stat()
@@ -155,7 +164,9 @@ def load() -> Logins:
 
 
 def renew(before: Login, after: Login) -> None:
-    """Replace a login, unless it has changed meanwhile. A file that is read-only stays as it is."""
+    """Replace a stored login, unless it has changed since it was read. A read-only logins file is
+    silently left unchanged.
+    """
     with suppress(UsageError):
         known = load().all
         if before in known:
@@ -163,7 +174,9 @@ def renew(before: Login, after: Login) -> None:
 
 
 def note_member(via: str, url: str) -> None:
-    """Add a node that joins at `via` to that cluster's login, if there is one."""
+    """Add the URL of a node that joins through `via` to that cluster's stored login, if there is
+    one.
+    """
     with suppress(UsageError):
         for login in load().all:
             if via.rstrip("/") in login.urls and url not in login.urls:
@@ -171,11 +184,12 @@ def note_member(via: str, url: str) -> None:
 
 
 def store(logins: Logins) -> Path:
-    """Write the file with mode 0600, atomically; returns its path. Raises UsageError."""
+    """Write the logins file atomically with mode 0600, and return its path. Raises UsageError."""
     file = path()
     temporary = file.with_name(f"{file.name}.{os.getpid()}")
     entries = [asdict(each) for each in logins.all]
-    # Beside the logins, because earlier versions refuse a login with an unknown field.
+    # Identities are stored under a separate key, because earlier versions refuse a login with an
+    # unknown field.
     ids = {each["urls"][0]: each.pop("identity") for each in entries}
     text = json.dumps({"logins": entries} | ({"identities": ids} if ids else {}), indent=2)
     try:

@@ -1,8 +1,9 @@
-"""The client of a login: it chooses a member that can answer, and keeps the login's list fresh.
+"""The API client for a stored login. It chooses a member that can answer, and keeps the login's
+member list up to date.
 
-A node is first asked for its cluster's identity, without the token. So one that hangs costs a short
-wait and never receives a change whose outcome would then be unknown, and one of another cluster
-receives neither the change nor the credentials.
+Each node is first asked for its cluster's identity, without the token. A node that hangs therefore
+costs only a short wait, and never receives a change whose outcome would then be unknown. A node of
+another cluster receives neither the change nor the credentials.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,7 +29,9 @@ _Reply = TypeVar("_Reply")
 
 
 def is_catching_up(api: AdminClient, *, seconds: float) -> bool:
-    """Whether the node says that it is behind. Raises AdminApiError if it does not answer."""
+    """Return whether the node reports that it is still catching up. Raises AdminApiError if it does
+    not answer.
+    """
     try:
         api.ask_without_token("/ready", seconds=seconds)
     except AdminApiError as error:
@@ -39,11 +42,13 @@ def is_catching_up(api: AdminClient, *, seconds: float) -> bool:
 
 
 class MemberClient(AdminClient):
-    """Talks to the member at `url` or, while that is down or catches up, to one of `others`.
+    """Sends requests to the member at `url`, or to one of `others` while that member is down or
+    catching up.
 
-    A node must prove that it is of the login's cluster. If the user has chosen `url`, it is enough
-    that it is not known to be of another; not so if it `is_announced` by a member. With
-    `is_proved_by_tls`, only the cluster's own authority is trusted.
+    A node must prove that it belongs to the login's cluster. If the user chose `url`, it is enough
+    that the node is not known to belong to another cluster; this exception does not apply if the
+    URL `is_announced` by a member. `is_proved_by_tls` means that only the cluster's own CA is
+    trusted, so that TLS is proof of membership.
     """
 
     def __init__(
@@ -63,7 +68,9 @@ class MemberClient(AdminClient):
         self._is_announced = is_announced
         self._is_proved_by_tls = is_proved_by_tls
         self._identity: ClusterIdentity | None = None
-        """What the present node has reported, if the login may learn from it."""
+        """The identity that the current node reported; None if the stored login must not be updated
+        from that node.
+        """
         self._first = self.url
         self._urls = [self.url, *others]
         self._is_greeted = False
@@ -87,11 +94,13 @@ class MemberClient(AdminClient):
         self, path: str, take: Callable[[Any], object], *, seconds: float = REPLY_SECONDS_MAX
     ) -> Any:
         ask_lines = super().ask_lines
-        # Some lines may have been printed.
+        # The request is not repeatable, because some lines may already have been printed.
         return self._of_any(lambda: ask_lines(path, take, seconds=seconds), is_repeatable=False)
 
     def _of_any(self, request: Callable[[], _Reply], *, is_repeatable: bool) -> _Reply:
-        """Send a request; again only if it was not delivered, or if that does no harm."""
+        """Send a request to a member that answers. Retry on another member only if the request was
+        not delivered or is safe to repeat.
+        """
         if len(self._urls) == 1:
             if not self._is_greeted:
                 self._greet(REPLY_SECONDS_MAX)
@@ -107,18 +116,18 @@ class MemberClient(AdminClient):
                 self._is_greeted = False
                 tries_left -= 1
                 may_repeat = (
-                    isinstance(error, UntrustedError)  # it was replaced since the greeting
+                    isinstance(error, UntrustedError)  # the node was replaced after `_greet`
                     or not error.was_sent
-                    # A request that is too slow for one member would be so for each.
+                    # A request that is too slow on one member would be too slow on all.
                     or (is_repeatable and not error.is_slow)
                 )
                 if not (may_repeat and tries_left):
                     raise
 
     def _choose(self) -> None:
-        """Go to the first member that answers, beginning with the present one.
+        """Switch to the first member that answers, trying the current member first.
 
-        One that is catching up is the last resort.
+        A member that is catching up is used only as a last resort.
         """
         before, failures, behind = self.url, [], []
         untrusted = None
@@ -135,7 +144,7 @@ class MemberClient(AdminClient):
                 elif (
                     url == self._first and not error.status and not isinstance(error, NoReplyError)
                 ):
-                    raise  # the options or the login are wrong, for every member
+                    raise  # the options or the login are wrong for every member
                 failures.append(str(error))
         else:
             self._identity = None
@@ -149,7 +158,8 @@ class MemberClient(AdminClient):
         self._is_greeted = True
 
     def _greet(self, seconds: float) -> bool:
-        """Check the node and learn the members from it; False if it is catching up.
+        """Verify the node's cluster and update the stored member list from the node. Return False
+        if the node is catching up.
 
         Raises AdminApiError unless a member of the login's cluster answers.
         """
@@ -165,7 +175,7 @@ class MemberClient(AdminClient):
         if not is_member and (self._is_announced or self.url != self._first):
             raise AdminApiError(f"{self.url} cannot be told from a node of another cluster")
         if len(self._login.urls) > 1 and is_catching_up(self, seconds=seconds):
-            self._identity = None  # its list of members may be an old one
+            self._identity = None  # its member list may be stale
             return False
         self._identity = found if is_member or self.url == self._login.urls[0] else None
         if not self._learns or self._identity is None:
@@ -173,7 +183,8 @@ class MemberClient(AdminClient):
         try:
             self._learn(super().ask("GET", _MEMBERS, seconds=seconds))
         except AdminApiError as error:
-            # Else it is up, and the command's own request shows what the account may do.
+            # Ignore the error if the node is up and only refuses the account, or is the only
+            # choice. The command's own request will report any problem.
             if not error.status or (len(self._urls) > 1 and error.status not in {401, 403, 429}):
                 raise
         return True

@@ -40,7 +40,9 @@ seconds = _for_option(parse_seconds)
 
 
 def password(file: Path | None, variable: str, option: str = "--password-file") -> str | None:
-    """The password in a file, else in an environment variable, else None."""
+    """Read a password from `file`, or from the environment variable if no file is given. Return
+    None if neither is set.
+    """
     from kingbus.security.secrets import SecretError, read_secret_file
 
     if file is None:
@@ -55,13 +57,15 @@ def password(file: Path | None, variable: str, option: str = "--password-file") 
 
 
 def check_user(option: str, name: str, given: str | None) -> None:
-    """Raise UsageError for NAME:PASSWORD. `given` is the password that came separately."""
+    """Raise UsageError if a user name has the form NAME:PASSWORD. `given` is the password that was
+    supplied separately.
+    """
     if has_password(name, given):
         raise UsageError(f"{option} {HAS_PASSWORD}")
 
 
 def read_token(token_file: Path | None) -> "Secret | None":
-    """The token in a file. Raises UsageError."""
+    """Read the token from a token file; return None if no file is given. Raises UsageError."""
     from kingbus.security.secrets import SecretError, read_token_file
 
     try:
@@ -71,7 +75,9 @@ def read_token(token_file: Path | None) -> "Secret | None":
 
 
 def moment_of(option: str, text: str, zone: "tzinfo | None" = None) -> "datetime":
-    """The time given for an option, in `zone` (default: this machine's) if it names none."""
+    """Parse the time given for an option. A time without a zone is taken to be in `zone`, by
+    default this machine's.
+    """
     from kingbus.search.times import LocalZone, TimeError, parse_time
 
     try:
@@ -81,7 +87,9 @@ def moment_of(option: str, text: str, zone: "tzinfo | None" = None) -> "datetime
 
 
 def seconds_of(option: str, text: str) -> float:
-    """The value of an option such as `--ttl 30d`. Raises UsageError."""
+    """Parse the duration given for an option, such as `--ttl 30d`, into seconds. Raises
+    UsageError.
+    """
     try:
         return parse_duration(text)
     except ValueError as error:
@@ -95,9 +103,8 @@ def check_key_file(key_file: Path | None, data_dir: Path | None) -> None:
 
 
 def new_file(path: Path) -> int:
-    """Create a file for --to that other users may not read; returns its descriptor.
-
-    Raises UsageError.
+    """Create the new file for --to, readable only by its owner, and return its descriptor. Raises
+    UsageError.
     """
     try:
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

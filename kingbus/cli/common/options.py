@@ -15,18 +15,24 @@ TOKEN_FILE_VARIABLE = "KINGBUS_TOKEN_FILE"
 
 
 class AnyUrl(str):
-    """An admin URL that the user has not chosen, so another member of its login may stand in."""
+    """An admin URL taken from the stored login instead of --admin, so that another member of that
+    login may be used in its place.
+    """
 
     __slots__ = ()
 
 
 def is_chosen(admin: str) -> bool:
-    """Whether a command that is printed for the user must repeat this URL as --admin."""
+    """Return whether the user chose this admin URL explicitly, so that a suggested command must
+    repeat it as --admin.
+    """
     return admin != DEFAULT_ADMIN_URL and not isinstance(admin, AnyUrl)
 
 
 def _of_login(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str:
-    """The URL of the latest `kingbus login`, unless one is given."""
+    """Return the value of --admin if it was given, and otherwise the URL of the latest `kingbus
+    login`.
+    """
     source = context.get_parameter_source(parameter.name or "")
     if source is None or source.name != "DEFAULT":
         return value
@@ -40,13 +46,15 @@ def _of_login_if_readable(
     try:
         return _of_login(context, parameter, value)
     except UsageError:
-        return value  # `client` raises it again
+        return value  # `client` raises the error again when it is needed
 
 
 _admin = partial(typer.Option, "--admin", envvar=ADMIN_VARIABLE, help="Admin URL of any node.")
 Admin = Annotated[str, _admin(callback=_of_login)]
 LateAdmin = Annotated[str, _admin(callback=_of_login_if_readable)]
-"""For a command that also works without the relay."""
+"""The --admin option for a command that also works without the relay. An unreadable logins file
+fails only when the relay is used.
+"""
 TokenFile = Annotated[
     Path | None,
     typer.Option(

@@ -1,4 +1,4 @@
-"""What commands print: lines, tables and JSON."""
+"""Prints the output of commands as lines, tables or JSON."""
 
 import json
 import sys
@@ -8,34 +8,42 @@ from kingbus.texts import one_line
 
 
 def say(*lines: str) -> None:
-    """Lines to stdout. A line break within one is escaped: it may be part of somebody's name."""
+    """Print lines to stdout. A line break within a line is escaped, because it may come from an
+    untrusted name.
+    """
     sys.stdout.write("".join(f"{one_line(line)}\n" for line in lines))
 
 
 def complain(text: str) -> None:
-    """One line to stderr."""
+    """Print a message to stderr as one line."""
     sys.stderr.write(one_line(text.replace("\n", " ")) + "\n")
 
 
 def confirm(text: str, *, as_json: bool = False) -> None:
-    """Say what a command has changed, if its stdout is taken by a table or a secret."""
+    """Report a command's change on stderr, for commands whose stdout carries a table or a secret.
+    Print nothing with --json.
+    """
     if not as_json:
         sys.stdout.flush()
         complain(text)
 
 
 def of_channel(channel: str) -> str:
-    """Words that name a channel, unless it is the default one."""
+    """Return " of channel NAME" for a message, or "" for the default channel."""
     return f" of channel {channel}" if channel else ""
 
 
 def show_json(data: object) -> None:
-    """The API's data, unchanged. JSON escapes all but printable ASCII itself."""
+    """Print data to stdout as JSON. No further escaping is needed, because JSON escapes everything
+    but printable ASCII.
+    """
     sys.stdout.write(json.dumps(data, indent=2) + "\n")
 
 
 def cell(value: object) -> str:
-    """A value as text for people."""
+    """Format a value for a table or a field list, with "-" for empty values and "yes" or "no" for
+    booleans.
+    """
     match value:
         case None:
             return "-"
@@ -63,7 +71,7 @@ def show_table(rows: Sequence[Mapping[str, object]], columns: dict[str, str]) ->
 
 
 def show_fields(fields: Mapping[str, object]) -> None:
-    """One name and its value per line."""
+    """Print one name and its value per line, with the values aligned."""
     width = max((len(key) for key in fields), default=0)
     for key, value in fields.items():
         say(f"{key.ljust(width)}  {cell(value)}")

@@ -1,4 +1,4 @@
-"""The progress bar of commands that take long."""
+"""Shows a progress bar for long-running commands."""
 
 import sys
 from collections.abc import Iterator
@@ -13,7 +13,9 @@ from kingbus.texts import one_line
 def progress_bar(
     description: str = "", *, total: float | None = None, counts_bytes: bool = True
 ) -> Iterator[Update]:
-    """A bar on stderr; nothing without a terminal. The total may follow later."""
+    """Show a progress bar on stderr if that is a terminal, and yield the function that updates it.
+    The total can be set later.
+    """
     if not sys.stderr.isatty():
         yield _show_nothing
         return
@@ -43,4 +45,4 @@ def progress_bar(
 
 
 def _show_nothing(**_: object) -> None:
-    """For a command whose progress nobody watches."""
+    """Ignore a progress update, because stderr is not a terminal."""

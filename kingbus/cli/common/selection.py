@@ -1,4 +1,6 @@
-"""The options that choose transactions, and the summary of what they have chosen."""
+"""Defines the options that select transactions, and formats a summary of the selected
+transactions.
+"""
 
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -48,7 +50,9 @@ def conditions(
     *,
     prefix: str = "--",
 ) -> dict[str, str]:
-    """The options as a search takes them, for a command that acts on what it finds."""
+    """Validate the selection options and convert them to search conditions, for a command that acts
+    on the transactions found.
+    """
     given = {"from": since, "to": until, "table": table, "connection": connection}
     texts = {name: str(value) for name, value in given.items() if value is not None}
     if not texts:
@@ -56,7 +60,7 @@ def conditions(
     from kingbus.search.question import Question, QuestionError
 
     for name, text in texts.items():
-        if not text.strip():  # as from an unset variable in a script; ignoring it would take more
+        if not text.strip():  # e.g. an unset shell variable; ignoring it would select more
             raise UsageError(f"{prefix}{name} is empty")
         if name in {"from", "to"}:
             texts[name] = utc_text(option_values.moment_of(f"{prefix}{name}", text))
@@ -68,7 +72,9 @@ def conditions(
 
 
 def named_transactions(texts: Sequence[str], option: str) -> "GtidSet":
-    """GTIDs and sets; `-` stands for those on stdin, since a command line has limited room."""
+    """Parse GTIDs and GTID sets into one set. The argument `-` reads them from stdin, because a
+    command line has a limited length.
+    """
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
     from kingbus.search.question import SELECTED_MAX, transactions
 
@@ -87,7 +93,7 @@ def named_transactions(texts: Sequence[str], option: str) -> "GtidSet":
 
 
 def summary_lines(summary: Summary) -> Iterator[str]:
-    """Nothing if no transaction was found."""
+    """Yield the lines that summarize the selected transactions; no lines if none was selected."""
     if not summary.transactions:
         return
     connections = [

@@ -1,4 +1,4 @@
-"""A server as `mysql://USER@HOST:PORT`, in an option or an argument."""
+"""Parses a database server given as `mysql://USER@HOST:PORT` in an option or an argument."""
 
 import re
 from urllib.parse import unquote, urlsplit
@@ -10,11 +10,13 @@ SERVER_URL = "mysql://USER@HOST:PORT or mariadb://USER@HOST:PORT"
 
 
 def server_url(text: str, name: str, *, password: str) -> tuple[str, str, str]:
-    """Scheme, user and `HOST:PORT`. Raises UsageError.
+    """Split a server URL into its scheme, user and `HOST:PORT`. Raises UsageError.
 
-    `name` is the option's name for messages, `password` the place where the password belongs.
+    `name` is the option's name for messages. `password` says where to supply the password instead,
+    in case the URL contains one.
     """
-    # Not by urlsplit, which takes a password with `/`, `#` or `?` for the port.
+    # Detect a password without urlsplit, which mistakes a password containing `/`, `#` or `?` for
+    # the port.
     if ":" in re.sub(r"^\w+://", "", text.strip()).rpartition("@")[0]:
         raise UsageError(
             f"{name} takes no password: it would be visible in the list of processes",

@@ -1,6 +1,7 @@
-"""The TLS options of every command that logs in at database servers with the operator's user.
+"""Defines the TLS options of every command that logs in to database servers with the operator's
+user.
 
-They are added to the finished commands, so that no such command can lack them.
+The options are added after the commands are built, so that no such command can lack them.
 """
 
 from dataclasses import dataclass
@@ -20,7 +21,9 @@ _MODES: Final = ("preferred", "required", "verify-ca", "verify-identity")
 
 @dataclass(slots=True)
 class _Given:
-    """The options of the running command. Each command's parser sets both."""
+    """The values of --target-tls and --target-tls-ca for the running command. Each command's parser
+    sets both.
+    """
 
     target_tls: str | None = None
     target_tls_ca: str | Path | None = None
@@ -52,7 +55,7 @@ def _options(
         ),
     ] = None,
 ) -> None:
-    """Never called: only its options are used."""
+    """Declare the options for `add_target_options` to copy. This command is never called."""
 
 
 def add_target_options(command: Any) -> Any:

@@ -1,6 +1,7 @@
-"""The https options of every command with an admin URL, and their evaluation.
+"""Defines and evaluates --ca, --cert and --key, the https options of every command with an admin
+URL.
 
-They are added to the finished commands, so that no command has to pass them on.
+The options are added after the commands are built, so that no command has to pass them on.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class _Given:
-    """The options of the running command."""
+    """The values of --ca, --cert and --key for the running command."""
 
     ca: Path | None = None
     cert: Path | None = None
@@ -63,21 +64,25 @@ def _options(
         _option("--key", envvar="KINGBUS_KEY", help="Its key (default: in the same file)."),
     ] = None,
 ) -> None:
-    """Never called: only its options are used."""
+    """Declare the options for `add_options` to copy. This command is never called."""
 
 
 def given_options() -> dict[str, Path | None]:
-    """Those of the running command, for another one that it suggests."""
+    """Return the running command's --ca, --cert and --key, so that a suggested command can repeat
+    them.
+    """
     return {"--ca": _given.ca, "--cert": _given.cert, "--key": _given.key}
 
 
 def forget_options() -> None:
-    """The command has ended, and its process may go on."""
+    """Reset --ca, --cert and --key after a command has ended, because its process may run another
+    command.
+    """
     _given.ca = _given.cert = _given.key = None
 
 
 def add_options(command: Any) -> Any:
-    """Add these options to every subcommand that takes a token."""
+    """Add --ca, --cert and --key to every subcommand that takes a token file."""
     own = {"ca", "cert", "key"}
     options = [each for each in typer.main.get_command(_template).params if each.name in own]
     for each in all_commands(command):
@@ -94,14 +99,15 @@ def all_commands(command: Any) -> Iterator[Any]:
 
 
 def is_named() -> bool:
-    """Whether the command has options for the authority that verifies nodes."""
+    """Return whether the running command was given a CA with --ca."""
     return _given.ca is not None
 
 
 def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientTls":
-    """The settings that verify a node: by --ca, the login or the cluster key, if there is one.
+    """Build the TLS settings for the admin API.
 
-    Raises UsageError for unusable files.
+    The node is verified by the first CA available: from --ca, from the stored login, or derived
+    from a cluster key. Raises UsageError for unusable files.
     """
     from kingbus.admin.api.client_tls import ClientTls
     from kingbus.security.secrets import Secret
@@ -123,8 +129,9 @@ def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientT
             from kingbus.storage.layout import KEY_FILE
 
             secret = ClusterSecret.load(file)
-            # A cluster-key-file may begin with the next key. A node's own file begins with the
-            # present one, followed by former ones, which others may know.
+            # A cluster-key-file may begin with the next key, so trust all its keys. A node's own
+            # key file begins with the current key; its former keys may have leaked, so do not trust
+            # them.
             others = secret.others if file.name != KEY_FILE else ()
             text = "".join(of_any_generation(each) for each in (secret, *others))
             origin = f"the authority of the cluster key {file}, or one that this system trusts"
@@ -133,7 +140,9 @@ def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientT
 
 
 def authorities_in(file: Path, option: str = "--ca") -> str:
-    """The certificates (PEM) of a file of authorities. Raises UsageError."""
+    """Read the CA certificates in a PEM file. Raises UsageError if the file is unusable or
+    outdated.
+    """
     from kingbus.security.certificate_files import CertificateError, read_authorities
 
     try:
@@ -146,7 +155,9 @@ def authorities_in(file: Path, option: str = "--ca") -> str:
 
 
 def _own_certificate() -> tuple[str, str]:
-    """The client certificate and its key, both PEM."""
+    """Read the client certificate and key of --cert and --key as PEM; return two empty strings
+    without --cert.
+    """
     from kingbus.security.certificate_files import CertificateError, read_pair
 
     if _given.cert is None:

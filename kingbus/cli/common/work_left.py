@@ -1,4 +1,6 @@
-"""The steps that a command leaves to the operator, and the ones that several commands share."""
+"""Prints the steps that a command leaves to the operator, and defines the steps that several
+commands share.
+"""
 
 import sys
 from collections.abc import Iterable
@@ -19,7 +21,9 @@ CHECK: Final = "check the result: `kingbus doctor`"
 
 
 def show_work_left(steps: Iterable[str]) -> None:
-    """Print the steps in order, on stderr: stdout may be taken by a table or by JSON."""
+    """Print the remaining steps as a numbered list. They go to stderr, because stdout may carry a
+    table or JSON.
+    """
     sys.stdout.flush()
     for number, step in enumerate(steps, start=1):
         if number == 1:

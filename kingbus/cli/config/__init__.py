@@ -1,1 +1,3 @@
-"""`kingbus config`, and the configuration `file` of this machine's node for all commands."""
+"""`kingbus config`, and the module `file`, which loads the local node's configuration for any
+command.
+"""

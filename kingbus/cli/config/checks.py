@@ -1,7 +1,5 @@
-"""Checks the environment of a valid configuration for `kingbus config check`: the disk, and what is
-already in data-dir.
-
-Only reads.
+"""Checks the machine around a valid configuration for `kingbus config check`, such as the disk and
+the contents of data-dir. The checks change nothing.
 """
 
 import os
@@ -22,7 +20,9 @@ ARCHIVE_SECONDS_MAX: Final = 10.0
 
 
 def start_problems(config: "Config") -> Iterator[Problem]:
-    """What a start would refuse in a valid configuration, found with the start's own checks."""
+    """Yield the problems for which a node would refuse to start with a valid configuration, using
+    the same checks as the start.
+    """
     from kingbus.config.credentials import secret_problems
     from kingbus.daemon.configured.initial import source_problems
 
@@ -38,7 +38,7 @@ def _nearest_existing(path: Path) -> Path:
 
 
 def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
-    """What is probably a mistake on this machine, one sentence each."""
+    """Yield a warning for each setting that is valid but is probably a mistake on this machine."""
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
         place = _nearest_existing(path) if path is not None else None
         if place is not None and not os.access(place, os.W_OK | os.X_OK):
@@ -58,9 +58,10 @@ def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
 
 
 def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator[str]:
-    """Why the archive's key could not be checked. Raises UsageError if it is wrong or missing.
+    """Check the archive's encryption key, and yield a warning if it could not be checked. Raises
+    UsageError if the key is wrong or missing.
 
-    S3 is asked only if the configuration has a key: other checks need no network.
+    S3 is contacted only if the configuration has a key, because the other checks need no network.
     """
     archive = config.archive
     if archive is None or (archive.is_s3 and archive.encrypt is None):
@@ -95,7 +96,9 @@ def _holds_member(config: "Config") -> bool:
 
 
 def _room(data_dir: Path) -> int | None:
-    """Bytes that log and index use or can still use; None if unknown."""
+    """Return the disk space available to the node: the free bytes plus those that data-dir already
+    uses. Return None if that is unknown.
+    """
     try:
         free = shutil.disk_usage(_nearest_existing(data_dir)).free
     except OSError:

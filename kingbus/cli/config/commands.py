@@ -38,10 +38,11 @@ def check(
         bool, typer.Option("--join", help="Check it for `join`: peer-url may be a wildcard.")
     ] = False,
 ) -> None:
-    """Print every problem with its key and value; exit code 2 if there is any.
+    """Check a configuration file, and print every problem with its key and value. Exits with 2 if
+    there is a problem.
 
-    It also reads the tokens, passwords, certificates and keys that a start would read, and warns if
-    the disk is too small for the reserve or the node would start a cluster of its own.
+    The command also reads the tokens, passwords, certificates and keys that a start would read. It
+    warns if the disk is too small for the reserve, or if the node would start a cluster of its own.
     """
     from kingbus.cli.config.checks import archive_key_doubts, surroundings
     from kingbus.config.credentials import read_credentials

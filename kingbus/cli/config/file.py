@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
 
 def load(path: Path, *, joins: bool = False, as_start: bool = False) -> "Config":
-    """The configuration; prints every problem before it raises UsageError.
+    """Load a configuration file. If it is invalid, print every problem and raise UsageError.
 
-    `as_start` also checks what a start would: secrets, certificates and directories.
+    With `as_start`, also check the secrets, certificates and directories, as a node's start does.
     """
     from kingbus import config
     from kingbus.cli.config.checks import start_problems
@@ -31,7 +31,7 @@ def load(path: Path, *, joins: bool = False, as_start: bool = False) -> "Config"
 
 
 def key_file_of(config: "Config") -> Path:
-    """The file with the node's cluster key."""
+    """Return the path of the file with the node's cluster key."""
     from kingbus.storage.layout import KEY_FILE
 
     return config.cluster_key_file or config.data_dir / KEY_FILE

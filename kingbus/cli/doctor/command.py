@@ -68,14 +68,15 @@ def doctor(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Find problems of the whole cluster, with cause and solution, the worst first.
+    """Find problems in the whole cluster and print each with its cause and solution, the worst
+    first.
 
-    Each is DOWN, DEGRADED or a WARNING, as in `kingbus status`. Exits with 0 if nothing is found,
-    2 if something does not work now, and otherwise 1. The password of --replica-user is in
-    --password-file or KINGBUS_REPLICA_PASSWORD.
+    Each problem is DOWN, DEGRADED or a WARNING, as in `kingbus status`. The command exits with 0 if
+    nothing is found, 2 if something does not work now, and otherwise 1. The password of
+    --replica-user is in --password-file or KINGBUS_REPLICA_PASSWORD.
 
-    With --as, it also prints the lines of my.cnf and the grants that each server lacks, and exits
-    with 1 if something stands in the way of a step. It changes no server.
+    With --as, the command also prints the lines of my.cnf and the grants that each server lacks,
+    and exits with 1 if something stands in the way of a step. It changes no server.
     """
     from kingbus.admin.api.client import AdminApiError, UntrustedError
 
@@ -94,7 +95,7 @@ def doctor(
                 report = fetch_report(admin, token_file)
     except AdminApiError as error:
         if error.status or isinstance(error, UntrustedError):
-            raise  # it answers, so the token or --ca is wrong
+            raise  # the node answers, so the token or --ca is wrong
         findings = [unanswered(admin, str(error))]
         verdict = Verdict(status=DOWN, reason=error.explain())
     else:
@@ -140,7 +141,7 @@ def doctor(
 
 
 def _password_of(user: str, file: "Path | None") -> "Secret | None":
-    """The password; None if no replica will be asked."""
+    """Read the password of --replica-user; return None if that option is not given."""
     from kingbus.security.secrets import Secret
 
     if not user:
@@ -159,7 +160,9 @@ def _password_of(user: str, file: "Path | None") -> "Secret | None":
 def _ask_source_logins(
     admin: str, token_file: "Path | None"
 ) -> tuple[list[Finding], list[dict[str, str]]]:
-    """The users whose account the source refuses, and those that could not be tried."""
+    """Return findings for the users whose --queries-as account the source refuses, and a list of
+    the accounts that could not be checked.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     try:
@@ -179,7 +182,9 @@ def _ask_source_logins(
 def _ask_replicas(
     report: Report, user: str, secret: "Secret", *, is_trusted: bool
 ) -> tuple[list[Finding], list[dict[str, str]]]:
-    """The replicas' own status, and the replicas that did not provide it."""
+    """Query each attached replica's own status. Return the findings, and a list of the replicas
+    that did not answer.
+    """
     from kingbus.cli.doctor.replica_servers import ask_all
     from kingbus.health.checks.appliers import applying, of_relay
 

@@ -1,4 +1,6 @@
-"""The part of `kingbus doctor` that `--as USER` adds: asks for the readiness, and prints it."""
+"""Implements `kingbus doctor --as USER`, which checks whether the database servers are ready for
+each feature and prints the result.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -31,9 +33,11 @@ _TITLES: Final = {
 
 
 def examine_restarts(report: Report, admin: str, token_file: Path | None, account: Account) -> bool:
-    """Examine the restarts that the report leaves in doubt, and return whether there were any.
+    """Examine each server whose restart has not been examined yet, and return whether there was
+    any.
 
-    The report is then out of date, and would advise the very command that is running.
+    If so, the report is out of date and must be fetched again. Otherwise it would advise the very
+    command that is running.
     """
     restarted = [
         (channel, row["address"])
@@ -51,7 +55,9 @@ def examine_restarts(report: Report, admin: str, token_file: Path | None, accoun
 def ask_readiness(
     report: Report | None, admin: str, token_file: Path | None, account: Account, *, outage: str
 ) -> list[Readiness]:
-    """Check every channel that has a source. `report` is None if the node has not answered."""
+    """Check the readiness of every channel that has a source. `report` is None if the node has not
+    answered.
+    """
     if report is None:
         return [unready("", "the node does not answer, so the servers are unknown")]
     found = []

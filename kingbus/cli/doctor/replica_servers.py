@@ -1,7 +1,9 @@
-"""Queries the replicas for what they have applied, which no relay can see.
+"""Asks the replicas which transactions they have applied, because a relay only knows what it has
+sent.
 
-Uses a user chosen by the operator, at the host and port that each replica has registered. Any
-replica can register any address, so none is trusted with the password unless the operator says so.
+The queries use an account chosen by the operator, at the host and port that each replica has
+registered. Any replica can register any address, so no replica is sent the password itself unless
+the operator allows that.
 """
 
 import contextlib
@@ -29,7 +31,9 @@ NEEDS: Final = SEE_REPLICATION
 def ask_all(
     replicas: Sequence[ReplicaData], user: str, password: Secret, *, is_trusted: bool = False
 ) -> Iterator[tuple[ReplicaData, list[ReplicaStatus] | str]]:
-    """Yield each replica with its channels, or with the reason why they are unknown."""
+    """Yield each replica with the status of its replication channels, or with the reason why the
+    status could not be read.
+    """
     policy = login_policy()
 
     def ask(replica: ReplicaData) -> list[ReplicaStatus] | str:

@@ -1,4 +1,6 @@
-"""`kingbus recover ...`: brings a restored server to a chosen end."""
+"""`kingbus recover ...`: rolls a restored server forward to a chosen point in time or
+transaction.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
@@ -125,9 +127,10 @@ def plan(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Show whether a backup can be brought to an end, and what has to be applied.
+    """Show whether a backup can be rolled forward to a chosen point, and what has to be applied.
 
-    Changes nothing, and takes the options of `run`. Exit code 1 if transactions are missing.
+    The command changes nothing, and takes the options of `run`. It exits with 1 if transactions are
+    missing.
     """
     del accept_dependent, discard_gtids, last_received  # these only affect `run`
     omitted = Omitted(without, without_from, without_to, without_table, without_connection)
@@ -185,7 +188,8 @@ def plan(
             )
 
         if status is not None and named is None and lacking(status.executed, left_out) != left_out:
-            # The warnings of a run send the operator here, with the server as that run left it.
+            # The warnings of `recover run` tell the operator to run `plan`, so the server may
+            # already have skipped some of these transactions.
             noted = noted_at(status, plan_with({**body, "without": [], "search": False}))
             had = noted.intersect(left_out).subtract(lacking(status.executed, left_out))
             body |= {"without": for_request(left_out.subtract(had)), "left_out": for_request(had)}
@@ -257,10 +261,12 @@ def run(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Bring a restored server to an end, compare it, and detach it.
+    """Roll a restored server forward to a chosen point, check its data, and detach it from the
+    relay.
 
     Repeat the command after any interruption. With a dump as --backup, the server's rows are
-    counted and compared with it. The last line says whether the data is exactly that of the end.
+    counted and compared with the dump. The last line says whether the data is exactly as it was at
+    the chosen point.
     """
     if last_received and not until:
         raise UsageError("--last-received goes with --until")
@@ -333,7 +339,9 @@ def run(
 
 @contextmanager
 def _refusal_as_json() -> Iterator[None]:
-    """Print the object of --json also if the recovery fails."""
+    """Print a JSON result with the reason if the recovery fails, so that --json always prints an
+    object.
+    """
     try:
         yield
     except KingbusError as error:
@@ -344,7 +352,9 @@ def _refusal_as_json() -> Iterator[None]:
 def _copying(
     api: "AdminClient", channel: str, server: "Target", recovery: "Recovery", only: Sequence[str]
 ) -> list[str]:
-    """The lines that say how to copy the tables of --only back."""
+    """Return the lines that explain how to copy the tables of --only back to the source, with any
+    cautions.
+    """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.inputs.addresses import Address
     from kingbus.procedures.restore.copy_back import cautions, commands, new_names
@@ -354,7 +364,7 @@ def _copying(
     if not recovery.wanted:
         return of_names
     source = Address(host="SOURCE", port=3306)
-    with suppress(AdminApiError, ValueError):  # a relay that was restored has none
+    with suppress(AdminApiError, ValueError):  # a restored relay may have no source
         status = api.get_binlog_syncer_status(channel=channel)
         source = Address.parse(status["current_addr"] or status["mysql_addr"])
     tables, followed = recovery.wanted, new_names(recovery.renamed, recovery.wanted, only)
@@ -444,8 +454,10 @@ recover_group.command()(recoveries.remove)
 
 
 def _newest(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
-    """The end of the log, for a recovery that only omits transactions, and why the source may have
-    more.
+    """Return the log's last transaction as the end point, for a recovery that only omits
+    transactions.
+
+    The second value is a warning if the source may have newer transactions, and otherwise "".
     """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.procedures.restore.warnings import of_receiver
@@ -480,7 +492,9 @@ def _address(text: str) -> "Address":
 
 
 def _named_backup(gtids: str | None, backup: Path | None, *, counts: bool) -> "BackupState | None":
-    """The backup's content; None if no backup is given."""
+    """Return the backup's state from --backup-gtids or --backup; None if neither option is
+    given.
+    """
     from kingbus.procedures.restore.backup import BackupState, read_backup
 
     if gtids is not None and backup is not None:

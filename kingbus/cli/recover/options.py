@@ -1,4 +1,6 @@
-"""The options for the end, the tables and the server of a recovery."""
+"""Defines and evaluates the options that choose a recovery's end point, tables and target
+server.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -75,7 +77,9 @@ TargetPassword = Annotated[
 
 @contextmanager
 def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
-    """The restored server, without a connection yet."""
+    """Yield the restored server that --target names, and close its connection afterwards. The
+    connection is opened on first use.
+    """
     _, user, address = server_url(
         url, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
     )
@@ -92,7 +96,7 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
 
 
 def chosen_tables(only: list[str] | None) -> list[str]:
-    """The patterns of --only; none without it."""
+    """Parse the table patterns of --only; return an empty list if the option is not given."""
     from kingbus.inputs.table_patterns import TablePatterns
 
     try:
@@ -102,7 +106,11 @@ def chosen_tables(only: list[str] | None) -> list[str]:
 
 
 def chosen_end(before: str, after: str, until: str, *, is_implied: bool = False) -> BeginRecovery:
-    """The end that the options name; empty if none is given and it `is_implied`."""
+    """Return the end point given by --before, --after or --until.
+
+    Exactly one of them is required, except with `is_implied`, where giving none returns an empty
+    dict.
+    """
     count = sum(map(bool, (before, after, until)))
     if not count and is_implied:
         return {}
@@ -115,12 +123,14 @@ def chosen_end(before: str, after: str, until: str, *, is_implied: bool = False)
 
 
 def left_out_by(without: list[str]) -> "GtidSet":
-    """The transactions that --without names, one by one or as sets."""
+    """Parse the GTIDs and GTID sets of --without into one set."""
     return named_transactions(without, "--without")
 
 
 class Omitted:
-    """What --without names, and besides it all that the other --without options select."""
+    """The transactions that a recovery leaves out: those named by --without, plus those selected by
+    the --without-* options.
+    """
 
     def __init__(
         self,
@@ -137,7 +147,11 @@ class Omitted:
         return bool(self.named or self._conditions)
 
     def found(self, api: "AdminClient", channel: str, end: BeginRecovery) -> "GtidSet":
-        """Prints the summary of a selection on stderr. Raises KingbusError if it is uncertain."""
+        """Search the log for the selected transactions, and return all GTIDs to leave out.
+
+        Prints a summary of the selection on stderr. Raises KingbusError if the selection is
+        uncertain.
+        """
         if not self._conditions:
             return self.named
         from kingbus.binlog.gtid import GtidSet
@@ -145,7 +159,8 @@ class Omitted:
         from kingbus.procedures.mistakes.selection import Selection, select
         from kingbus.search.question import transactions
 
-        # What arrives after the end is not applied, so the source may well be gone.
+        # If the relay has received the end point, the search need not reach the source, because
+        # later transactions are not applied.
         last = transactions(end.get("before") or end.get("after") or "")
         received = GtidSet.parse(api.get_binlog_server_status(channel=channel)["executed_gtid_set"])
         selection = Selection(
@@ -166,7 +181,7 @@ class Omitted:
 
 
 def one_gtid(text: str, option: str) -> "GtidSet":
-    """The GTID of one transaction."""
+    """Parse an option's value as the GTID of exactly one transaction. Raises UsageError."""
     from kingbus.binlog.gtid import MalformedGtidSetError
     from kingbus.recovery.plan import one_transaction
 
@@ -180,7 +195,9 @@ BACKFILL_FILE = "The keys of the rows that may need those later changes again ar
 
 
 def last_line(warnings: Sequence[str], *, skipped: int = 0, verb: str = "is") -> str:
-    """Say whether the result of an undo or a recovery is exact, and otherwise what to check."""
+    """Return the closing line that says whether the result of an undo or a recovery is exact, and
+    otherwise what to check.
+    """
     reasons = [counted(len(warnings), "warning")] if warnings else []
     reasons += [counted(skipped, "skipped row")] if skipped else []
     if not reasons:

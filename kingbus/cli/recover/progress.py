@@ -15,7 +15,9 @@ LINE_SECONDS: Final = 10.0
 
 @contextmanager
 def showing() -> Iterator[Callable[[Progress], None]]:
-    """Returns a function that shows the progress."""
+    """Yield a function that shows a recovery's progress, as a bar on a terminal and otherwise as
+    periodic lines.
+    """
     if not sys.stderr.isatty():
         yield _lines()
         return

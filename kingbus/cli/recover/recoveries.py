@@ -1,4 +1,6 @@
-"""`kingbus recover begin`, `list` and `remove`: users of the relay who see its log up to an end."""
+"""`kingbus recover begin`, `list` and `remove`: manage recoveries, which are relay users who see
+the log only up to a chosen point.
+"""
 
 from typing import Annotated
 
@@ -61,12 +63,12 @@ def begin(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Create a user that sees the log up to an end.
+    """Create a user that sees the log only up to a chosen point.
 
-    Prints the statements that attach a server with this user. The server never receives anything
-    later. With --only, the tables and foreign keys of --target are checked first. On MySQL,
-    the statements begin with an empty transaction for each one that is left out; MariaDB is sent
-    those by the relay.
+    The command prints the statements that attach a server as this user. The server never receives a
+    later transaction. With --only, the tables and foreign keys of --target are checked first. For
+    MySQL, the statements begin with an empty transaction for each transaction that is left out; to
+    MariaDB, the relay sends these empty transactions itself.
     """
     omitted = Omitted(without, without_from, without_to, without_table, without_connection)
     end = chosen_end(before, after, until)
@@ -149,7 +151,7 @@ def list_recoveries(
 ) -> None:
     """List the active recoveries.
 
-    For each the relay keeps the files up to its end.
+    The relay keeps the binlog files that each recovery needs to reach its end point.
     """
     with client(admin, token_file) as api:
         found = api.get_recoveries()
@@ -165,7 +167,7 @@ def remove(
 ) -> None:
     """Remove an abandoned recovery.
 
-    Its server receives nothing more.
+    The server that was being recovered receives no more events.
     """
     with client(admin, token_file) as api:
         api.delete_recoveries({"name": name})

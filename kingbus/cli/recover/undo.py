@@ -1,4 +1,4 @@
-"""The command `kingbus recover undo`."""
+"""`kingbus recover undo`: reverts the row changes of chosen transactions on the running source."""
 
 import sys
 from collections.abc import Callable
@@ -116,10 +116,11 @@ def undo(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Take back the row changes of transactions on the running source.
+    """Revert the row changes of transactions on the running source.
 
-    It takes those that `binlog find` lists for the same GTIDs, times, tables and connection.
-    Without --apply it only reads. Exit code 1, and nothing changed, if it refuses.
+    The command selects the transactions that `binlog find` lists for the same GTIDs, times, tables
+    and connection. Without --apply it only reads. If it refuses, it changes nothing and exits with
+    1.
     """
     _, user, address = server_url(
         target, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
@@ -164,7 +165,7 @@ def undo(
     shown: set[str] = set()
 
     def warn() -> None:
-        """Print the warnings that are new, and on stderr if stdout is for JSON."""
+        """Print the warnings that have not been shown yet. With --json they go to stderr."""
         for warning in report.warnings:
             if warning not in shown:
                 shown.add(warning)
@@ -173,7 +174,7 @@ def undo(
 
     with client(admin, token_file) as api:
         history = History(api, channel)
-        history.received()  # fails for a wrong node or channel, before the source sees a login
+        history.received()  # detects a wrong node or channel before logging in to the source
         session = Session(Address.parse(address), user=user, password=secret, policy=policy)
         with closing(session):
             work = Undo(session, options, report, warn)
@@ -203,7 +204,9 @@ def undo(
 
 
 def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: bool) -> bool:
-    """Notes a refusal in the report; returns whether a recovery from a backup is the way out."""
+    """Prepare and run the undo, recording any refusal in the report. Return whether the user should
+    restore a backup instead.
+    """
     import sqlite3
     import tempfile
 
@@ -217,7 +220,7 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
             try:
                 with progress_bar("searching", counts_bytes=False) as bar:
                     work.prepare(history, file, bar)
-            finally:  # it also helps to understand a refusal
+            finally:  # the summary also helps to understand a refusal
                 if not as_json:
                     say(*summary_lines(report.selection))
             if not as_json:

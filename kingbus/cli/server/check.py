@@ -51,7 +51,9 @@ class Report(TypedDict):
 def login_of(
     user: str, password: str, *, ca: Path | None, cert: Path | None, key: Path | None
 ) -> Login:
-    """Raises UsageError."""
+    """Build the credentials and TLS context with which the listeners are probed. Raises UsageError
+    for invalid options.
+    """
     check_user("--user", user, password)
     if key is not None and cert is None:
         raise UsageError("--ssl-key needs --ssl-cert")
@@ -74,7 +76,9 @@ def login_of(
 
 
 def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: float) -> Report:
-    """Raises AdminApiError."""
+    """Probe every member's listener for a channel in parallel, and return the report. Raises
+    AdminApiError.
+    """
     members = api.get_cluster_status()["members"]
     others = [each["name"] for each in api.get_channels() if each["name"] not in {"", channel}]
     newest = api.get_binlog_server_newest(channel=channel)
@@ -84,7 +88,7 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
         nodes = api.get_binlog_server_nodes()["nodes"]
     for node in nodes:
         address = Address(host=node["host"], port=node["port"])
-        if address.is_wildcard:  # a node without peers, so the one that was asked
+        if address.is_wildcard:  # only a lone node reports this; use the host that was asked
             address = Address(host=urlsplit(api.url).hostname or "", port=address.port)
         probes[node["name"]] = Probe(address, login, newest, seconds)
     _run_all(list(probes.values()), seconds)
@@ -118,13 +122,17 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
 
 
 def _is_bound(api: AdminClient, user: str, channel: str) -> bool:
-    """Whether the user gets this channel at the default channel's listeners."""
+    """Return whether the user is bound to this channel, and so reaches it through the default
+    channel's listeners.
+    """
     users = api.get_users(channel=channel)
     return any((each["name"], each["channel"]) == (user, channel) for each in users)
 
 
 def _run_all(probes: list[Probe], seconds: float) -> None:
-    """A probe that is not done in time is left behind, and ends with the process."""
+    """Run the probes in parallel threads for up to `seconds`. A probe that is still running is
+    abandoned, and ends with the process.
+    """
     deadline = time.monotonic() + seconds
     threads = [threading.Thread(target=probe.run, daemon=True) for probe in probes]
     for thread in threads:

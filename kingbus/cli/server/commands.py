@@ -68,7 +68,10 @@ def start(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Listen for replicas (password: --password-file or KINGBUS_SERVER_PASSWORD)."""
+    """Start listening for replicas on one node.
+
+    The password is in --password-file or KINGBUS_SERVER_PASSWORD.
+    """
     found = _password(password_file)
     with client(admin, token_file, asks_others=False) as api:
         body: StartServer = {"addr": addr, "user": user, "password": found}
@@ -101,7 +104,9 @@ def _password(file: Path | None) -> str:
 
 
 def _is_of_cluster(api: "AdminClient", user: str) -> bool:
-    """Whether the cluster has a user of this name for any host, as far as the API shows."""
+    """Return whether the cluster has a cluster-wide user with this name and the host `%`. Return
+    False if the API refuses the request.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     try:
@@ -114,7 +119,9 @@ def _is_of_cluster(api: "AdminClient", user: str) -> bool:
 
 
 def _administers(api: "AdminClient", user: str) -> bool:
-    """Whether this node's listener has an administrator of this name, as far as the API shows."""
+    """Return whether this node's listener has an administrator with this name. Return False if the
+    API refuses the request.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     try:
@@ -200,5 +207,5 @@ def check(
 
 
 def show_replicas(replicas: list[ReplicaData]) -> None:
-    """Attached replicas as a table."""
+    """Print the attached replicas as a table."""
     show_table(replicas, _REPLICA_COLUMNS)

@@ -1,7 +1,8 @@
-"""Reads one transaction from one listener, with pymysqlreplication.
+"""Checks a listener by reading one transaction from it with pymysqlreplication.
 
-That library shares no code with the binlog server, so it is a second opinion. The dump has server
-id 0, no uuid, and does not wait for more: it replaces no replica, and is not remembered as one.
+That library shares no code with the binlog server, so the check is independent. The dump uses
+server id 0 and no UUID, and does not wait for more events. It therefore replaces no replica, and is
+not recorded as a replica.
 """
 
 import logging
@@ -25,11 +26,13 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.wire.driver import GuardedConnection, Parts, set_tls
 
 RETRY_SECONDS: Final = 0.2
-"""Between dumps from a node that has yet to receive the transaction."""
+"""The pause before another dump from a node that has not received the transaction yet."""
 _OF_SOURCE: Final = "SELECT DATABASE()"
-"""With `--queries-as` only the source answers it, unlike a reader's first statements."""
+"""A query that tests the `--queries-as` account, because the relay passes it on to the source
+instead of answering it.
+"""
 _POSITIONS: Final = 1 << 32
-"""The position in an event wraps around."""
+"""The modulus of the position in an event header, which has 32 bits and wraps around."""
 _BEGINS: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
 )
@@ -44,15 +47,21 @@ _EVENTS: Final = (
     row_event.UpdateRowsEvent,
     row_event.DeleteRowsEvent,
 )
-"""Statements and columns are not decoded: a type that the library lacks is no fault of a node."""
+"""The event classes that the probe decodes. Statements and columns are not decoded, because a type
+that the library lacks is not a fault of the node.
+"""
 
 
 class ProbeError(KingbusError):
-    """The listener did not send what it should."""
+    """The listener did not send the expected events."""
 
 
 def _raise_errors(record: logging.LogRecord) -> bool:
-    """The library only logs a wrong checksum. Its warnings are about decoding rows."""
+    """Turn the library's error log records into ProbeError, and drop all other records.
+
+    The library only logs a wrong checksum instead of raising an error. Its warnings concern only
+    the decoding of rows.
+    """
     if record.levelno >= logging.ERROR:
         raise ProbeError(record.getMessage())
     return False
@@ -67,16 +76,18 @@ class Login:
 
 
 class Probe:
-    """One listener's check. Other threads may read its public fields while it runs."""
+    """The check of one listener. Other threads may read its public fields while it runs."""
 
     def __init__(self, address: Address, login: Login, newest: NewestData, seconds: float) -> None:
         self.address = address
         self.step = "port"
-        """The last one begun: port, tls, login, stream or queries."""
+        """The last step that the probe began: port, tls, login, stream or queries."""
         self.error: str | None = f"not finished within {seconds:g} s"
-        """None once it has succeeded."""
+        """The reason why the probe failed or has not finished; None once it has succeeded."""
         self.unchecked: str | None = None
-        """Why it is unknown whether the user's statements are answered, which is no failure."""
+        """The reason why the user's statements could not be tested, if so. This does not count as a
+        failure.
+        """
         self.tls: str | None = None
         self.transaction: str | None = None
         self._login = login
@@ -87,7 +98,9 @@ class Probe:
         self._open = ExitStack()
 
     def run(self) -> None:
-        """Blocks, possibly for longer than its time."""
+        """Read the newest transaction, then test a query, and store the outcome in the public
+        fields. May block beyond the time limit.
+        """
         logging.getLogger("pymysqlreplication").addFilter(_raise_errors)
         try:
             while not self._dump():
@@ -104,7 +117,9 @@ class Probe:
             self._query()
 
     def _query(self) -> None:
-        """Only a refused account fails: the log can be read while the source is down."""
+        """Test whether the user's statements are answered. Only a refused account counts as a
+        failure, because the log can be read while the source is down.
+        """
         self._connections = 0
         try:
             with self._open:
@@ -119,7 +134,9 @@ class Probe:
         self.unchecked = None
 
     def _dump(self) -> bool:
-        """Whether the whole transaction was read; for a log without one, the start of a file."""
+        """Run one dump, and return whether the whole newest transaction was read. If the log has no
+        transaction, the start of a file is enough.
+        """
         self._connections = 0
         stream = BinLogStreamReader(
             connection_settings={},
@@ -143,7 +160,9 @@ class Probe:
         return True
 
     def _read_transaction(self, stream: Any, end: int) -> str | None:
-        """Its GTID, else its position. None if the stream ends early."""
+        """Read one transaction from the stream, and return its GTID or else its position. Return
+        None if the stream ends early.
+        """
         newest = self._newest
         found: str | None = None
         for each in stream:
@@ -160,19 +179,22 @@ class Probe:
         return found if stream.log_pos == end else None
 
     def _connect(self, **settings: Any) -> GuardedConnection:
-        """The library opens one connection for the dump and one for statements."""
+        """Open a connection to the listener for the library, which needs one for the dump and one
+        for statements.
+        """
         self._connections += 1
-        if self._connections > 2:  # it would connect again without end
+        if self._connections > 2:  # the library would reconnect forever
             raise ProbeError("the connection was lost during the dump")
         login, address = self._login, self.address
-        # Longer than the check waits, so that a silent node is always reported in the same words.
+        # The socket timeout exceeds the check's time limit, so that a silent node is always
+        # reported with the same message.
         seconds = self._seconds + 1
         self.step = "port"
         plain = socket.create_connection((address.host, address.port), seconds)
         self._open.enter_context(plain)
         self.step = "login"
         connection = GuardedConnection(
-            is_trusted=True,  # the cluster has named this address
+            is_trusted=True,  # the address comes from the cluster
             tls_mode=login.tls.mode,
             host=address.host,
             port=address.port,

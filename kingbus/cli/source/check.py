@@ -1,4 +1,6 @@
-"""`kingbus source check`: whether a server is suitable as the source, before it is stored."""
+"""`kingbus source check`: tests whether a server is suitable as the source, before it is
+configured.
+"""
 
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -21,7 +23,7 @@ if TYPE_CHECKING:
     from kingbus.source.choice.advice import Check
 
 ANSWER_SECONDS = 15
-"""The timeout of each step; the receiver waits longer."""
+"""The timeout for each step of the check. The receiver itself waits longer."""
 
 
 def check(
@@ -40,11 +42,11 @@ def check(
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
-    """Show whether a server is suitable as the source, and what to change; exit code 1 if it is
-    not.
+    """Show whether a server is suitable as the source, and what to change. Exits with 1 if it is
+    not suitable.
 
-    It connects from this machine, as a member would, and changes nothing. The password is in
-    --password-file or KINGBUS_SOURCE_PASSWORD.
+    The command connects from this machine, as a member would, and changes nothing. The password is
+    in --password-file or KINGBUS_SOURCE_PASSWORD.
     """
     scheme, user, address = server_url(
         url, "URL", password="--password-file or KINGBUS_SOURCE_PASSWORD"
@@ -109,9 +111,10 @@ def check(
 async def _examine(
     connection: "SourceConnection", *, own_id: int, mode: str, flavor: str
 ) -> "tuple[SourceInfo, list[Check]]":
-    """The server's description and all checks of it. Raises as the connection does.
+    """Query the server, and return its description and the results of all checks. Connection errors
+    are passed on.
 
-    Registering like a replica shows whether the user may replicate.
+    The function registers like a replica, to find out whether the user may replicate.
     """
     import socket
     import time
@@ -137,7 +140,9 @@ async def _examine(
 
 
 def _tls(mode: str, ca: str, cert: str, key: str) -> "TlsOptions":
-    """The TLS options, with the same rules as `source set`. Raises UsageError."""
+    """Validate the TLS options by the same rules as `source set`, and return them. Raises
+    UsageError.
+    """
     from pydantic import ValidationError
 
     from kingbus.admin.api.schema import SourceTls

@@ -104,7 +104,7 @@ def set_source(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Store a source without starting, or change the stored one; options that are not given are
+    """Store the source's settings without starting the receiver. Settings that are not given are
     kept.
 
     While the receiver is started, only --semi-sync can be changed. The password is in
@@ -147,7 +147,7 @@ def _store(api: "AdminClient", channel: str, body: ChangeStoredSource) -> str:
     except AdminApiError as error:
         if error.status not in {404, 405} or not {"mysql_addr", "mysql_user"} <= body.keys():
             raise
-        # A member of an earlier version, whose own command also replaced everything.
+        # Older members lack PATCH. Replace the whole configuration, as their own command line did.
         return api.put_binlog_syncer_config(cast("StartSource", body), channel=channel)
 
 
@@ -162,9 +162,10 @@ def change_password(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Change the password for the source (--password-file or KINGBUS_SOURCE_PASSWORD).
+    """Change the password with which the relay logs in to the source.
 
-    It is tried first, and pulling is not interrupted.
+    The new password is in --password-file or KINGBUS_SOURCE_PASSWORD. It is tested first, and
+    pulling is not interrupted.
     """
     found = password(password_file, "KINGBUS_SOURCE_PASSWORD")
     if found is None:
@@ -188,11 +189,13 @@ def start(
 def stop(
     channel: Channel = "", admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None
 ) -> None:
-    """Stop pulling, also after restarts and changes of leader."""
+    """Stop pulling from the source. The receiver stays stopped after restarts and changes of
+    leader.
+    """
     with client(admin, token_file) as api:
         api.put_binlog_syncer_stop(channel=channel)
         say(f"stopped the receiver{of_channel(channel)}; it stays stopped after restarts")
-        with suppress(KingbusError):  # it is stopped, whether or not the leader answers again
+        with suppress(KingbusError):  # the stop succeeded even if this request fails
             source = api.get_binlog_syncer_status(channel=channel)
             if waiting := waiting_commits(source):
                 way_out = release(source["current_addr"] or source["mysql_addr"])
@@ -222,7 +225,9 @@ def forget(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Take a candidate or a former source off the list, so that it is no longer asked."""
+    """Remove a candidate or a former source from the stored addresses, so that the relay no longer
+    contacts it.
+    """
     with client(admin, token_file) as api:
         api.delete_binlog_syncer_candidates({"mysql_addr": addr}, channel=channel)
     say(f"{addr} is not a candidate any more")
@@ -237,7 +242,9 @@ def reseeded(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Declare that a suspect server has all rows, without comparing them."""
+    """Declare that a suspect server (one whose rows may differ from the source's) has all rows,
+    without comparing them.
+    """
     if ":" in server:
         raise UsageError(f"{server} is an address; `kingbus instance list --json` has its identity")
     with client(admin, token_file) as api:
@@ -262,7 +269,7 @@ def status(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Show the state of the receiver."""
+    """Show the state of the source and of the receiver that pulls from it."""
     with client(admin, token_file) as api:
         reply = api.get_binlog_syncer_status(channel=channel)
     if as_json:

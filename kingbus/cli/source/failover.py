@@ -1,4 +1,6 @@
-"""`kingbus source candidates` and `failover`: the next source."""
+"""`kingbus source candidates` and `failover`: compare the possible next sources, and switch to one
+of them.
+"""
 
 from contextlib import ExitStack
 from dataclasses import replace
@@ -58,7 +60,9 @@ def candidates(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Compare what the stored candidates have with the relay, and list the attached replicas."""
+    """Compare the stored candidates' transactions with the relay's, and list the attached
+    replicas.
+    """
     if send_password and not to:
         raise UsageError("--send-password needs --to")
     with client(admin, token_file) as api:
@@ -82,7 +86,9 @@ def candidates(
 
 
 def _with_mark(row: CandidateData) -> CandidateData:
-    """Call a suspect server unfit. With --to, the relay's verdict is only about its history."""
+    """Change a candidate's verdict to "unfit" if the server is suspect. With --to, the relay's
+    verdict considers only the server's history.
+    """
     if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
         return row
     from kingbus.source.choice.fitness import suspicion
@@ -181,10 +187,12 @@ def failover(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Change the source; --promote also promotes a replica.
+    """Switch the relay to another source. With --promote, also promote that replica.
 
-    The new source must first have everything in the relay.
-    Exit code 3: it was not ready within --wait; the source is the same. 4: only --hook failed.
+    The new source must first have every transaction that the relay has.
+
+    Exit code 3 means that the new source was not ready within --wait, and the source is unchanged.
+    Exit code 4 means that only --hook failed.
     """
     seconds = seconds_of("--wait", wait) if wait else 0.0
     request = Request(
@@ -227,7 +235,7 @@ def failover(
             say(f"pulling from {address}")
             show_notes(reply["notes"], channel)
         status = run_hook(hook, address) if hook else 0
-        if options is not None:  # last, so that applications do not wait for it
+        if options is not None:  # after the hook, so that applications need not wait
             from kingbus.procedures.shared.relay import await_safety
 
             show_notes(await_safety(member, channel), channel)
@@ -300,7 +308,9 @@ def _wait_and_change(
 
 
 def _next_candidate(member: AnyMember, channel: str) -> str:
-    """The candidate of a failover without an address."""
+    """Return the address of the candidate that a failover without --to would choose. Raises
+    UsageError if there is none.
+    """
     found = member.api.get_binlog_syncer_candidates(channel=channel, seconds=ASK_SECONDS_MAX)
     if following := [server["mysql_addr"] for server in found if server["is_next"]]:
         return following[0]
@@ -320,6 +330,6 @@ def _run_attach(command: str, address: str) -> None:
 def _row(candidate: CandidateData) -> dict[str, object]:
     seconds = candidate["seconds_behind"]
     row: dict[str, object] = {**candidate, "behind": None if seconds is None else f"{seconds} s"}
-    if candidate["version"] is None:  # it has not answered
+    if candidate["version"] is None:  # the candidate has not answered
         row |= {"missing_transactions": None, "extra_transactions": None}
     return row

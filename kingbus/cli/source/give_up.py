@@ -1,4 +1,6 @@
-"""`kingbus source give-up`: shows what stray transactions changed, and lets the relay go on."""
+"""`kingbus source give-up`: shows the transactions that the relay has but the source lacks, and
+lets the relay continue regardless.
+"""
 
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -17,7 +19,7 @@ if TYPE_CHECKING:
 
 TRANSACTIONS_MAX: Final = 20
 ROWS_MAX: Final = 10
-"""Shown of each transaction."""
+"""The maximum number of rows shown for each transaction."""
 _EVENTS_MAX: Final = 50
 _DECODED_BYTES_MAX: Final = 1 << 20
 _LINE_CHARS_MAX: Final = 300
@@ -34,9 +36,10 @@ def give_up(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Continue with a source that lacks these transactions of the relay, and never gets them.
+    """Continue with a source that lacks these transactions of the relay and will never get them.
 
-    Shows what they changed first, and asks on a terminal. Replicas need not be rebuilt.
+    The command first shows what the transactions changed, and asks for confirmation on a terminal.
+    Replicas need not be rebuilt.
     """
     searched = _searched(gtid_set)
     with client(admin, token_file) as api:
@@ -47,7 +50,7 @@ def give_up(
         if is_on_terminal():
             typer.confirm("Give these transactions up?", abort=True, err=True)
         api.put_binlog_syncer_give_up({"gtid_set": gtid_set}, channel=channel)
-    if ".." in searched:  # only MariaDB's sets are written so
+    if ".." in searched:  # only MariaDB's sets have such ranges
         say(
             "a replica that has applied them stops with error 1950 in gtid_strict_mode if the "
             "source uses their numbers again; switch the mode off there until it has caught up: "
@@ -60,7 +63,9 @@ def give_up(
 
 
 def _searched(text: str) -> str:
-    """The set for a search, in which MariaDB's `0-1-9` would mean that transaction alone."""
+    """Convert a GTID set for a search. MariaDB's `0-1-9` becomes `0-1-1..9`, because a search would
+    take it for a single transaction.
+    """
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
     from kingbus.binlog.mariadb_gtid import parse_gtid
 
@@ -97,7 +102,7 @@ def _show(api: "AdminClient", channel: str, gtids: str) -> None:
 
 
 def _changes(api: "AdminClient", channel: str, found: dict[str, Any]) -> list[str]:
-    """The statement and the first rows of a transaction."""
+    """Return lines that show a transaction's statement and its first changed rows."""
     from kingbus.admin.api.client import AdminApiError
 
     lines = [" ".join(found["statement"].split())] if found["statement"] else []

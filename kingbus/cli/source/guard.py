@@ -80,7 +80,8 @@ def guard(
 ) -> None:
     """Promote a candidate when the source dies, and keep every server in its role.
 
-    It runs until it is stopped, needs semi-sync, and never accepts a loss. Several may run.
+    A guard runs until it is stopped, needs semi-sync, and never accepts a loss of transactions.
+    Several guards may run at once.
     """
     import socket
 
@@ -135,7 +136,9 @@ def guard(
 def _first_member(
     stack: ExitStack, admin: str, token_file: Path | None, report: Callable[[str], None]
 ) -> AnyMember:
-    """Waits for the node, since a guard may be started before it."""
+    """Connect to the cluster, retrying until a node answers, because a guard may be started before
+    the node.
+    """
     from kingbus.admin.api.client import NoReplyError
 
     said = ""

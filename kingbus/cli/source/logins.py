@@ -1,4 +1,6 @@
-"""What the commands share that log in to the servers with the operator's own user."""
+"""Options and helpers for the commands that log in to database servers with the operator's own
+user.
+"""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""`kingbus source maintenance`: a pause for all guards."""
+"""`kingbus source maintenance`: pauses all guards for a limited time."""
 
 import math
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""Options with which several commands say how a source is reached."""
+"""The options for connecting to a source, which several commands share."""
 
 from typing import Annotated
 

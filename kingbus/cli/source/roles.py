@@ -1,4 +1,6 @@
-"""`kingbus source rejoin`, `fence`, `call-off` and `semi-sync`: changes at the servers."""
+"""`kingbus source rejoin`, `fence`, `call-off` and `semi-sync`: commands that change the database
+servers.
+"""
 
 import sys
 from collections.abc import Iterator
@@ -50,7 +52,8 @@ def rejoin(
 ) -> None:
     """Make a former source a read-only replica of the relay.
 
-    If it has transactions of its own, they are shown and saved, and without --rewind it ends there.
+    If the server has transactions that the relay lacks, they are shown and saved. Without --rewind,
+    the command then stops.
     """
     from kingbus.procedures.rejoin.runner import Rejoin, RejoinOptions
 
@@ -77,7 +80,9 @@ def fence(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Make a second writer read-only. Commits that wait for semi-sync there get an error."""
+    """Make a writable server that is not the source read-only. Commits that wait for semi-sync
+    there get an error.
+    """
     from kingbus.procedures.rejoin import runner
 
     address = str(address_of("HOST:PORT", server))
@@ -95,7 +100,7 @@ def call_off(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Call off a promotion that has not ended, and leave the old source as it was."""
+    """Cancel an unfinished promotion, and leave the old source as it was before."""
     from kingbus.procedures.promotion.call_off import call_off as perform
 
     account = account_of("--as", user, target_password_file)
@@ -118,7 +123,7 @@ def semi_sync(
     admin: LateAdmin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Switch semi-sync at the source and the relay, while applications write.
+    """Switch semi-sync on or off at the source and the relay, while applications keep writing.
 
     With off, commits that are stuck get an error; none of them is confirmed.
     """
@@ -146,7 +151,11 @@ def semi_sync(
 
 @contextmanager
 def working(channel: str) -> Iterator[ExitStack]:
-    """Give the commands in a hint the channel, and print a rebuild on a line of its own."""
+    """Run a procedure with SIGTERM treated like Ctrl-C, and yield an ExitStack for its clients.
+
+    On an error, --channel is added to the commands in the hint. The command for rebuilding a server
+    is printed on a line of its own.
+    """
     from kingbus.procedures.rejoin.errors import RebuildError
 
     try:

@@ -27,11 +27,13 @@ storage_group = typer.Typer(
 
 
 class DamagedError(KingbusError):
-    """A damaged record; the message says where."""
+    """The log has a damaged record. The message says where."""
 
 
 class NotConfirmedError(KingbusError):
-    """The typed name is not the member's; nothing was changed."""
+    """The name that the user gave as confirmation is not the member's name, so nothing was
+    changed.
+    """
 
 
 @storage_group.command()
@@ -93,9 +95,10 @@ def verify(
 
 
 def _state_checked(directory: "DataDirectory", keys: Any) -> tuple[int | None, str]:
-    """The database's applied index (None: no database), and why it was not checked.
+    """Check the node's database against its log. Raises StateDiffersError if they do not match.
 
-    Raises StateDiffersError if it does not match the log.
+    Returns the database's applied index (None without a database), and the reason if the check was
+    skipped.
     """
     from kingbus.relay.check import StateDiffersError, check_state
     from kingbus.storage.errors import SealedLogError
@@ -133,7 +136,7 @@ def _state_checked(directory: "DataDirectory", keys: Any) -> tuple[int | None, s
 
 
 def _verified(log: Path, keys: Any) -> "VerifyProgress":
-    """The last report of the check."""
+    """Verify every record of the log with a progress bar, and return the final report."""
     from kingbus.storage.verify import verify_log
 
     report: VerifyProgress | None = None
@@ -153,11 +156,12 @@ def repair(
 ) -> None:
     """Repair damaged parts of a stopped node's log from a peer.
 
-    It repairs single records of the last segment, closed and packed segments, and their indexes.
-    A damaged database is moved to state.damaged-N, which you can delete, and rebuilt at the start.
+    The command repairs single records of the last segment, closed and packed segments, and their
+    indexes. A damaged database is moved to state.damaged-N, which you can delete, and is rebuilt at
+    the next start.
 
-    It cannot repair a missing segment, more than a byte of a segment's header, consecutive records
-    of the last segment, FORMAT or identity.json. A node that runs repairs its log by itself.
+    The command cannot repair a missing segment, more than a byte of a segment's header, consecutive
+    records of the last segment, FORMAT or identity.json. A running node repairs its log by itself.
     """
     from kingbus.offline.repair import repaired
     from kingbus.storage.layout import KEY_FILE
@@ -234,7 +238,9 @@ def restore(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Create the first directory of a new cluster from an archive, if all else was lost."""
+    """Create the data directory of a new cluster's first node from an archive, after all nodes were
+    lost.
+    """
     from kingbus.cli.storage.restore import restored
 
     summary, notes, steps = restored(

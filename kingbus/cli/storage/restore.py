@@ -1,4 +1,6 @@
-"""Performs `kingbus storage restore`, with its configuration, progress and result."""
+"""Performs `kingbus storage restore`: prepares the configuration, shows the progress and summarizes
+the result.
+"""
 
 import sys
 import time
@@ -31,7 +33,9 @@ def restored(
     last_file: str,
     takes_over: bool,
 ) -> tuple[dict[str, Any], list[str], list[str]]:
-    """Restore; returns a summary, warnings, and the steps that are left. Blocks."""
+    """Restore an archive into a data directory. Return a summary, warnings, and the steps left to
+    the operator. Blocks.
+    """
     from kingbus.admin.api.schema import time_text
     from kingbus.archive.backup_lists import UNKNOWN, UNKNOWN_TEXT
     from kingbus.daemon.startup.options import options_of
@@ -86,7 +90,9 @@ def restored(
 
 
 def with_archive(config: Config, source: str, *, option: str = "--from") -> Config:
-    """The configuration with the archive of --from, and keys and endpoint of the configured one."""
+    """Return a copy of the configuration whose archive is at `source`. The configured archive's
+    keys and endpoint are kept.
+    """
     place = source if "://" in source else str(Path(source).absolute())
     try:
         given = ArchiveSection.model_validate({"to": place})
@@ -100,7 +106,9 @@ def with_archive(config: Config, source: str, *, option: str = "--from") -> Conf
 def _before_start(
     configured: Config, config: Config, *, left: int, is_growing: bool
 ) -> Iterator[str]:
-    """What to change in the configuration file."""
+    """Yield the changes that the operator must make to the configuration file before starting the
+    node.
+    """
     if config.data_dir != configured.data_dir:
         yield f"the configuration has data-dir {configured.data_dir}: change it before the start"
     assert config.archive is not None
@@ -115,7 +123,9 @@ def _before_start(
 
 
 def _check_source(config: Config, last_source: str) -> Iterator[str]:
-    """Point out a configuration file that a failover has outdated."""
+    """Yield a step if the configuration does not name the archive's last source, as happens after a
+    failover.
+    """
     if config.source and last_source and last_source not in map(str, config.source.addresses):
         yield (
             f"the archive ends with the source {last_source}, which the configuration does not "
