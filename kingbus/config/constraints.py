@@ -153,7 +153,7 @@ def _source_together(
     if source.tls is not None and config.tls.source is not None:
         yield (
             ("source", "tls"),
-            Problem(key="tls.source", message="is given as source.tls already"),
+            Problem(key="tls.source", message="must not be set together with source.tls"),
         )
     tls = config.tls_of(source)
     if (tls.cert is None) != (tls.key is None):

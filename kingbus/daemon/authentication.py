@@ -114,7 +114,7 @@ class ClusterAuthentication:
         if self._is_undecided:
             raise UnavailableError(
                 "this member does not know yet whether its cluster requires credentials",
-                hint="it must reach another member; ask one of those meanwhile",
+                hint="this member must first reach another member; meanwhile, ask another member",
             )
         return self.newest()[1]
 

@@ -40,7 +40,7 @@ def main(options: Options) -> int:
     """Run the node until it stops, and return the exit code. Raises KingbusErrors."""
     if sys.flags.optimize:
         raise RefusedError(
-            "kingbus does not run under python -O: its assertions hold the invariants"
+            "kingbus does not run under python -O, because its safety checks are assertions"
         )
     # Imported modules are never freed, so exclude them from garbage collection. `__main__` imported
     # them with the collector off.

@@ -367,7 +367,7 @@ def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
             complain(error.explain(), part)
             continue
         if url in owners:
-            complain(f"the URL is {owners[url]}'s already", part)
+            complain(f"the URL already belongs to {owners[url]}", part)
             continue
         owners[url] = name
         urls.setdefault(name, []).append(url)

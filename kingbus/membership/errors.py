@@ -40,13 +40,13 @@ class NotALearnerError(MembershipError):
 class NotAVoterError(MembershipError):
     """Only a voter can be replaced."""
 
-    hint = "Remove the learner and add the other."
+    hint = "Remove the learner, then add the new member."
 
 
 class JointConfigurationError(MembershipError):
     """A voter is being replaced; until that is complete no other change is possible."""
 
-    hint = "It completes by itself once a majority of both halves is up; then try again."
+    hint = "The replacement completes once most of the old and new voters are up; then try again."
 
 
 class UnhealthyClusterError(MembershipError):

@@ -59,7 +59,7 @@ class PeerAddress:
         if is_wildcard(host):
             raise PeerUrlError(
                 f"{quoted(url)} is a wildcard address: others cannot reach it",
-                hint="Write the address that the other members dial.",
+                hint="Use the address at which the other members reach this node.",
             )
         return cls(scheme=parts.scheme, host=host, port=port)
 

@@ -145,7 +145,7 @@ def decide(
         if not config.others:
             raise BootstrapError(
                 "initial-cluster names no other member to join",
-                hint="List the members of the cluster, this one included.",
+                hint="List all members of the cluster in initial-cluster, including this node.",
             )
         return Join(via=tuple(config.others))
     if asked_to_join:
@@ -159,7 +159,7 @@ def decide(
         raise RestartError(
             f"the data directory belongs to member {identity.member_id:x}; by name and"
             f" initial-cluster this is {decision.member.id:x}",
-            hint="Use the data-dir of this member, or another empty one.",
+            hint="Set data-dir to this member's own directory, or to an empty directory.",
         )
     return decision
 
@@ -171,7 +171,7 @@ def check_owner(name: str, identity: Identity | None, *, is_removed: bool) -> No
     if identity is not None and identity.name != name:
         raise RestartError(
             f"the data directory belongs to {identity.name!r}, the configuration is for {name!r}",
-            hint="Use the data-dir of this member, or another empty one.",
+            hint="Set data-dir to this member's own directory, or to an empty directory.",
         )
 
 
@@ -226,7 +226,7 @@ async def prepare(
     )
     if members is not None and not isinstance(decision, Restart):
         raise RestartError(
-            "the database in the data directory is that of a member, but its log is empty",
+            "the data directory has a member's database, but its log is empty",
             hint=f"Restore the log, or replace the member: {_replace_command(config.name)}",
         )
     answers = await ask_all(config.others, ask) if isinstance(decision, Start) else {}

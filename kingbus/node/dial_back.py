@@ -117,5 +117,5 @@ async def check_successor(
             )
             return
     raise CallRefusedError(
-        403, f"the node that asks is not reached at {', '.join(member.peer_urls)}"
+        403, f"the requesting node is not reached at {', '.join(member.peer_urls)}"
     )

@@ -35,7 +35,7 @@ class ProposalLostError(NodeError):
     With `outcome_known` it certainly did not commit, because another entry has its index.
     """
 
-    hint = "Look at the state before proposing it again."
+    hint = "Check whether the change took effect before you repeat it."
 
     def __init__(self, message: str, *, outcome_known: bool = False) -> None:
         super().__init__(message)

@@ -592,7 +592,7 @@ class RaftDriver:
         for entry in entries:
             if entry.type is EntryType.NORMAL:
                 if entry.index == self._change_index:
-                    errors[entry.index] = MembershipBusyError("the change had no effect")
+                    errors[entry.index] = MembershipBusyError("the membership change had no effect")
                 continue
             if entry.index <= cluster.index:
                 # The membership came from a snapshot that is newer than this change.

@@ -52,7 +52,7 @@ def repaired(data_dir: Path, api: AdminClient, *, key_file: Path | None = None) 
             raise RepairRefusedError(
                 f"{data_dir} belongs to a member of cluster {directory.identity.cluster_id:x},"
                 f" {api.url} to one of cluster {theirs:x}",
-                hint="Name a member of its own cluster.",
+                hint="Repair from a member of the cluster that the data directory belongs to.",
             )
         is_explained = False
         for done in repair_log(directory.log_path, _fetch(api), keys=keys, head_bytes=head_bytes):

@@ -127,7 +127,7 @@ class Donating:
         if self._store.damage or self._database.damage:
             return "its files are damaged"
         if node.gate.is_copying or node.is_behind_members or node.status().is_installing:
-            return "it is catching up itself"
+            return "the donor is catching up itself"
         return ""
 
     async def _handle_standing(self, caller: int, _body: bytes) -> bytes:

@@ -171,7 +171,9 @@ class ReadAhead:
         reply = await self._ask(part)
         seconds, data = trio.current_time() - began, reply[1:]
         if not 0 < len(data) <= part.length:
-            raise UnfitOfferError(f"{len(data)} bytes of {part.name} came instead of {part.length}")
+            raise UnfitOfferError(
+                f"the donor sent {len(data)} bytes of {part.name} instead of {part.length}"
+            )
         is_donor_busy = reply.startswith(calls.BUSY)
         self._window.note_reply(seconds, is_donor_busy=is_donor_busy)
         if is_donor_busy:

@@ -141,7 +141,7 @@ def check_same_cluster(config: Config, identity: Identity | None, cluster_id: in
         raise JoinRefusedError(
             f"data-dir {config.data_dir} belongs to a member of cluster {identity.cluster_id:x},"
             f" the cluster asked is {cluster_id:x}",
-            hint="ask a member of its own cluster; to join this one, use an empty data-dir",
+            hint="ask a member of the data-dir's cluster, or join with an empty data-dir",
         )
 
 

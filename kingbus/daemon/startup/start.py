@@ -360,7 +360,7 @@ def _with_peer_url(options: Options, directory: DataDirectory, database: StateSt
         raise RefusedError(
             f"peer-url: {config.peer_url} is a wildcard, and the address that the cluster uses "
             "is unknown",
-            hint="Write the address that the other members dial.",
+            hint="Set peer-url to the address at which the other members reach this node.",
         )
     text = own.peer_urls[0] if own is not None else file.read_text(encoding="ascii").strip()
     return replace(options, config=config.model_copy(update={"peer_url": Url.parse(text)}))
