@@ -238,8 +238,8 @@ def read_authorities_of_clients(path: Path) -> Authorities:
 def set_chain_rules(context: ssl.SSLContext) -> None:
     """Make a context accept the same chains on every port, and with every Python.
 
-    An intermediate authority is trusted without its root, as `has_signed` assumes. The strict
-    rules, a default since Python 3.13, refuse an authority made by a plain `openssl req -x509`.
+    An intermediate authority is trusted without its root. The strict rules are off: they are the
+    default since Python 3.13, but refuse an authority made by a plain `openssl req -x509`.
     """
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
