@@ -209,9 +209,9 @@ class ArchivedFile:
             raise DamagedError(f"{key} is not a catalogue entry: {unreadable(error)}") from error
         count = -(-file.size // CHUNK_BYTES)
         if file.compression not in SUFFIXES or file.size < 1:
-            raise DamagedError(f"{key} is inconsistent")
+            raise DamagedError(f"{key} is inconsistent: its size or compression is invalid")
         if not len(file.chunks) == len(file.crcs) == count:
-            raise DamagedError(f"{key} is inconsistent")
+            raise DamagedError(f"{key} is inconsistent: its chunks do not match the file's size")
         return file
 
     # -- pieces -----------------------------------------------------------------------------

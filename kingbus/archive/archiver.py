@@ -155,7 +155,11 @@ class Archiver:
         reasons = (self._not_read, *catalogue.locked.values(), *catalogue.damaged.values())
         if reason := next(filter(None, reasons), self.key_error):
             return str(reason)
-        return "the first reading has not finished" if catalogue.read_at is None else ""
+        return (
+            "the first reading of the catalogue has not finished"
+            if catalogue.read_at is None
+            else ""
+        )
 
     def behind(self) -> list[FileRow]:
         """Return the closed files on this node that are not archived yet, oldest first. Files whose

@@ -61,4 +61,6 @@ def read_twice(read: Callable[[], bytes], use: Callable[[bytes], _T]) -> _T:
         try:
             return use(again)
         except DamagedError:
-            raise StoreError(f"two readings of it differ: {error}") from error
+            raise StoreError(
+                f"two readings of it differ, so the transfer is faulty: {error}"
+            ) from error

@@ -119,7 +119,7 @@ class FileStream:
         if not rows or rows[-1][0].row.end_position + self._packets.gap_left != (
             self._file.row.end_position
         ):
-            raise self._damaged("does not end where it should")
+            raise self._damaged("does not end at the position that its catalogue entry records")
         return rows
 
     def _damaged(self, why: str) -> DamagedError:

@@ -49,7 +49,10 @@ class KeyWatch:
         members can encrypt.
         """
         if names := ", ".join(self._too_old()):
-            return f"the version on {names} cannot encrypt, and archives clear text when it leads"
+            return (
+                f"the version on {names} cannot encrypt, and archives clear text when such a "
+                "member is the leader"
+            )
         return ""
 
     async def step(self) -> None:

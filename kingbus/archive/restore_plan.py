@@ -91,7 +91,8 @@ def plan_restore(
     _check_damaged(catalogue, chosen, begins=bool(first), ends=bool(last))
     if not chosen:
         raise RestoreError(
-            f"{shown} has no archived file", hint="Check that it is the place in archive.to."
+            f"{shown} has no archived file",
+            hint="Check that this is the location in the lost cluster's archive.to.",
         )
     _check_whole(chosen, shown)
     fitting = _fitting(chosen, room)

@@ -32,7 +32,10 @@ def note(
     ] = "",
     backup: Annotated[
         Path | None,
-        typer.Option("--backup", help="Or the backup itself (directory, dump or its info file)."),
+        typer.Option(
+            "--backup",
+            help="Read the GTID set from this backup (directory, dump or its info file).",
+        ),
     ] = None,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

@@ -25,7 +25,7 @@ def events(
         int, typer.Option("--limit", parser=option_values.count, help="Number of newest events.")
     ] = 50,
     follow: Annotated[
-        bool, typer.Option("--follow", help="Continue with new ones, until Ctrl-C.")
+        bool, typer.Option("--follow", help="Keep printing new events, until Ctrl-C.")
     ] = False,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

@@ -108,7 +108,9 @@ def set_instance(
 
 @instance_group.command()
 def remove(
-    server: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Any but the source.")],
+    server: Annotated[
+        str, typer.Argument(metavar="HOST:PORT", help="A recorded server other than the source.")
+    ],
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

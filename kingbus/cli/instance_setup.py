@@ -26,7 +26,9 @@ from kingbus.cli.source.roles import OtherServer, working
 if TYPE_CHECKING:
     from kingbus.procedures.rejoin.runner import RejoinOptions
 
-_NoPromote = Annotated[bool, typer.Option("--no-promote", help="Guards never promote it.")]
+_NoPromote = Annotated[
+    bool, typer.Option("--no-promote", help="Never let a guard promote this server.")
+]
 _RelayCa = Annotated[
     str,
     typer.Option(
@@ -92,7 +94,9 @@ def seed(
             "SEED_HOST, SEED_PORT, SEED_USER and KINGBUS_TARGET_PASSWORD.",
         ),
     ] = "",
-    erase: Annotated[bool, typer.Option("--erase", help="Delete the tables that it has.")] = False,
+    erase: Annotated[
+        bool, typer.Option("--erase", help="Delete the server's existing tables.")
+    ] = False,
     no_promote: _NoPromote = False,
     relay_ca: _RelayCa = "",
     replica_user: ReplicaUser = "",

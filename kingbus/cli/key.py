@@ -22,14 +22,17 @@ key_group = typer.Typer(
 )
 
 Force = Annotated[
-    bool, typer.Option("--force", help="Even if this ends certificates that clients still have.")
+    bool,
+    typer.Option(
+        "--force", help="Rotate even if this invalidates certificates that clients still use."
+    ),
 ]
 
 
 def warn_of_clients(clients: list[str] | None) -> None:
     """Warn about the clients whose certificates will become invalid at the next rotation."""
     if clients:
-        complain(f"before the next change, issue new certificates to {', '.join(clients)}")
+        complain(f"before the next rotation, issue new certificates to {', '.join(clients)}")
 
 
 def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: float) -> list[str]:

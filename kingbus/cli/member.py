@@ -32,7 +32,9 @@ _COLUMNS = {
     "isUp": "UP",
 }
 Name = Annotated[str, typer.Argument(help="The member's name, or its id.")]
-PeerUrl = Annotated[str, typer.Option("--peer-url", help="Where the other members reach it.")]
+PeerUrl = Annotated[
+    str, typer.Option("--peer-url", help="The URL at which the other members reach this member.")
+]
 
 
 def show_members(members: Sequence[MemberData], *, as_json: bool) -> None:
@@ -73,7 +75,7 @@ def list_members(
 def add(
     name: Annotated[str, typer.Argument(help="Name of the new member.")],
     peer_url: PeerUrl,
-    admin_url: Annotated[str | None, typer.Option(help="Its admin URL.")] = None,
+    admin_url: Annotated[str | None, typer.Option(help="The new member's admin URL.")] = None,
     learner: Annotated[
         bool, typer.Option("--learner", help="Add it as a learner, without a vote.")
     ] = False,
@@ -155,7 +157,7 @@ def replace(
     peer_url: Annotated[
         str | None, typer.Option("--peer-url", help="Where the other members reach a new member.")
     ] = None,
-    admin_url: Annotated[str | None, typer.Option(help="Its admin URL.")] = None,
+    admin_url: Annotated[str | None, typer.Option(help="The new member's admin URL.")] = None,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,

@@ -109,7 +109,11 @@ def _cautions(source: SyncerStatusData) -> Iterator[str]:
 @replica_group.command()
 def forget(
     replica: Annotated[
-        str, typer.Argument(metavar="REPLICA", help="Its uuid, or its host if it is the only one.")
+        str,
+        typer.Argument(
+            metavar="REPLICA",
+            help="The replica's uuid, or its host if no other replica there is away.",
+        ),
     ],
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,

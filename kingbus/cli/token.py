@@ -27,7 +27,7 @@ _COLUMNS = {
 @token_group.command()
 def create(
     ttl: Annotated[
-        str, typer.Option("--ttl", metavar="DURATION", help="How long it can be used.")
+        str, typer.Option("--ttl", metavar="DURATION", help="How long the token is valid.")
     ] = "1h",
     learner: Annotated[
         bool, typer.Option("--learner", help="The node that joins with it stays a learner.")

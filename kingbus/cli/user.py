@@ -47,7 +47,8 @@ Tables = Annotated[
     typer.Option(
         "--tables",
         metavar="DB.TABLE,DB.*",
-        help="Send it only these tables. In a name, * matches any characters; !DB.TABLE excludes.",
+        help="Send the user only these tables. In a name, * matches any characters; "
+        "!DB.TABLE excludes.",
     ),
 ]
 QueriesAs = Annotated[
@@ -55,7 +56,7 @@ QueriesAs = Annotated[
     typer.Option(
         "--queries-as",
         metavar="SOURCE_USER",
-        help="Pass its statements on to the source, as this account.",
+        help="Pass the user's statements on to the source, as this account.",
     ),
 ]
 QueriesPasswordFile = Annotated[
@@ -156,8 +157,8 @@ def change(
     _warn(account)
     if tables or all_tables:
         complain(
-            "kingbus: its readers continue where they are, so they need a fresh copy of any table "
-            "that was left out until now"
+            "kingbus: this user's readers continue where they are, so they need a fresh copy of "
+            "any table that was left out until now"
         )
     if role == "replication" and not new_password and password_file is None:
         complain(

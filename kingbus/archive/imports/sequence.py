@@ -206,7 +206,7 @@ def _name(scans: Sequence[Scan]) -> None:
         if not (_NAME.fullmatch(name) and name.isprintable()):
             raise ImportRefusedError(
                 f"nothing shows what the server called {scan.file.shown}",
-                hint="give it that name, such as binlog.000001",
+                hint="rename the file to its name on the server, such as binlog.000001",
             )
         scan.row.name = scan.row.served_name = name
 
@@ -243,7 +243,8 @@ def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRef
         last = numbered(after.row.name, -1)
         what = f"{expected} is" if is_renamed or last == expected else f"{expected} to {last} are"
         return ImportRefusedError(
-            f"there is a gap between {both}: {what} missing{lost}", hint="add what is missing"
+            f"there is a gap between {both}: {what} missing{lost}",
+            hint="add the missing binlog files to the directory",
         )
     if not before.has_end and (missing or not (is_proven or is_restart)):
         return ImportRefusedError(
@@ -277,7 +278,7 @@ def _time_jump(before: Scan, after: Scan) -> ImportRefusedError | None:
     return ImportRefusedError(
         f"{after.file.shown} began {when}: they may come from two servers, or the binary log was "
         "reset",
-        hint="add --accept-time-jump if they belong together",
+        hint="add --accept-time-jump if both files belong to the same binary log",
     )
 
 

@@ -40,7 +40,7 @@ from kingbus.texts import shell_word
 from kingbus.threads import Threads
 
 EPOCH: Final = 1
-ELSEWHERE: Final = "name an empty place with --to"
+ELSEWHERE: Final = "name an empty directory or S3 prefix with --to"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,7 +66,10 @@ _Config = Annotated[
     Path | None, typer.Option("--config", help="Configuration file with the archive's keys.")
 ]
 _KeyFile = Annotated[
-    Path | None, typer.Option("--key-file", help="The key file of a directory, without --config.")
+    Path | None,
+    typer.Option(
+        "--key-file", help="The key file for an archive in a directory, instead of --config."
+    ),
 ]
 _KEY_COLUMNS = {
     "key": "KEY",
@@ -112,7 +115,11 @@ def keys(
 @archive_group.command("import")
 def import_files(
     directory: Annotated[
-        Path, typer.Argument(metavar="DIR", help="Has the binlog files: plain, gzip or zstd.")
+        Path,
+        typer.Argument(
+            metavar="DIR",
+            help="The directory with the binlog files, which may be plain, gzip or zstd.",
+        ),
     ],
     to: Annotated[str, typer.Option(help="The archive: s3://BUCKET/PREFIX or a directory.")],
     config: Annotated[
@@ -128,14 +135,18 @@ def import_files(
         str, typer.Option(help="The server's @@server_uuid, if its files do not show it.")
     ] = "",
     gtid_purged: Annotated[
-        str, typer.Option(help="What the server got from a backup, and so never logged.")
+        str,
+        typer.Option(help="The GTID set that the server got from a backup, and so never logged."),
     ] = "",
     accept_cut_off: Annotated[
         bool, typer.Option("--accept-cut-off", help="Leave out an incomplete last transaction.")
     ] = False,
     accept_time_jump: Annotated[
         bool,
-        typer.Option("--accept-time-jump", help="Join files without GTIDs whose times do not fit."),
+        typer.Option(
+            "--accept-time-jump",
+            help="Accept consecutive files without GTIDs even if their timestamps do not fit.",
+        ),
     ] = False,
     as_json: Json = False,
 ) -> None:

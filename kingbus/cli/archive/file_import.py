@@ -108,8 +108,8 @@ def _about(source: ReceiverSession) -> Iterator[str]:
     yield "the transactions have no GTIDs: the relay needs source.mode: position"
     if not source.source_uuid:
         yield (
-            "the files do not show the server's uuid: to pull on from that server, import them to "
-            "an empty place with --server-uuid and the result of SELECT @@server_uuid"
+            "the files do not show the server's uuid: to keep pulling from that server, import "
+            "them to an empty archive with --server-uuid and the result of SELECT @@server_uuid"
         )
 
 

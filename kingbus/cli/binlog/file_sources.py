@@ -50,7 +50,7 @@ class NodeFiles:
         for row in self._api.get_binlog_files(gtids=False, channel=self._channel):
             if row["name"] == name:
                 return row["gaps"]
-        raise ExportError(f"{name} is no longer held")
+        raise ExportError(f"the node no longer stores {name}")
 
     def executed(self) -> GtidSet:
         status = self._api.get_binlog_server_status(channel=self._channel)

@@ -49,7 +49,7 @@ _COLUMNS: Final = {
 def find(
     table: Table = None,
     kind: Annotated[
-        str, typer.Option("--kind", help="How it was changed: ddl, insert, update or delete.")
+        str, typer.Option("--kind", help="The kind of change: ddl, insert, update or delete.")
     ] = "",
     gtid: Annotated[str, typer.Option("--gtid", help="Transactions of this GTID set.")] = "",
     statement: Annotated[
@@ -60,7 +60,9 @@ def find(
     ] = "",
     time: Annotated[
         str,
-        typer.Option("--time", help="A moment: the last transaction up to it, and the next one."),
+        typer.Option(
+            "--time", help="Show the last transaction up to this time, and the first one after it."
+        ),
     ] = "",
     since: Since = None,
     until: Until = None,
@@ -74,7 +76,10 @@ def find(
         ),
     ] = None,
     limit: Annotated[
-        int, typer.Option("--limit", parser=option_values.count, help="Stop after this many.")
+        int,
+        typer.Option(
+            "--limit", parser=option_values.count, help="Stop after this many transactions."
+        ),
     ] = LIMIT,
     data_dir: Annotated[
         Path | None,
@@ -128,7 +133,9 @@ def find(
     if warning:
         complain(f"kingbus: {warning}")
     if is_cut:
-        complain(f"kingbus: stopped after {limit}; there may be more, see --limit")
+        complain(
+            f"kingbus: stopped after {limit}; there may be more transactions, so raise --limit"
+        )
     other = admin if is_chosen(admin) else ""
     options = {
         "--channel": channel,

@@ -20,12 +20,14 @@ _REVOKED = {"name": "NAME", "revoked": "REVOKED"}
 
 
 def issue(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Its common name: /CN=NAME.")],
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="The certificate's common name: /CN=NAME.")
+    ],
     to: Annotated[
         Path, typer.Option("--to", help="New file for the certificate and its key, mode 0600.")
     ],
     ttl: Annotated[
-        str, typer.Option("--ttl", metavar="DURATION", help="How long it is valid.")
+        str, typer.Option("--ttl", metavar="DURATION", help="How long the certificate is valid.")
     ] = "365d",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -76,7 +78,8 @@ def revoke(
         str, typer.Argument(metavar="NAME", help="The name that was given to `issue`.")
     ],
     force: Annotated[
-        bool, typer.Option("--force", help="Even if no certificate is known to have this name.")
+        bool,
+        typer.Option("--force", help="Revoke even if no certificate is known to have this name."),
     ] = False,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

@@ -67,7 +67,7 @@ def client(
         )
     elif login is not None and login.token:
         token = Secret(login.token)
-        hints["token_hint"] = "`kingbus login` has stored it: log in again"
+        hints["token_hint"] = "the token comes from `kingbus login`: log in again"
     elif login is None and known.all:
         hints["token_hint"] = (
             f"the latest `kingbus login` does not know {admin}: if it is a member's admin-url, log "

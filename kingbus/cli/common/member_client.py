@@ -173,7 +173,9 @@ class MemberClient(AdminClient):
                 hint=f"if you mean that cluster: kingbus login {shell_word(self.url)}",
             )
         if not is_member and (self._is_announced or self.url != self._first):
-            raise AdminApiError(f"{self.url} cannot be told from a node of another cluster")
+            raise AdminApiError(
+                f"{self.url} does not prove that it belongs to the cluster of the login"
+            )
         if len(self._login.urls) > 1 and is_catching_up(self, seconds=seconds):
             self._identity = None  # its member list may be stale
             return False

@@ -61,7 +61,9 @@ def _options(
     ] = None,
     key: Annotated[
         Path | None,
-        _option("--key", envvar="KINGBUS_KEY", help="Its key (default: in the same file)."),
+        _option(
+            "--key", envvar="KINGBUS_KEY", help="The key of --cert (default: in the same file)."
+        ),
     ] = None,
 ) -> None:
     """Declare the options for `add_options` to copy. This command is never called."""

@@ -469,7 +469,9 @@ def _newest(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
         newest, behind = "", f"what the relay has not received is missing, if anything: {error}"
     newest = newest or api.get_binlog_server_status(channel=channel)["current_gtid"]
     if not newest:
-        raise UsageError("the log has no transaction with a GTID: give the end, too")
+        raise UsageError(
+            "the log has no transaction with a GTID: give the end, too, with --until TIME"
+        )
     return {"after": newest}, behind
 
 

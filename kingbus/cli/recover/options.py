@@ -44,18 +44,24 @@ WithoutFrom = Annotated[
     str | None,
     typer.Option(
         "--without-from",
-        help="Leave out what `binlog find` lists with this --from and the next three options.",
+        help="Leave out the transactions that `binlog find` lists with this time as --from. It "
+        "is combined with --without-to, --without-table and --without-connection.",
     ),
 ]
-WithoutTo = Annotated[str | None, typer.Option("--without-to", help="The same for --to.")]
-WithoutTable = Annotated[str | None, typer.Option("--without-table", help="The same for --table.")]
+WithoutTo = Annotated[
+    str | None, typer.Option("--without-to", help="Like --to of `binlog find`; see --without-from.")
+]
+WithoutTable = Annotated[
+    str | None,
+    typer.Option("--without-table", help="Like --table of `binlog find`; see --without-from."),
+]
 WithoutConnection = Annotated[
     int | None,
     typer.Option(
         "--without-connection",
         metavar="ID",
         parser=option_values.connection,
-        help="The same for --connection.",
+        help="Like --connection of `binlog find`; see --without-from.",
     ),
 ]
 Only = Annotated[

@@ -69,7 +69,9 @@ def undo(
             help="File with the password for --target (or KINGBUS_TARGET_PASSWORD).",
         ),
     ] = None,
-    applies: Annotated[bool, typer.Option("--apply", help="Do it, in one transaction.")] = False,
+    applies: Annotated[
+        bool, typer.Option("--apply", help="Perform the undo, in one transaction.")
+    ] = False,
     skip_changed: Annotated[
         bool,
         typer.Option("--skip-changed", help="Leave rows that have changed since; undo the rest."),
@@ -81,7 +83,7 @@ def undo(
         bool,
         typer.Option(
             "--accept-cascades",
-            help="Go on although what foreign keys deleted or set does not come back.",
+            help="Go on although changes made by foreign key cascades are not undone.",
         ),
     ] = False,
     assume_unaltered: Annotated[
@@ -108,7 +110,9 @@ def undo(
     limit: Annotated[
         int,
         typer.Option(
-            "--limit", parser=option_values.count, help="Name this many changed rows of a table."
+            "--limit",
+            parser=option_values.count,
+            help="List at most this many changed rows of each table.",
         ),
     ] = 100,
     channel: Channel = "",
@@ -234,7 +238,9 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
             return bool(report.tables) and not error.hint and report.applied is False
         return isinstance(error, RefusedError | InexactError | MalformedEventError)
     except (OSError, sqlite3.Error) as error:
-        report.refused = f"a temporary file: {error} (set TMPDIR to a directory with room)"
+        report.refused = (
+            f"cannot use a temporary file: {error} (set TMPDIR to a directory with room)"
+        )
     except KeyboardInterrupt:
         outcome = "Nothing was changed." if report.applied is False else _UNKNOWN
         complain(f"kingbus: interrupted. {outcome}")

@@ -61,7 +61,7 @@ def start(
         bool | None,
         typer.Option(
             "--admin-user/--no-admin-user",
-            help="Let it also administer by SQL (default: unchanged; no for a new user).",
+            help="Let the user administer by SQL too (default: unchanged; no for a new user).",
         ),
     ] = None,
     channel: Channel = "",
@@ -177,7 +177,9 @@ def check(
     cert: Annotated[
         Path | None, typer.Option("--ssl-cert", help="The user's client certificate.")
     ] = None,
-    key: Annotated[Path | None, typer.Option("--ssl-key", help="Its private key.")] = None,
+    key: Annotated[
+        Path | None, typer.Option("--ssl-key", help="The private key of --ssl-cert.")
+    ] = None,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

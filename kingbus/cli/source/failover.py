@@ -157,7 +157,9 @@ def failover(
     ] = "",
     accept_loss: Annotated[
         bool,
-        typer.Option("--accept-loss", help="Go on without what only the old source has."),
+        typer.Option(
+            "--accept-loss", help="Go on without the transactions that only the old source has."
+        ),
     ] = False,
     accept_unproven: Annotated[
         bool,
@@ -240,7 +242,9 @@ def failover(
 
             show_notes(await_safety(member, channel), channel)
     if status:
-        complain(f"kingbus: the relay pulls from {address}, but the hook ended with {status}")
+        complain(
+            f"kingbus: the relay pulls from {address}, but the hook ended with exit code {status}"
+        )
         raise typer.Exit(HOOK_FAILED)
 
 
@@ -324,7 +328,7 @@ def _next_candidate(member: AnyMember, channel: str) -> str:
 def _run_attach(command: str, address: str) -> None:
     complain(f"kingbus: attaching {address} to the relay")
     if status := run_hook(command, address):
-        raise KingbusError(f"--attach ended with {status}; the relay keeps its source")
+        raise KingbusError(f"--attach ended with exit code {status}; the relay keeps its source")
 
 
 def _row(candidate: CandidateData) -> dict[str, object]:

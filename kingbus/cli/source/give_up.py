@@ -98,7 +98,7 @@ def _show(api: "AdminClient", channel: str, gtids: str) -> None:
             f"kingbus binlog find --gtid {shell_word(gtids)}{_option(channel)}"
         )
     if last["warning"]:
-        say(f"not shown, because it is purged or was never held: {last['warning']}")
+        say(f"not shown, because the relay has purged them or never stored them: {last['warning']}")
 
 
 def _changes(api: "AdminClient", channel: str, found: dict[str, Any]) -> list[str]:

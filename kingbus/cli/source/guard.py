@@ -104,7 +104,7 @@ def guard(
     account = account_of("--as", user, target_password_file)
     listeners = [address_of("--listener", each) for each in listener or ()]
     if not (save_to.is_dir() and os.access(save_to, os.W_OK)):
-        raise UsageError(f"--save-to: {save_to.absolute()} is no directory that can be written")
+        raise UsageError(f"--save-to: {save_to.absolute()} is not a writable directory")
     options = GuardOptions(
         name=f"{socket.gethostname()}/{os.getpid()}",
         candidates=candidates,

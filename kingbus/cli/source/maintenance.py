@@ -14,10 +14,12 @@ from kingbus.inputs.values import parse_choice
 
 
 def maintenance(
-    switch: Annotated[str, typer.Argument(metavar="on|off", help="Begin it, or end it early.")],
+    switch: Annotated[
+        str, typer.Argument(metavar="on|off", help="Begin maintenance, or end it early.")
+    ],
     duration: Annotated[
         str | None,
-        typer.Option("--for", metavar="DURATION", help="When it ends by itself (default: 1h)."),
+        typer.Option("--for", metavar="DURATION", help="How long maintenance lasts (default: 1h)."),
     ] = None,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,

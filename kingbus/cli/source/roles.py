@@ -40,7 +40,7 @@ def rejoin(
     user: As,
     rewind: Annotated[
         bool,
-        typer.Option("--rewind", help="Take back there the transactions that only it has."),
+        typer.Option("--rewind", help="Undo on that server the transactions that only it has."),
     ] = False,
     save_to: SaveTo = Path(),
     replica_user: ReplicaUser = "",
@@ -109,7 +109,9 @@ def call_off(
 
 
 def semi_sync(
-    state: Annotated[str, typer.Argument(metavar="on|off", help="What to switch it to.")],
+    state: Annotated[
+        str, typer.Argument(metavar="on|off", help="Whether to switch semi-sync on or off.")
+    ],
     user: As,
     server: Annotated[
         str,
