@@ -1,6 +1,8 @@
-"""Keeps in the log what must outlive the source and this leader: safety of commits, incidents.
+"""Stores in the Raft log what must outlive the source and this leader: whether commits are safe,
+and INCIDENT events.
 
-`monitor.safety` decides. Nothing is stored while a member is too old for it.
+The module `monitor.safety` decides what to store. Nothing is stored while a member runs a version
+without these records.
 """
 
 from collections.abc import Callable
@@ -18,7 +20,9 @@ from kingbus.state.instances import note_writable
 
 
 class Keeper:
-    """For one session. `is_on`: the source had semi-sync on when it began."""
+    """Keeps the log's record of commit safety and incidents current during one session. `is_on`
+    says whether the source had semi-sync on when the session began.
+    """
 
     def __init__(
         self,
@@ -35,10 +39,14 @@ class Keeper:
         self._clock = clock
         self._holds_since = trio.current_time() if is_on else None
         self._incident = ""
-        """The last one that was stored, which an operator may have cleared since."""
+        """The incident that this object stored last. An operator may have cleared it from the log
+        since.
+        """
 
     async def note(self) -> None:
-        """Store what follows from the latest pulse. Raises as `SourceRecords.choose` does."""
+        """Update the log from the latest poll of the source. Raises the same errors as
+        `SourceRecords.choose`.
+        """
         session = self._facts()
         if session.dump is None or not self._records.keeps_promotions:
             return
@@ -66,7 +74,8 @@ class Keeper:
         quiet = None if session.dump is None else session.dump.quiet_seconds
         since = self._holds_since
         was_quiet = quiet is not None and since is not None and now - quiet > since
-        # An acknowledgement covers everything before its commit, if it can only be the relay's.
+        # An acknowledgement shows that the relay has everything up to that commit, provided that
+        # only the relay can have sent it.
         states = [pulse.semi_sync for pulse in session.pulses[-2:] if pulse.semi_sync]
         counts = [each.acknowledged for each in states if each.clients <= each.needed]
         was_acknowledged = len(counts) > 1 and counts[1] > counts[0]
@@ -76,7 +85,11 @@ class Keeper:
 
 
 async def note_start(records: SourceRecords, config: SourceConfig, info: SourceInfo) -> None:
-    """A restart may have forgotten semi-sync, and the source may not live to the first pulse."""
+    """Record that commits are not safe if a session begins at a writable source without semi-sync.
+
+    A restart may have switched semi-sync off, and the source may die before the first poll would
+    notice.
+    """
     is_on = info.has_semi_sync and info.semi_sync
     if not config.semi_sync or is_on or info.read_only or not records.keeps_promotions:
         return
@@ -87,7 +100,9 @@ async def note_start(records: SourceRecords, config: SourceConfig, info: SourceI
 
 
 async def note_error(records: SourceRecords) -> None:
-    """The receiver has stopped pulling from a source that is alive."""
+    """Update the record of commit safety after the receiver has stopped pulling from a source that
+    is still alive.
+    """
     if records.keeps_promotions:
         await records.amend(lambda choice: _store(choice, safety.after_error(choice)))
 

@@ -80,7 +80,7 @@ POLL_SECONDS: Final = 0.5  # for changes without an event
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timings:
-    """Seconds; tests set shorter ones."""
+    """The receiver's retry delays and time limits, in seconds. Tests set shorter values."""
 
     retry_min: float = 1.0
     retry_max: float = 10.0
@@ -90,15 +90,18 @@ class Timings:
     full_wait: float = 5.0
     """How long a session waits while the reserve is full."""
     stable: float = 10.0
-    """The delay is reset to its minimum after a session of this length, or if it stored
-    something."""
+    """The session length after which the retry delay returns to its minimum. A session that stored
+    something also resets the delay.
+    """
     silent: float = 3.0
     """A source that has not answered the login, or sent a heartbeat, for so long is silent."""
     pace: Pace = field(default_factory=Pace)
 
 
 class Receiver:
-    """One channel's receiver. `run` it in the member's nursery; it ends only with that."""
+    """Pulls one channel's binary log from the source while this node leads. Start `run` in the
+    member's nursery; it ends only with that nursery.
+    """
 
     def __init__(
         self,
@@ -120,13 +123,15 @@ class Receiver:
         batch_bytes: int = BATCH_BYTES,
         channel_name: str = "",
     ) -> None:
-        """`secret` returns the cluster key once this node has it, `is_full` whether the reserve
-        is full. `changed` returns an event that is set when the configuration or the leader
-        changes; without it, changes are noticed within half a second. `attached` returns the uuids
-        of the cluster's replicas, `lowest_version` the version of commands that all members
-        understand. `clock` is the wall clock, `connect` opens a connection to a source, and
-        `batch_bytes` is about the size of a batch under load. `channel_name` is only shown; the
-        relay knows its channel. `attached_now` is `attached` after asking all members.
+        """Create the receiver and its parts.
+
+        `secret` returns the cluster key once this node has it. `is_full` returns whether the disk
+        reserve is full. `changed` returns an event that is set when the configuration or the leader
+        changes; without it, changes are noticed within half a second. `attached` returns the UUIDs
+        of the cluster's replicas, and `attached_now` does the same after asking all members.
+        `lowest_version` returns the command version that all members understand. `clock` is the
+        wall clock, and `connect` opens a connection to a source. `batch_bytes` is the approximate
+        size of a batch under load. `channel_name` is only for display.
         """
         self._node = node
         self._relay = relay
@@ -183,7 +188,7 @@ class Receiver:
         self._failures = 0
         """Consecutive attempts that did not lead to a session."""
         self._unanswered = 0
-        """How many of the most recent ones got no answer."""
+        """How many of the most recent connection attempts in a row got no answer."""
         self._has_run = False
         """Whether events have arrived in this attempt."""
         self._heard_at = -math.inf
@@ -200,7 +205,7 @@ class Receiver:
     # -- status -----------------------------------------------------------------------------
 
     def status(self) -> ReceiverStatus:
-        """The current status; `stopped` on a node that does not lead."""
+        """Return the receiver's current status, which is `stopped` on a node that does not lead."""
         config = self._relay.state.source_config
         around = Surroundings(
             now=self._clock(),
@@ -214,11 +219,11 @@ class Receiver:
         return status_of(self._outcome, self._sessions.facts(), around)
 
     def last_poll(self, address: str) -> Examined | None:
-        """What the monitor has last found at a configured address other than the source's."""
+        """Return the monitor's latest result for a configured address other than the source's."""
         return self._monitor.at(address).other
 
     def link(self) -> SessionState:
-        """How the receiver is getting on with the chosen source."""
+        """Return the state of the receiver's connection to the chosen source."""
         session, is_running = self._sessions.facts(), self._outcome.is_running
         dump = session.dump
         quiet = dump.quiet_seconds if dump is not None and is_running else None
@@ -237,7 +242,9 @@ class Receiver:
         )
 
     def unseen_seconds(self) -> float:
-        """For how long the source may have run since this node last knew all that it commits."""
+        """Return how long the source may have been running since this node last received from
+        it.
+        """
         now, files = trio.current_time(), self._relay.state.files
         received_at = now - (self._clock() - (files[-1].last_received if files else 0))
         heard_at, down_since = max(self._heard_at, received_at), self.inquiry.down_since
@@ -252,16 +259,22 @@ class Receiver:
 
     @property
     def quiet_at(self) -> float | None:
-        """When the source last said that it had nothing more than the relay; None if unknown."""
+        """The time at which the source last signalled that it had nothing more to send, or None if
+        unknown.
+        """
         return quiet_at(self._outcome, self._sessions.facts(), self._clock())
 
     @property
     def skipped(self) -> tuple[str, int, int] | None:
-        """File, start and end of what the source has skipped after all that it has sent."""
+        """The file, start and end position of the transactions that the source has left out after
+        the last event that it sent.
+        """
         return self._sessions.skipped
 
     def seconds_behind(self) -> int | None:
-        """The age of the oldest transaction that the relay lacks; None unless it is pulling."""
+        """Return the age of the oldest transaction that the relay lacks, or None if the receiver is
+        not pulling.
+        """
         return seconds_behind(self._outcome, self._sessions.facts(), self._clock())
 
     def _is_chosen(self, server_uuid: str) -> bool:
@@ -280,7 +293,7 @@ class Receiver:
         if (status, error) != (self._outcome.status, self._outcome.error):
             if error:
                 _log.warning(status, reason=error, source=self._sessions.address, **self._named)
-            elif self._sessions.address:  # before, the first session says what it connects to
+            elif self._sessions.address:  # without an address, the first session logs this itself
                 _log.info(status, source=self._sessions.address, **self._named)
         self._outcome = replace(self._outcome, status=status, error=error, stop=stop)
         for state in metrics.RECEIVER_STATES:
@@ -293,7 +306,9 @@ class Receiver:
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """Pulls nothing inside this context; see `halted`."""
+        """Suspend pulling while this context is active. Use `halted` to wait until the receiver has
+        stopped.
+        """
         self._holds += 1
         self._looking.cancel()
         try:
@@ -303,27 +318,33 @@ class Receiver:
             self._looking.cancel()
 
     def note_opened(self, address: str) -> None:
-        """A promotion has made the source writable."""
+        """Record that a promotion has made the source at `address` writable."""
         self._monitor.at(address).note_opened()
 
     def note_return(self) -> None:
-        """The source's address answers again: connect now, since applications wait for that."""
+        """Reconnect at once because the source's address answers again, and applications may be
+        waiting for the relay.
+        """
         if self._unanswered:
             self._pausing.cancel()
 
     async def halted(self) -> None:
-        """While held: wait until nothing more is proposed. Proposals may still be applied later."""
+        """Wait, inside `held`, until the receiver proposes nothing more. Earlier proposals may
+        still be applied later.
+        """
         await self._halted.wait()
 
     def expect(self, config: SourceConfig) -> None:
-        """Take a configuration with another password. It ends no session; the next one uses it."""
+        """Announce a configuration that differs only in its password, so that storing it does not
+        end the session. The next session uses the new password.
+        """
         if self._outcome.is_running:
             self._expected = config
 
     # -- running ----------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Pulls whenever this node leads and the receiver is started."""
+        """Pull from the source whenever this node leads and the receiver is started."""
         async with trio.open_nursery() as self._sessions.handoff.nursery:
             while True:
                 term = await self._node.leadership.wait_ready()
@@ -336,7 +357,9 @@ class Receiver:
                 self._show("stopped")
 
     async def parted(self) -> None:
-        """After this node has led: wait until the source no longer needs its connection."""
+        """Wait, after this node has lost leadership, until the source no longer needs the old
+        semi-sync connection.
+        """
         await self._sessions.handoff.ended()
 
     async def _lead(self) -> None:
@@ -388,13 +411,16 @@ class Receiver:
         """Connect again if only the dump is silent, as when a firewall has dropped its state."""
         with trio.move_on_after(SILENT_SECONDS):
             is_answered = await self.spare.is_read_only() is not None
-            # A dump that has yet to reach the end of the log may be silent while the source reads.
+            # A dump that has not reached the end of the binary log may be silent merely because the
+            # source is reading its files.
             if is_answered and self._sessions.has_been_live and not self._outcome.is_running:
                 _log.warning("connecting again", reason="only the dump is silent", **self._named)
                 self._pulling.cancel()
 
     async def _pull_from_each_choice(self, config: SourceConfig) -> None:
-        """Starts again whenever the monitor has chosen another source."""
+        """Pull from the chosen source, and start again whenever the monitor chooses another
+        source.
+        """
         self._sessions.following.forget()
         self.records.forget_differences()
         while True:
@@ -403,7 +429,9 @@ class Receiver:
             self._monitor.forget()
 
     async def _pull(self, config: SourceConfig) -> None:
-        """Runs sessions with the chosen source."""
+        """Run one session after another with the chosen source, pausing according to each session's
+        error.
+        """
         timings = self._timings
         backoff = Backoff(timings.retry_min, timings.retry_max)
         fatal_backoff = Backoff(timings.operator_retry, timings.fatal_retry_max)
@@ -465,11 +493,11 @@ class Receiver:
             await note_error(self.records)
 
     async def _attempt(self, config: SourceConfig) -> KingbusError:
-        """Runs a session, and returns what ended or prevented it."""
+        """Run one session, and return the error that ended or prevented it."""
         self._has_run = False
         if self._is_full():
             return ReserveFullError(RESERVE_FULL)
-        if self._outcome.is_running:  # the last session was
+        if self._outcome.is_running:  # left over from the last session
             self._show("connecting")
         try:
             await self._sessions.run(config)
@@ -484,7 +512,9 @@ class Receiver:
         raise AssertionError("a session ends with an error")
 
     def _divergence(self, config: SourceConfig, error: KingbusError) -> Problem | None:
-        """The divergence to report, if any. Gaps are reported as `source-purged` instead."""
+        """Return the problem to report if `error` means diverged histories, or None. Gaps are
+        reported as `source-purged` instead.
+        """
         if isinstance(error, HistoryDiffersError):
             return problem_of(error.differs)
         if (
@@ -496,7 +526,9 @@ class Receiver:
         return None
 
     def _count(self, error: KingbusError) -> None:
-        """Note a failure for the status and the monitor. A dump that ends is none yet."""
+        """Record a failed attempt for the status and the monitor. A working dump that ends does not
+        count as a failure yet.
+        """
         code, hint, fault = None, "", ""
         if isinstance(error, NotPulledError):
             code, hint = error.decision.code, error.hint
@@ -514,7 +546,9 @@ class Receiver:
         self._monitor.wake()
 
     async def _is_dealt_with(self, error: SourceError) -> bool:
-        """Whether the next session can start immediately, because it does something different."""
+        """Handle a stream error, and return whether the next session avoids it and so can start at
+        once.
+        """
         if self._sessions.retry.learn(error):
             return True
         if isinstance(error, ChecksumMismatchError):
@@ -526,7 +560,7 @@ class Receiver:
         return False
 
     def _goes_on(self) -> None:
-        """Events are arriving."""
+        """Mark the receiver as running, because events are arriving."""
         if not self._outcome.is_running:
             self._has_run = True
             self._note_code(Code.SOURCE)

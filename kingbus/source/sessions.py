@@ -85,11 +85,15 @@ from kingbus.state.records import RECEIVED_VERSION
 _log = log.get_logger("receiver")
 
 REGISTER_SECONDS_MAX: Final = 0.5
-"""The timeout for registering, if there is a spare connection that the next attempt can use."""
+"""The timeout for registering as a replica at the source. It applies only if a spare connection is
+ready for the next attempt.
+"""
 
 
 class NotPulledError(KingbusError):
-    """The decision is to wait or to stop."""
+    """The receiver does not pull from the server, because the decision about it is to wait or to
+    stop.
+    """
 
     def __init__(self, decision: Decision) -> None:
         super().__init__(decision.text, hint=decision.hint)
@@ -98,21 +102,27 @@ class NotPulledError(KingbusError):
 
 @dataclass(slots=True)
 class Retry:
-    """What the next session must do differently because of the last one's error."""
+    """What the next session must do differently because of the previous session's error."""
 
     new_epoch: bool = False
-    """The source has a different file under the same name."""
+    """Whether to begin a new epoch, because the source has a different file under a name that the
+    relay already stores.
+    """
     by_gtid: bool = False
-    """Ask by GTID set, since the source no longer has that file, or cannot read on in it."""
+    """Whether to request the dump by GTID set, because the source no longer has the relay's last
+    file or cannot read further in it.
+    """
     broken_at: VisibleEnd | None = None
-    """What the relay had when the source could not read on."""
+    """The relay's visible end at the time when the source could not read further in its file."""
     head_of: str = ""
-    """The last file of which the relay lacked the head."""
+    """The name of the last binlog file whose header events the relay lacked."""
     needs_head: bool = False
-    """The next session receives only that head."""
+    """Whether the next session should fetch only the header events of the file `head_of`."""
 
     def learn(self, error: SourceError) -> bool:
-        """Whether the next session avoids this error, so that it can start at once."""
+        """Adjust the next session to `error`. Return whether that session avoids the error, so that
+        it can start at once.
+        """
         if isinstance(error, DifferentFileError):
             _log.warning("a new epoch begins", reason=str(error))
             self.new_epoch = True
@@ -135,12 +145,14 @@ class Retry:
         return False
 
     def events_came(self) -> None:
-        """The source accepted the dump."""
+        """Stop requesting by GTID set, because the source has accepted the dump."""
         self.by_gtid = False
 
 
 class Sessions:
-    """Runs the sessions. `facts` describes the present one."""
+    """Runs the receiver's sessions with the source, one at a time. `facts` describes the current
+    session.
+    """
 
     def __init__(
         self,
@@ -162,9 +174,11 @@ class Sessions:
         counts: metrics.ReceiverMetrics,
         named: Mapping[str, str],
     ) -> None:
-        """`going_on` is called when events arrive, `full_wait_seconds` is how long a session waits
-        while the reserve is full, and `named` are fields added to log lines. `Receiver` describes
-        the others.
+        """Store the collaborators.
+
+        `going_on` is called when events arrive. `full_wait_seconds` is how long a session waits
+        while the disk reserve is full. `named` holds fields to add to log lines. `Receiver`
+        describes the other arguments.
         """
         self._node = node
         self._relay = relay
@@ -187,15 +201,19 @@ class Sessions:
         self.handoff = Handoff()
         self.lapses = Lapses()
         self.proposed = 0
-        """Proposals of all finished sessions."""
+        """The number of Raft proposals made by all finished sessions."""
         self._facts = SessionFacts()
-        """Without what changes by itself, which `facts` adds."""
+        """The fixed part of the session's state. `facts` adds the values that change
+        continuously.
+        """
         self._server: AddressMonitor | None = None
         """The monitor of the latest session's address."""
         self._asked_at: float | None = None
-        """Since when the answers to the login and the first questions are waited for."""
+        """The time since which the session has been waiting for the source to answer its login and
+        first queries.
+        """
         self._pump: Pump | None = None
-        """Set during a dump."""
+        """The object that reads the current dump, or None if no dump is running."""
 
     @property
     def address(self) -> str:
@@ -210,7 +228,9 @@ class Sessions:
 
     @property
     def has_been_live(self) -> bool:
-        """Whether the dump has had a heartbeat, or a commit that waited for it."""
+        """Whether the dump has reached the end of the source's binary log, as shown by a heartbeat
+        or a request for an acknowledgement.
+        """
         pump = self._pump
         if pump is None or pump.acknowledger is None:
             return False
@@ -218,7 +238,9 @@ class Sessions:
 
     @property
     def skipped(self) -> tuple[str, int, int] | None:
-        """File, start and end of what the source has skipped after all that it has sent."""
+        """The file, start and end position of the transactions that the source has left out after
+        the last event that it sent.
+        """
         return None if self._pump is None else self._pump.stream.skipped
 
     def facts(self) -> SessionFacts:
@@ -241,7 +263,9 @@ class Sessions:
         )
 
     async def run(self, config: SourceConfig) -> None:
-        """Runs one session with the chosen source; always raises what ended it."""
+        """Run one session with the chosen source. This method never returns normally, but raises
+        the error that ended the session.
+        """
         address = self._records.choice(config).address
         if self.address != address:
             self._facts = replace(self._facts, address=address)
@@ -311,7 +335,9 @@ class Sessions:
             connection.close()
 
     def _resumes(self) -> bool:
-        """Whether a dump of the last source would begin with the last stored transaction."""
+        """Return whether a dump from the last source would begin by resending the last stored
+        transaction.
+        """
         state = self._relay.state
         if state.accepted_gap or self.retry.new_epoch or self.retry.by_gtid:
             return False
@@ -320,13 +346,16 @@ class Sessions:
     async def _take(
         self, config: SourceConfig, connection: SourceConnection, examined: Examined
     ) -> None:
-        """Register as the relay, and store the choice of this server."""
+        """Register at the server as a replica, and store the choice of this server as the
+        source.
+        """
         info, identity = examined.report.info, self._identity
         assert info is not None
         host, port = identity.reported(info.address)
         server_id, server_uuid = self._known_as(config)
         await connection.introduce(replica_uuid=server_uuid)
-        # A waiting commit can block this. For a spare connection the watch registers later.
+        # A waiting commit can block the registration. For a spare connection, `SourceWatch`
+        # registers later.
         if not connection.is_spare:
             with trio.move_on_after(REGISTER_SECONDS_MAX if self._spare.is_ready else math.inf):
                 await connection.register(server_id=server_id, host=host, port=port)
@@ -338,7 +367,9 @@ class Sessions:
             _log.warning("the address leads to another server", source=info.address)
 
     def _known_as(self, config: SourceConfig) -> tuple[int, str]:
-        """Server id and uuid at the source, which ends a dump when another comes with the same."""
+        """Return the server id and UUID that the relay uses at the source. The source ends a dump
+        when another dump arrives with the same identity.
+        """
         if config.trial:
             return 1 << 30 | int(config.trial[:7], 16), config.trial
         return self._identity.server_id_of(config), self._identity.server_uuid_of(config)
@@ -358,7 +389,9 @@ class Sessions:
             raise NotPulledError(decision)
 
     async def _begin_session(self, config: SourceConfig, info: SourceInfo) -> int:
-        """Proposes the session and returns its number after this node has applied it."""
+        """Propose a new session to the Raft log, and return its number after this node has applied
+        it.
+        """
         needed = version_needed(Command(receiver_session=ReceiverSession(flavor=MARIADB)))
         if not config.flavor and info.flavor == MARIADB and self._lowest_version() < needed:
             # A flavor that is given has passed this check when the source was stored.
@@ -502,7 +535,8 @@ class Sessions:
             raise DifferentFileError(str(error)) from error
         except (BrokenFileError, HalfTransactionError) as error:
             reached = self._relay.state.visible
-            # By position, the source never gets past the place where it crashed.
+            # A dump by position never gets past the point at which the source crashed, so retry by
+            # GTID set.
             self.retry.by_gtid = point.gtid_mode
             if not point.gtid_mode or reached == self.retry.broken_at:
                 raise
@@ -511,7 +545,8 @@ class Sessions:
         except AnonymousTransactionError as error:
             if self._relay.state.is_empty or config.mode == POSITION:
                 raise
-            # Once the source has purged them, nothing else would show that they are missing.
+            # Record the difference now: once the source has purged the anonymous transactions,
+            # nothing else would show that they are missing.
             raise HistoryDiffersError(
                 differing(info, Difference.WITHOUT_GTIDS, GtidSet())
             ) from error
@@ -521,13 +556,15 @@ class Sessions:
             raise lost_way(error) from error
 
     async def _reach(self, config: SourceConfig, info: SourceInfo) -> SourceConnection:
-        """Another connection to the session's server."""
+        """Open another connection to the server of the current session."""
         return (await self._inquiry.reach(Login(config=config, address=info.address), info))[0]
 
     async def _note_pulse(
         self, config: SourceConfig, info: SourceInfo, keeper: Keeper, pulse: Pulse
     ) -> None:
-        """Count lapses, and put into the log what a failover needs to know."""
+        """Process a poll of the source: count unacknowledged commits, and store in the log what a
+        failover needs to know.
+        """
         if pulse.semi_sync is not None:
             self._note_semi_sync(is_on=pulse.semi_sync.is_enabled)
             if config.semi_sync and not pulse.read_only:
@@ -546,7 +583,9 @@ class Sessions:
         await keeper.note()
 
     async def _follow(self, config: SourceConfig, group: Group | None) -> None:
-        """Raises OtherMemberError; logs it if the member to follow cannot be pulled from."""
+        """Raise OtherMemberError if a group member with the role to follow is available. Log a
+        warning if such a member cannot be pulled from.
+        """
         before = self.following.problem
         await self.following.check(config, group)
         if self.following.problem and not before:

@@ -40,10 +40,14 @@ _log = log.get_logger("receiver")
 SPARES: Final = 2
 """Spare connections per voter: one for the dump, and one to compare the last transaction first."""
 LEADER_CONNECTIONS: Final = 3
-"""The connections that the leader needs: for the dump, the pulse and the polls."""
+"""The number of connections that the leader needs at the source: for the dump, for `SourceWatch`,
+and for the monitor's polls.
+"""
 PING_SECONDS: Final = 1.0
 SILENT_SECONDS: Final = 3.0
-"""A connection that owes an answer for so long does not count, and is replaced if possible."""
+"""A spare connection that has not answered a ping for this long does not count as ready, and is
+replaced if possible.
+"""
 RETRY_SECONDS: Final = 1.0
 REFUSED_SECONDS: Final = 60.0
 ENDED_SECONDS: Final = 10.0
@@ -55,9 +59,9 @@ A shorter lack is normal after a start, or a change of leader or source.
 
 
 def allowed_spares(connections_max: int, voters: int) -> int:
-    """How many spares each voter may keep without locking the leader out.
+    """Return how many spare connections each voter may keep without locking the leader out.
 
-    A `connections_max` of 0 means no limit.
+    `connections_max` is the account's connection limit, where 0 means no limit.
     """
     if not connections_max:
         return SPARES
@@ -101,7 +105,7 @@ class SpareConnections:
         self._answered_at = self._lost_at = -math.inf
         self._is_read_only = False
         self.process: Process | None = None
-        """The server that has answered last."""
+        """The identity and start time of the server that last answered a ping."""
         self._complete_at = math.inf
         self._failure: KingbusError | None = None
 
@@ -112,26 +116,31 @@ class SpareConnections:
 
     @property
     def answering(self) -> int:
-        """How many connections have answered lately."""
+        """The number of spare connections that have answered recently."""
         return sum(not each.is_silent for each in self._held)
 
     @property
     def can_be_blocked(self) -> bool:
-        """Whether a waiting commit can silence the connections."""
+        """Whether a waiting commit could block the spare connections, which is so if the account's
+        privilege comes from a role.
+        """
         return bool(self._account_with_role())
 
     @property
     def were_ended(self) -> bool:
-        """Whether the source has lately ended all connections, which no waiting commit does."""
+        """Whether the source has recently closed all spare connections. Waiting commits never cause
+        that.
+        """
         return not self._held and trio.current_time() < self._lost_at + ENDED_SECONDS
 
     def _is_current(self) -> bool:
         return bool(self._held) and self._kept_for == self._target()
 
     async def is_read_only(self) -> bool | None:
-        """Whether the source is read-only; None without a connection.
+        """Ping the source and return whether it is read-only, or None if there is no spare
+        connection.
 
-        The caller limits the wait.
+        The caller must limit the wait.
         """
         asked_at = trio.current_time()
         self._ping_wanted.notify()
@@ -142,9 +151,10 @@ class SpareConnections:
         return None
 
     async def take(self) -> SourceConnection | None:
-        """A connection to the chosen source, which the caller closes; None if there is none.
+        """Hand over a spare connection to the chosen source, or return None if there is none. The
+        caller must close the connection.
 
-        Waits while all of them owe an answer.
+        This method waits while all connections have a ping outstanding.
         """
         while self._is_current():
             if idle := next((each for each in self._held if each.asked_at is None), None):
@@ -160,7 +170,9 @@ class SpareConnections:
         self._changed.notify()
 
     def problems(self, channel: str) -> Iterator[Problem]:
-        """Why this node might not be able to take over while commits wait."""
+        """Yield the reason, if any, why this node might be unable to take over as leader while
+        commits wait at the source.
+        """
         failure = self._failure
         if self._kept_for is None:
             return
@@ -182,9 +194,12 @@ class SpareConnections:
         return next((each.account.name for each in self._held if each.account.needs_role), "")
 
     def _target(self) -> tuple[object, ...] | None:
-        """What the connections depend on; None if none are needed. They outlive a password."""
+        """Return the settings for which the spare connections are valid, or None if no spares are
+        needed. A change of password does not invalidate them.
+        """
         config = self._relay.state.source_config
-        # Also while the receiver is stopped: commits pile up then, and it must be able to start.
+        # Keep spares even while the receiver is stopped: commits pile up then, and the receiver
+        # must still be able to start.
         if config is None or not config.semi_sync or not config.addresses:
             return None
         choice = self._records.choice(config)
@@ -245,7 +260,9 @@ class SpareConnections:
                         await self._changed.wait()
 
     async def _attempt(self, config: SourceConfig, check: LoginCheck, voters: int) -> _Held | None:
-        """One login. A failure is recorded, and `check` then says when to try again."""
+        """Try once to open a spare connection. On failure, return None and set the time of the next
+        attempt in `check`.
+        """
         try:
             held = await self._open(config, voters)
         except KingbusError as error:
@@ -284,9 +301,10 @@ class SpareConnections:
         return _Held(connection, trio.CancelScope(), account, process)
 
     async def _keep(self, held: _Held) -> None:
-        """Ping until the connection is taken, replaced or lost.
+        """Ping a spare connection until it is taken, replaced or lost.
 
-        A silent one is kept: once the network is back, it may be the only way in.
+        A silent connection is kept, because once the network is back, it may be the only way to
+        reach the source.
         """
         try:
             with held.scope:

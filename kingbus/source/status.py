@@ -18,22 +18,24 @@ from kingbus.state.promotion import BEGUN, CALLING_OFF, open_promotion
 from kingbus.texts import for_channel, shell_word
 
 QUIET_SECONDS: Final = 2.0
-"""A source with nothing to send says so every second."""
+"""How long a heartbeat counts as recent. An idle source sends a heartbeat every second."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReceiverStatus:
     """The receiver's status, for `/binlog/syncer/status`.
 
-    `address` is that of the chosen source, and `code` and `hint` are those of the last decision on
-    it. `commits_are_safe` is None without semi-sync, and while it is unknown.
+    `address` is the chosen source's address, and `code` and `hint` come from the last decision
+    about that source. While the status is `running`, `error` names settings that keep transactions
+    from reaching the relay.
 
-    `semi_sync_active`: the source waits for acknowledgements. `acknowledged` is the last
-    acknowledged file and position of this session, empty if there is none. While it is `running`,
-    `error` names settings that keep transactions away from the relay. Everything that the source
-    committed up to `received_until`, by its own clock, is in the relay; None if unknown. That clock
-    was `clock_difference` seconds ahead when the session began. The source keeps closed files for
-    `source_keeps_seconds`; 0 if that has no end, or is unknown.
+    `commits_are_safe` is None without semi-sync, and while the answer is unknown.
+    `semi_sync_active` says whether the source waits for acknowledgements. `acknowledged` is the
+    last acknowledged file and position of this session, empty if there is none.
+
+    The relay has everything that the source committed up to `received_until` by the source's clock;
+    None if unknown. That clock was `clock_difference` seconds ahead when the session began. The
+    source keeps closed files for `source_keeps_seconds`; 0 means forever or unknown.
     """
 
     status: str
@@ -59,12 +61,12 @@ class ReceiverStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """Where the receiver's last attempt to pull has led."""
+    """The result of the receiver's last attempt to pull from the source."""
 
     status: str = "stopped"
     error: str = ""
     code: Code | None = None
-    """Of the last decision on the chosen source."""
+    """The code of the last decision about the chosen source."""
     hint: str = ""
     fault: str = ""
     """The error's code in `health.table`, if it has one of its own."""
@@ -78,7 +80,9 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Acknowledged:
-    """The last place that a dump has acknowledged. `is_used`: the source waits for that."""
+    """The last file and position that the relay has acknowledged. `is_used` says whether the source
+    waits for acknowledgements.
+    """
 
     is_used: bool
     file: str
@@ -90,18 +94,22 @@ class DumpFacts:
     """The progress of a dump at one moment."""
 
     quiet_seconds: float | None = None
-    """Since the source last said that it had nothing more; None if it has not."""
+    """The seconds since the source last signalled that it had nothing more to send, or None if it
+    has not done so.
+    """
     is_behind: bool = False
     last_event_time: float = 0
     acknowledged: Acknowledged | None = None
-    """None without semi-sync."""
+    """The last acknowledged position, or None without semi-sync."""
     incident: str = ""
-    """The place of its last INCIDENT event."""
+    """The position of the last INCIDENT event in this dump, or ""."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionFacts:
-    """The present session at one moment; between two, what is left of the last one."""
+    """A snapshot of the receiver's current session. Between sessions, it holds what remains of the
+    last session.
+    """
 
     address: str = ""
     """The address in use or tried last."""
@@ -112,18 +120,20 @@ class SessionFacts:
     clock_difference: float = 0.0
     """How many seconds the source's clock is ahead."""
     source_keeps_seconds: int = 0
-    """How long the source keeps closed files; 0 if that has no end, or is unknown."""
+    """How long the source keeps closed binlog files. 0 means forever or unknown."""
     warnings: tuple[str, ...] = ()
     """The source's settings that keep transactions from the relay."""
     role_problem: str = ""
-    """Why the relay pulls from a member of a group that has another role than the followed one."""
+    """Why the relay pulls from a replication group member that does not have the role to follow."""
     lapse: Lapse | None = None
     lockout: Problem | None = None
     """Set if the relay's account may not use the source's reserved connection."""
     pulses: tuple[Pulse, ...] = ()
-    """The last few, the newest last."""
+    """The last few polls of the source's semi-sync and read-only state, the newest last."""
     unsent: GtidSet = field(default_factory=GtidSet)
-    """The source's own transactions that it was logging at the last pulse, and the relay lacks."""
+    """The transactions that the source was writing to its binary log at the last poll, and that the
+    relay lacks.
+    """
     read_only: bool = False
     silent_seconds: float = 0.0
     """For how long the source has not answered a login, or sent anything in a dump."""
@@ -132,7 +142,7 @@ class SessionFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Surroundings:
-    """What a status needs of the log, the monitor and the clock."""
+    """The inputs to the receiver's status that come from the log, the monitor and the clock."""
 
     now: float
     silent_seconds_max: float
@@ -143,7 +153,7 @@ class Surroundings:
     problems: Sequence[Problem] = ()
     """What the monitor has found at the servers."""
     reasons: Sequence[str] = ()
-    """Why the other servers that answer are not taken."""
+    """Why the relay does not pull from each of the other servers that answer."""
 
 
 def status_of(outcome: Outcome, session: SessionFacts, around: Surroundings) -> ReceiverStatus:
@@ -201,7 +211,9 @@ def status_of(outcome: Outcome, session: SessionFacts, around: Surroundings) -> 
 
 
 def quiet_at(outcome: Outcome, session: SessionFacts, now: float) -> float | None:
-    """When the source last said that it had nothing more than the relay; None if unknown."""
+    """Return the time at which the source last signalled that it had nothing more to send, or None
+    if unknown.
+    """
     dump = session.dump
     if not outcome.is_running or dump is None or dump.quiet_seconds is None:
         return None
@@ -209,19 +221,23 @@ def quiet_at(outcome: Outcome, session: SessionFacts, now: float) -> float | Non
 
 
 def seconds_behind(outcome: Outcome, session: SessionFacts, now: float) -> int | None:
-    """The age of the oldest transaction that the relay lacks; None unless it is pulling."""
+    """Return the age of the oldest transaction that the relay lacks, or None if the receiver is not
+    pulling.
+    """
     return lag_of(session, now) if outcome.is_running else None
 
 
 def lag_of(session: SessionFacts, now: float) -> int | None:
-    """`seconds_behind` of a session that is known to run."""
+    """Return the relay's lag in seconds for a session that is known to be running, or None if its
+    dump has not begun.
+    """
     dump = session.dump
     if dump is None:
         return None
     if not dump.is_behind or not dump.last_event_time:
         return 0
     age = now + session.clock_difference - dump.last_event_time
-    if dump.quiet_seconds is not None:  # what it lacks was committed after the source's quiet time
+    if dump.quiet_seconds is not None:  # anything missing is newer than the last heartbeat
         age = min(age, dump.quiet_seconds)
     return max(0, math.floor(age))
 
@@ -238,13 +254,15 @@ def _error_code(outcome: Outcome, session: SessionFacts) -> str:
 
 
 def _warnings(outcome: Outcome, session: SessionFacts) -> str:
-    """What an operator should know although events arrive."""
+    """Return the warnings that an operator should see even though events are arriving."""
     found = (*session.warnings, session.role_problem)
     return "; ".join(filter(None, found)) if outcome.is_running else ""
 
 
 def _trouble(outcome: Outcome, session: SessionFacts, around: Surroundings) -> str:
-    """Why nothing arrives. A silent source has a minute until its connection is given up."""
+    """Return why no events arrive. A silent source is reported early, because its connection is
+    given up only after a minute.
+    """
     text = outcome.error
     if outcome.status != "connecting" and outcome.code not in {Code.UNREACHABLE, Code.CUT_OFF}:
         return text
@@ -267,7 +285,9 @@ def _stall(session: SessionFacts, around: Surroundings) -> Problem | None:
 
 
 def _on_record(choice: SourceChoice | None) -> Iterator[Problem]:
-    """The problems that the log has, whatever the receiver does."""
+    """Yield the problems that are stored in the log, an incident or an unfinished promotion,
+    regardless of the receiver's state.
+    """
     if choice is not None and choice.incident:
         yield Problem(
             code="incident",
@@ -295,12 +315,14 @@ def _on_record(choice: SourceChoice | None) -> Iterator[Problem]:
 
 
 def semi_sync_guarantee(session: SessionFacts) -> tuple[bool | None, Problem | None]:
-    """Whether a commit that the source confirms now is in the relay, and if not, why."""
+    """Return whether a commit that the source confirms now is safe in the relay (None if unknown),
+    and the problem if it is not.
+    """
     dump, pulses, address = session.dump, session.pulses[-2:], session.address
     if dump is None or dump.acknowledged is None:
         return False, None
     if session.read_only:
-        return None, None  # whichever server confirms commits now, it is not this one
+        return None, None  # a read-only server confirms no commits
     if not pulses:
         if dump.acknowledged.is_used:
             return None, None
@@ -328,7 +350,9 @@ def _lockout(session: SessionFacts) -> Problem | None:
 
 
 def _weakness(session: SessionFacts) -> Problem | None:
-    """The source's settings under which the semi-sync guarantee would end."""
+    """Report the source's settings that could end the semi-sync guarantee later, if there are
+    any.
+    """
     if not session.pulses or session.read_only:
         return None
     return weakness(session.address, session.pulses[-1].semi_sync, is_in_group=session.is_in_group)

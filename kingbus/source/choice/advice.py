@@ -1,7 +1,8 @@
-"""Advice on a server's settings, for `kingbus source check`: value, problem and remedy.
+"""Checks a server's settings for `kingbus source check`, and gives the value, problem and remedy of
+each.
 
-Plain functions. What keeps the relay from pulling comes from `decision`; the rest is what an
-operator should know before a source is stored.
+This module does no I/O. The errors that keep the relay from pulling come from `decision`. The other
+checks cover what an operator should know before storing a source.
 """
 
 from collections.abc import Iterator, Mapping
@@ -27,15 +28,15 @@ RETENTION_SECONDS_MIN: Final = 86400.0
 """The shortest binlog retention that is advised, so that an outage overnight leaves no gap."""
 
 _RELAY_IDS: Final = range(1 << 30, 1 << 31)
-"""The server ids that relays give themselves."""
+"""The range from which relays choose their own server ids."""
 
 OK: Final = "ok"
 WARNING: Final = "warning"
 ERROR: Final = "error"
 UNKNOWN: Final = "unknown"
-"""The verdict on a setting that the user may not see.
+"""The verdict on a setting that the user lacks the privilege to see.
 
-It is no warning, since the setting is seldom wrong and the relay works without seeing it.
+This is not a warning, since such a setting is seldom wrong and the relay works without seeing it.
 """
 
 _RETENTION_HINT_SECONDS: Final = 7 * 86400
@@ -48,7 +49,9 @@ _RDS_RETENTION: Final = "CALL mysql.rds_set_configuration('binlog retention hour
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """A setting with its value. `problem` is empty if the value is right; then `hint` is advice."""
+    """The result of checking one server setting. If the value is right, `problem` is empty and
+    `hint` is only advice.
+    """
 
     name: str
     value: str
@@ -56,7 +59,9 @@ class Check:
     problem: str = ""
     hint: str = ""
     wanted: Mapping[str, str] = field(default_factory=dict)
-    """The options of `my.cnf` that do what `hint` says. A provider's server has no such file."""
+    """The `my.cnf` options that implement `hint`. Empty for a cloud provider's managed server,
+    which has no such file.
+    """
 
 
 def checks_of(
@@ -68,10 +73,10 @@ def checks_of(
     mode: str = GTID,
     flavor: str = "",
 ) -> list[Check]:
-    """All checks of a source that a user may replicate from.
+    """Run all checks of a source's settings, for a login that is allowed to replicate.
 
-    `clock` is the time here when the source reported its own, `own_id` the relay's server id if it
-    is chosen, and `flavor` the one that is expected, if any.
+    `clock` is the local time at which the source reported its own time. `own_id` is the relay's
+    server id, or 0 if not chosen yet. `flavor` is the expected server flavor, if any.
     """
     config = SourceConfig(mode=mode, flavor=flavor)
     known = Known(config=config, choice=SourceChoice(address=info.address), own_id=own_id)
@@ -103,7 +108,7 @@ def _checks(info: SourceInfo, survey: Survey, *, clock: float, own_id: int) -> I
         yield Check(name="server_uuid", value=info.server_uuid)
     yield _server_id(info, survey, own_id)
     if not info.has_binlog:
-        return  # the rest depends on its content
+        return  # the other checks concern the binary log
     yield from _group(info, survey)
     yield from _applied(info, survey)
     yield from _contents(info, survey)
@@ -115,7 +120,9 @@ def _checks(info: SourceInfo, survey: Survey, *, clock: float, own_id: int) -> I
 
 
 def _binlog_hint(info: SourceInfo, survey: Survey) -> str:
-    """How to switch the binary log on. Providers have no parameter of that name."""
+    """Return advice on switching the binary log on. Cloud providers have no `log_bin` parameter, so
+    each needs its own advice.
+    """
     if "aurora_version" in survey.variables:
         return f"{_set(info, survey, 'binlog_format', 'ROW')} Reboot it, and name the writer."
     if survey.is_rds:
@@ -246,7 +253,7 @@ _RIGHT_VALUES: Final = {
     ),
     "binlog_checksum": ("CRC32", "damage between its disk and the relay is not detected"),
 }
-"""The value that each of these should have, and what any other means."""
+"""Maps each binlog variable to its recommended value, and to the consequence of any other value."""
 
 
 def _contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
@@ -274,7 +281,9 @@ def _contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
 
 
 def _row_metadata(info: SourceInfo, survey: Survey) -> Iterator[Check]:
-    """Advise logging the names of columns. That is no warning, since most undos work without."""
+    """Advise logging column names with binlog_row_metadata=FULL. This is not a warning, since most
+    undos work without the names.
+    """
     name = "binlog_row_metadata"
     value = survey.variables.get(name, "").upper()
     if value == "FULL":
@@ -345,7 +354,9 @@ def _durability(info: SourceInfo, survey: Survey) -> Iterator[Check]:
 
 
 def _semi_sync(info: SourceInfo, survey: Survey, own_id: int) -> Check:
-    """Whether a commit that the server confirms would be safe in a relay with `--semi-sync`."""
+    """Check whether the server's semi-sync settings would make its confirmed commits safe in a
+    relay with `--semi-sync`.
+    """
     name, semi_sync = "semi_sync", survey.semi_sync
     if semi_sync is None or not semi_sync.is_enabled:
         return Check(
@@ -428,7 +439,7 @@ def _grant_hint(privilege: str) -> str:
 
 
 def _set(info: SourceInfo, survey: Survey, name: str, value: str) -> str:
-    """How to set a variable permanently."""
+    """Return advice on how to set a variable permanently at this server."""
     if place := _console(info, survey):
         return f"Set {name} = {value} in {place}."
     if version_of(info.version).is_mysql_from(8):
@@ -442,7 +453,9 @@ def _options(info: SourceInfo, survey: Survey, **options: str) -> dict[str, str]
 
 
 def _console(info: SourceInfo, survey: Survey) -> str:
-    """Where a provider's server is configured, as nobody may SET GLOBAL there; "" for others."""
+    """Return where a cloud provider's managed server is configured, since nobody may SET GLOBAL
+    there. Return "" for any other server.
+    """
     if "aurora_version" in survey.variables:
         return "its cluster's parameter group"
     if survey.is_rds:

@@ -1,8 +1,8 @@
-"""Examines servers for an operator: which of them can be pulled from, and how each
-compares with the relay.
+"""Examines servers on an operator's request: whether the relay can pull from each, and how each
+compares with the relay's log.
 
-Each request has a time limit. `decision` decides; this module converts its answers for the admin
-API.
+Each request has a time limit. The module `decision` decides, and this module converts its answers
+for the admin API.
 """
 
 import contextlib
@@ -38,7 +38,9 @@ CHECK_SECONDS_MAX: Final = 10.0
 ASK_SECONDS_MAX: Final = 8.0
 """The timeout for asking all candidates, in parallel."""
 SLOW_SECONDS_MAX: Final = 15.0
-"""How far `connect-timeout` extends a request: another member waits 20 s for the leader."""
+"""The most that `connect-timeout` can extend an operator's request. A member that forwards the
+request waits only 20 s for the leader.
+"""
 COMPARE_SECONDS_MAX: Final = 3.0
 """The timeout for comparing histories.
 
@@ -47,12 +49,16 @@ The receiver compares again, and waits longer if the server has to read a large 
 SEARCH_SECONDS_MAX: Final = 1.5
 """The timeout for finding the time of the first transaction that a candidate lacks."""
 SIZE_SECONDS_MAX: Final = 3.0
-"""The timeout for reading `max_binlog_size`: an operator waits, and it only affects a warning."""
+"""The timeout for reading `max_binlog_size`. It is short because an operator is waiting, and the
+value only affects a warning.
+"""
 _ORIGINS_MAX: Final = 8
 
 UNNAMED: Final = "unnamed"
 WITHHELD: Final = "password-withheld"
-"""The codes of unchecked candidates: only a replica gave the address; it asks for too much."""
+"""The code of a candidate that was not checked because logging in would have revealed the password.
+`UNNAMED` marks a candidate whose address only a replica has reported.
+"""
 
 _VERDICT_OF: Final[dict[Code, Verdict]] = {
     Code.SOURCE: "source",
@@ -69,23 +75,27 @@ class SourceCheckError(KingbusError):
     """The source cannot be pulled from. Nothing was changed."""
 
 
-# Plain functions --------------------------------------------------------------------------------
+# Functions without I/O --------------------------------------------------------------------------
 
 
 def seconds_to_wait(config: SourceConfig, usual: float) -> float:
-    """The limit for one login on an operator's request; longer if `connect-timeout` is set."""
+    """Return the timeout for one login on an operator's request: `usual`, or longer if
+    `connect-timeout` is set higher.
+    """
     return max(usual, min(config.connect_timeout, SLOW_SECONDS_MAX))
 
 
 def slow_login_hint(seconds: float) -> str:
-    """What to do after waiting for `seconds_to_wait` in vain."""
+    """Return the advice for a login that got no answer within `seconds`, the result of
+    `seconds_to_wait`.
+    """
     if seconds >= SLOW_SECONDS_MAX:
         return "This command cannot wait longer. If its logins take long, check its DNS look-ups."
     return f"If its logins are only slow, set source.connect-timeout to {SLOW_SECONDS_MAX:.0f}s."
 
 
 def compared(examined: Examined) -> Judgement:
-    """A decision on a failover, as a row of `kingbus source candidates`."""
+    """Convert the decision about a failover candidate to a row of `kingbus source candidates`."""
     known, report, decision = examined.known, examined.report, examined.decision
     if isinstance(report.failure, PasswordWithheldError):
         return Judgement(
@@ -125,8 +135,8 @@ def compared(examined: Examined) -> Judgement:
 
 
 def unnamed(address: str) -> Judgement:
-    """A replica that is known only by the address that it has registered, which may be
-    anybody's.
+    """Return an "unchecked" result for an address that only a replica has registered. Such an
+    address could belong to anybody.
     """
     return Judgement(
         address=address,
@@ -138,7 +148,9 @@ def unnamed(address: str) -> Judgement:
 
 
 def with_advice(found: Judgement, channel: str) -> Judgement:
-    """An unchecked candidate with the command that checks it. All commands name the channel."""
+    """Add the channel to the commands in a candidate's hint. An unchecked candidate gets the
+    command that checks it as its hint.
+    """
     if found.verdict != "unchecked":
         return replace(found, hint=for_channel(found.hint, channel))
     try:
@@ -150,11 +162,13 @@ def with_advice(found: Judgement, channel: str) -> Judgement:
     return replace(found, hint=f"if it may have the source's password: {command}")
 
 
-# Asking -----------------------------------------------------------------------------------------
+# Querying the servers ---------------------------------------------------------------------------
 
 
 class Candidates:
-    """For one channel. `refused` is the last request for a server that could not be pulled from."""
+    """Examines possible sources of one channel for an operator. `refused` is the latest login at a
+    server that answered but could not be pulled from.
+    """
 
     def __init__(self, *, relay: ChannelLog, inquiry: Inquiry, records: SourceRecords) -> None:
         self._relay = relay
@@ -163,7 +177,9 @@ class Candidates:
         self.refused: Login | None = None
 
     async def examine(self, login: Login, context: Context, *, waits: bool = True) -> Examined:
-        """The decision for a request that may change the source; a difference goes on record."""
+        """Examine a server for a request that may change the source. If its history differs from
+        the relay's, record that in the log.
+        """
         examined = await self._inquiry.examine(
             login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=waits
         )
@@ -174,14 +190,17 @@ class Candidates:
         return examined
 
     async def check_source(self, config: SourceConfig, password: str) -> SourceInfo:
-        """Ask the server that the receiver would pull from with this configuration.
+        """Check the server that the receiver would pull from with this configuration, and return
+        its description.
 
-        Takes at most 10 s. Raises SourceCheckError with the chosen server's own text if there is
-        none. If a server has everything back that is on record against it, that is settled.
+        This takes at most 10 s. If no server is usable, raises SourceCheckError with the chosen
+        server's error. If a server has regained all transactions that it is recorded to have lost,
+        that record is cleared.
 
-        A stored source that has not answered by then is accepted unchecked, because the
-        receiver waits longer. It may be slow to look up the client's name in DNS. So is the
-        present semi-sync source while it is out of connections: only the receiver can end that.
+        A stored source that has not answered in time is accepted unchecked, because the receiver
+        waits longer; the source may just be slow to look up the client's name in DNS. The current
+        semi-sync source is also accepted while it is out of connections, because only the receiver
+        can end that state.
         """
         chosen, first = self._records.choice(config).address, None
         context = Context(health="lost", is_operator=True)
@@ -217,10 +236,10 @@ class Candidates:
         )
 
     async def ask_info(self, config: SourceConfig, password: str, address: str = "") -> SourceInfo:
-        """Ask the server at an address, by default the source's; GTID sets are not compared.
+        """Query the server at `address`, by default the source, without comparing GTID sets.
 
-        The address is stored, or an operator has tried to make it the source. Takes at most 10 s,
-        or 15 s for a slow source. Raises SourceCheckError.
+        The address must be stored, or one that an operator has tried to make the source. This takes
+        at most 10 s, or 15 s for a slow source. Raises SourceCheckError.
         """
         address = address or self._records.choice(config).address
         login = Login(config=config, address=address, password=Secret(password), is_trusted=True)
@@ -238,14 +257,16 @@ class Candidates:
         )
 
     async def ask_binlog_size(self, config: SourceConfig, password: str) -> int:
-        """The source's max_binlog_size; 0 if it does not answer within 3 s."""
+        """Read the source's max_binlog_size. Return 0 if the source does not answer within 3 s."""
         with trio.move_on_after(SIZE_SECONDS_MAX), contextlib.suppress(KingbusError):
             self._inquiry.binlog_size = (await self.ask_info(config, password)).max_binlog_size
             return self._inquiry.binlog_size
         return 0
 
     async def compare(self, logins: Sequence[Login], context: Context) -> list[Judgement]:
-        """What a failover to each of them would come to, best first; each server once."""
+        """Judge a failover to each server in `logins`, and return the results with the best first.
+        A server with several addresses appears once.
+        """
         found: dict[str, Judgement] = {}
 
         async def examine_one(login: Login) -> None:
@@ -277,7 +298,9 @@ class Candidates:
         return ranked(once.values())
 
     async def _behind(self, missing: GtidSet) -> int | None:
-        """Seconds from the first missing transaction to the last event of the relay."""
+        """Return a candidate's lag: the seconds from its first missing transaction to the relay's
+        last event, or None if unknown.
+        """
         firsts: dict[tuple[bytes, str], int] = {}
         for uuid, tag, first, _ in missing.runs():
             firsts[uuid, tag] = min(first, firsts.get((uuid, tag), first))

@@ -1,4 +1,6 @@
-"""The codes of the decision on a server. The API shows their values, so these cannot change."""
+"""The codes of the decision whether the relay pulls from a server. The API shows their values, so
+the values must not change.
+"""
 
 from enum import StrEnum
 
@@ -6,9 +8,10 @@ from kingbus.state import choice
 
 
 class Code(StrEnum):
-    """One for each row of `decision.ROWS`, which says what it means.
+    """The outcome of a decision about a server. `decision.ROWS` has one row for each code, with its
+    meaning.
 
-    The code of a change is stored as the reason of the choice.
+    When the source changes, the code is stored as the reason for the new choice.
     """
 
     UNREACHABLE = "unreachable"

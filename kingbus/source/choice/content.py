@@ -1,9 +1,10 @@
-"""Whether two servers have the same transaction under one GTID, by its content. Pure.
+"""Compares the content of two transactions with the same GTID, to find out whether they are the
+same. This module does no I/O.
 
-A replica logs a transaction in its own way: other positions and table ids, rows in other events,
-perhaps in another format. What stays is the time of the original commit (from MySQL 8.0 on), the
-time of each statement, the tables, and the values. Only the beginning of a large transaction is
-compared.
+A replica logs a transaction in its own way: with other positions and table ids, with rows split
+into other events, and perhaps in another format. The original commit time (from MySQL 8.0 on), the
+time of each statement, the tables and the values stay the same. Only the beginning of a large
+transaction is compared.
 """
 
 import hashlib
@@ -29,31 +30,37 @@ CONTENT_BYTES_MAX: Final = 64 << 10
 _FINGERPRINT_BYTES: Final = 1024
 _STATEMENT, _UNREADABLE = "statement", "unreadable"
 _OTHER_ROWS: Final = frozenset({PARTIAL, *COMPRESSED})
-"""Rows whose bytes depend on the server's settings, so that only their table is compared."""
+"""The row event types whose bytes depend on the server's settings. For these, only the table is
+compared.
+"""
 _UNREAD: Final = frozenset(
     {EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY}
 )
 _REWRITTEN: Final = re.compile(rb"/\*.*?\*/|`|\bif (?:not )?exists\b|\bor replace\b", re.DOTALL)
-"""What a replica may add to a statement."""
+"""Matches the parts that a replica may add when it logs a statement: comments, backticks, IF EXISTS
+and OR REPLACE.
+"""
 _DML: Final = (b"insert", b"update", b"delete", b"replace")
 _HOUSEKEEPING: Final = (b"flush", b"analyze", b"optimize")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """A statement, or consecutive rows of one kind in one table."""
+    """One part of a transaction: a statement, or consecutive rows of one kind in one table."""
 
     kind: str
     time: int
     """When the statement began at the server that ran it first."""
     table: bytes = b""
     form: bytes = b""
-    """Rows can be compared byte for byte if this is equal, and not empty."""
+    """Identifies the encoding of the rows. Two changes can be compared byte for byte if their
+    `form` is equal and not empty.
+    """
     data: bytes = b""
 
     @property
     def is_housekeeping(self) -> bool:
-        """Whether it leaves the applications' tables alone."""
+        """Whether the change touches no application table, like a FLUSH or a heartbeat."""
         if self.kind == _STATEMENT:
             return self.data.startswith(_HOUSEKEEPING)
         return self.table.startswith(b"mysql.") or b"heartbeat" in self.table.partition(b".")[2]
@@ -61,16 +68,18 @@ class Change:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionSample:
-    """A transaction, from the relay or from a server."""
+    """The comparable beginning of a transaction, read from the relay's log or from a server."""
 
     event: bytes
-    """Its GTID event without the checksum."""
+    """The transaction's GTID event, without the checksum."""
     changes: tuple[Change, ...] = ()
     is_whole: bool = False
 
     @property
     def gtid(self) -> tuple[bytes, str, int]:
-        """Raises MalformedEventError."""
+        """The transaction's GTID as (uuid or MariaDB key, tag, number). Raises
+        MalformedEventError.
+        """
         if self.event[4] == EventType.GTID_MARIADB:
             found = MariaDBGtid.decode(self.event)
             return found.key, "", found.sequence
@@ -79,7 +88,7 @@ class TransactionSample:
 
     @property
     def written(self) -> int:
-        """When the source wrote it, in seconds since 1970 by its clock."""
+        """The Unix time at which the source wrote the transaction, by the source's clock."""
         return int.from_bytes(self.event[:4], "little")
 
     @property
@@ -91,12 +100,16 @@ class TransactionSample:
 
     @property
     def is_empty(self) -> bool:
-        """Whether it changes nothing: it stands in for another, or is a group's view change."""
+        """Whether the transaction changes nothing, like an injected empty transaction or a
+        replication group's view change.
+        """
         return self.is_whole and not self.changes
 
     @property
     def is_housekeeping(self) -> bool:
-        """Whether it is a heartbeat, a FLUSH or the like."""
+        """Whether the whole transaction touches no application table, like a FLUSH or a
+        heartbeat.
+        """
         return self.is_whole and all(each.is_housekeeping for each in self.changes)
 
     def __str__(self) -> str:
@@ -104,10 +117,12 @@ class TransactionSample:
 
 
 class SampleReader:
-    """Makes a TransactionSample of the events of one transaction."""
+    """Builds a TransactionSample from the events of one transaction."""
 
     def __init__(self, gtid_event: bytes, *, server_version: str) -> None:
-        """Events have no checksums. `server_version` is that of their file."""
+        """Start with the transaction's GTID event. All events must come without checksums.
+        `server_version` is that of their binlog file.
+        """
         self._event = gtid_event
         # Versions differ in the unused bits of a row.
         self._series = ".".join(map(str, version_of(server_version).series)).encode()
@@ -141,7 +156,7 @@ class SampleReader:
             elif type_ in {EventType.XID, EventType.XA_PREPARE}:
                 self._is_whole = True
         except (IndexError, KeyError, MalformedEventError):
-            # Events are relayed as they are, so one that cannot be read must not stop the relay.
+            # The relay passes events on unchanged, so an unreadable event must not stop it.
             self._changes.append(Change(kind=_UNREADABLE, time=0))
             return False
         self._room -= min(len(event), CONTENT_BYTES_MAX // 8)
@@ -156,7 +171,8 @@ class SampleReader:
         words = _REWRITTEN.sub(b"", text[:CONTENT_BYTES_MAX].lower()).split()
         if kind == EventClass.END or (self._has_begun and words[:1] in ([b"xa"], [b"savepoint"])):
             return
-        # Servers of different versions write other statements in their own words.
+        # Servers of different versions reword statements other than DML, so compare only their
+        # first three words.
         same = words if text[:8].lower().startswith(_DML) else words[:3]
         self._changes.append(Change(kind=_STATEMENT, time=time, data=b" ".join(same)))
 
@@ -179,15 +195,19 @@ class SampleReader:
 
 
 def _table_of(event: bytes) -> tuple[bytes, bytes]:
-    """The name in a TABLE_MAP event, and the types of the columns with their metadata."""
+    """Return the table name in a TABLE_MAP event, and the bytes of its column types and their
+    metadata.
+    """
     table = TableMap.decode(event)
     return (table.schema + b"." + table.name).lower(), event[table.types_at : table.metadata_end]
 
 
 def is_another(stored: TransactionSample, found: TransactionSample, *, is_origin: bool) -> bool:
-    """Whether a server has another transaction under the GTID of the stored one.
+    """Return whether a server's transaction `found` differs from the relay's transaction `stored`
+    with the same GTID.
 
-    `is_origin`: this server wrote it, and the relay received it from there.
+    `is_origin` means that this server wrote the transaction and the relay received it directly from
+    there.
     """
     if stored.committed and found.committed:
         return stored.committed != found.committed
@@ -198,14 +218,15 @@ def is_another(stored: TransactionSample, found: TransactionSample, *, is_origin
         if _UNREADABLE in {ours.kind, theirs.kind}:
             return False
         if (ours.kind == _STATEMENT) != (theirs.kind == _STATEMENT):
-            return False  # a replica may log a statement as rows, and then nothing else is alike
+            return False  # a replica may log a statement as rows, so they cannot be compared
         if number == 0 and ours.time != theirs.time:
             return True
         if (ours.kind, ours.table) != (theirs.kind, theirs.table):
             return True
         if ours.form == theirs.form and _differ(ours.data, theirs.data, is_whole=is_whole):
             return True
-    # After CREATE TABLE ... SELECT, rows follow at one server and not at the other.
+    # After CREATE TABLE ... SELECT, one server may log rows and the other none, so the counts may
+    # differ.
     has_statement = any(each.kind == _STATEMENT for each in (*stored.changes, *found.changes))
     return is_whole and not has_statement and len(stored.changes) != len(found.changes)
 
@@ -215,7 +236,9 @@ def _differ(one: bytes, other: bytes, *, is_whole: bool) -> bool:
 
 
 def fingerprint_of(sample: TransactionSample) -> Fingerprint:
-    """What `has_fingerprint` needs of a transaction. It holds none of the user's data."""
+    """Reduce a transaction to the hashes and times that `has_fingerprint` needs. The result holds
+    none of the user's data.
+    """
     if not sample.changes:
         return Fingerprint(event=sample.event)
     first = sample.changes[0]
@@ -227,11 +250,11 @@ def fingerprint_of(sample: TransactionSample) -> Fingerprint:
 
 
 def has_fingerprint(found: TransactionSample, known: Fingerprint) -> bool:
-    """Whether a server's transaction is demonstrably the one of this fingerprint."""
+    """Return whether a server's transaction demonstrably matches the fingerprint `known`."""
     if (committed := TransactionSample(event=known.event).committed) and found.committed:
         return committed == found.committed
     theirs = fingerprint_of(found)
-    # Rows that are written in another form can only be known by their time.
+    # Rows that were logged in another encoding can be recognized only by their time.
     return theirs.time == known.time > 0 and (
         theirs.form != known.form or theirs.data == known.data
     )

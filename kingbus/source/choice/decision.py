@@ -1,9 +1,11 @@
-"""Decides whether the relay pulls from a server: continue, change, wait or stop. Pure.
+"""Decides whether the relay pulls from a server: continue, change, wait or stop. This module does
+no I/O.
 
-`decide` takes what is stored (`Known`), what a server reports (`ServerReport`) and why it is asked
-(`Context`). The first rule of `RULES` that applies is the answer. The receiver, the monitor, and
-the commands `source check`, `start`, `candidates` and `failover` all ask here, and `status` and
-`doctor` show the answers. The table in docs/reference/source-decision.md is generated from `ROWS`.
+`decide` takes the relay's stored state (`Known`), the server's own report (`ServerReport`) and the
+reason for asking (`Context`). The first rule of `RULES` that applies gives the answer. The
+receiver, the monitor, and the commands `source check`, `start`, `candidates` and `failover` all use
+this module, and `status` and `doctor` show the answers. The table in
+docs/reference/source-decision.md is generated from `ROWS`.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -44,12 +46,17 @@ from kingbus.state.promotion import open_promotion
 from kingbus.texts import seed_command, shell_word, unmarked
 
 Action: TypeAlias = Literal["continue", "change", "wait", "stop"]
-"""`wait` may end by itself; `stop` needs an operator."""
+"""What the receiver does about a server. The cause of `wait` may end by itself, whereas `stop`
+needs an operator.
+"""
 
 Health: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
-"""Of the chosen source. `doubtful`: the last attempt failed, or it has been silent for seconds;
-`demoted`: it replicates although it used to take writes; `lost`: it has not answered for long.
-One that has only become read-only is `doubtful`."""
+"""The health of the chosen source.
+
+`doubtful`: the last attempt failed, the source has been silent for seconds, or it has merely become
+read-only. `demoted`: the source now replicates, although it used to take writes. `lost`: the source
+has not answered for a long time.
+"""
 
 DIVERGENCES: Final = {
     code: code.value
@@ -58,29 +65,39 @@ DIVERGENCES: Final = {
         *(Code.ERRANT, Code.STRAY, Code.ABANDONED, Code.UNPROVEN),
     )
 } | dict.fromkeys((Code.LOST, Code.DIFFERS, Code.ON_RECORD), HISTORY_DIFFERS)
-"""The codes of `health.table` by rule. What is `lost` or `differs` is `on-record` a moment later.
-`elsewhere` only refuses a command."""
+"""Maps each decision code that means diverged histories to its problem code in `health.table`.
+
+`lost` and `differs` share the code of `on-record`, which they become a moment later. `elsewhere` is
+missing because it only refuses a command.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Known:
-    """What is stored."""
+    """The relay's stored state on which a decision about a server is based."""
 
     config: SourceConfig
     choice: SourceChoice
     source: ReceiverSession | None = None
-    """The last session."""
+    """The receiver's last session with a source."""
     executed: GtidSet = field(default_factory=GtidSet)
     needed: GtidSet = field(default_factory=GtidSet)
-    """`executed` without what was given up."""
+    """The GTIDs that a source must have: `executed` without the transactions that an operator gave
+    up.
+    """
     position: Position | None = None
-    """Of MariaDB, the last GTIDs of `needed` in the order of the log; None for the highest."""
+    """For MariaDB, the last GTID of each domain of `needed` in log order. None means the highest
+    numbers.
+    """
     accepted: GtidSet = field(default_factory=GtidSet)
     before_start: GtidSet = field(default_factory=GtidSet)
-    """What MariaDB had before the newest file, also of servers that wrote before the relay
-    began."""
+    """The GTIDs that a MariaDB source had before its newest file, including those of servers that
+    wrote before the relay began.
+    """
     purged: GtidSet = field(default_factory=GtidSet)
-    """What the relay has no files of, or will have none once it is past an accepted gap."""
+    """The GTIDs for which the relay has no files, or will have none once it is past an accepted
+    gap.
+    """
     live_domains: frozenset[int] = frozenset()
     """The MariaDB domains that the last source has not deleted."""
     is_empty: bool = True
@@ -91,30 +108,40 @@ class Known:
     own_uuid: str = ""
 
     def differs_of(self, server_uuid: str) -> HistoryDiffers | None:
-        """What is on record against a server."""
+        """Return the recorded difference between a server's history and the relay's, if there is
+        one.
+        """
         return self.differing.get(server_uuid.lower())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proof:
-    """The result of comparing transactions. With nothing set, there was nothing to compare."""
+    """The result of comparing a server's transactions with the relay's. If no field is set, there
+    was nothing to compare.
+    """
 
     compared: tuple[bytes, str, int] | None = None
-    """A transaction that is the same on both."""
+    """The GTID of a transaction that was found equal at the server and the relay."""
     replaced: GtidSet = field(default_factory=GtidSet)
-    """GTIDs under which the server has other transactions."""
+    """The GTIDs under which the server has different transactions than the relay."""
     is_emptied: bool = False
-    """Those are empty."""
+    """Whether the server's transactions under the `replaced` GTIDs are empty."""
     errant: GtidSet = field(default_factory=GtidSet)
     """Transactions that the relay lacks, and that the server has before the relay's last one."""
     abandoned: str = ""
-    """A transaction that it has as it was before a source lost it, and wrote another."""
+    """The GTID of a transaction that this server still has, although a source lost it and wrote
+    another under that GTID.
+    """
     refusal: str = ""
-    """Why the server did not show a transaction that it has."""
+    """Why the server did not send a transaction that it has."""
     has_applied: bool = False
-    """It has what its recovery is said to have left out: it was restored again since."""
+    """Whether the server has the transactions that a recovery is recorded to have left out, which
+    means that it was restored again since.
+    """
     is_back: bool = False
-    """The server has everything back that is on record against it."""
+    """Whether the server has regained, unchanged, all transactions that it is recorded to have
+    lost.
+    """
 
     @property
     def has_fault(self) -> bool:
@@ -123,48 +150,56 @@ class Proof:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerReport:
-    """What was found at an address, on one connection."""
+    """What the server at an address reported on one connection, or why querying it failed."""
 
     address: str
     info: SourceInfo | None = None
     failure: KingbusError | None = None
     """Why `info` is missing, or why the configuration cannot work there."""
     is_attached: bool = False
-    """The server replicates from this relay."""
+    """Whether the server replicates from this relay."""
     proof: Proof | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Former:
-    """The source that a change would leave."""
+    """The state of the current source, which a change to another server would replace."""
 
     address: str
     info: SourceInfo | None = None
-    """None if it was not asked, or did not answer."""
+    """The old source's description of itself. None if it was not queried or did not answer."""
     is_attached: bool = False
     doubt: str = ""
-    """Why it may have more than `info` show, although it is not lost."""
+    """Why the old source may have more transactions than `info` shows, although it is not lost."""
     is_written_to: bool = False
-    """It has committed since the change was asked for."""
+    """Whether the old source has committed anything since the change was requested."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """Why a server is asked, and what else is known by then."""
+    """Why a server is being examined, and what is known about the other servers at that time."""
 
     health: Health = "working"
     is_failover: bool = False
-    """An operator names this server."""
+    """Whether an operator has named this server as the target of a failover."""
     is_operator: bool = False
-    """An operator asks, which may settle a difference that is on record."""
+    """Whether an operator made the request. Only then can a recorded difference of histories be
+    cleared.
+    """
     resumes: bool = False
-    """The dump will resume in the last file, and compare the last transaction itself."""
+    """Whether the dump will resume in the last file, and compare the last transaction itself."""
     is_better_member: bool = False
-    """The server should have the role in the source's group that is followed."""
+    """Whether the server is expected to have the role that the relay follows in the source's
+    replication group.
+    """
     is_stalled: bool = False
-    """The relay has received nothing since this server last had more."""
+    """Whether the relay has received nothing since this server was last seen to have more
+    transactions.
+    """
     has_committed: GtidSet = field(default_factory=GtidSet)
-    """Its own transactions since it has been watched, except those of the last seconds."""
+    """The transactions that the server has written since the monitor began to watch it, except
+    those of the last seconds.
+    """
     former: Former | None = None
     others: tuple[SourceInfo, ...] = ()
     """The remaining candidates of a failover."""
@@ -173,31 +208,37 @@ class Context:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """`text` gives the reason, and `advice` the remedy, with its commands in backticks."""
+    """Whether the relay pulls from a server. `text` gives the reason, and `advice` the remedy, with
+    commands in backticks.
+    """
 
     action: Action
     code: Code
     text: str = ""
     advice: str = ""
     cause: str = ""
-    """For `cut-off`, the text without the server's address."""
+    """For the code `cut-off`, the reason without the server's address."""
     differs: HistoryDiffers | None = None
     """The difference to record in the log."""
     problem: str = ""
-    """For a refusal or a divergence, its code in `health.table`."""
+    """For a refused login or diverged histories, the problem code in `health.table`."""
 
     @property
     def hint(self) -> str:
-        """`advice` for an error message."""
+        """The text of `advice` without backticks, for use in an error message."""
         return unmarked(self.advice)
 
     def text_about(self, address: str) -> str:
-        """The text, led by the server's address unless it has that already."""
+        """Return the decision's text, prefixed with `address` unless the text already contains
+        it.
+        """
         return self.text if address in self.text else f"{address}: {self.text}"
 
     @property
     def is_divergence(self) -> bool:
-        """Whether the server and the relay have different transactions, so an operator decides."""
+        """Whether the server and the relay have different transactions, so that an operator must
+        decide.
+        """
         return self.code in DIVERGENCES
 
     @property
@@ -215,7 +256,9 @@ class Ruling(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A possible decision. `meaning` completes "The server ..." in the manual."""
+    """One possible decision about a server. `meaning` completes the sentence "The server ..." in
+    the manual.
+    """
 
     code: Code
     action: Action
@@ -223,7 +266,9 @@ class Row(NamedTuple):
 
 
 class Rule(NamedTuple):
-    """A row, and the function that returns a ruling if the row applies."""
+    """One possible decision about a server, with the function `check` that returns a `Ruling` if
+    the decision applies.
+    """
 
     code: Code
     action: Action
@@ -239,7 +284,9 @@ _REFUSED: Final = Row(
 
 
 def decide(known: Known, report: ServerReport, context: Context) -> Decision:
-    """What to do about the server of a report. The code of a change is the reason of the choice."""
+    """Decide whether the relay pulls from the reported server. For a change of source, the
+    decision's code is the reason that gets stored.
+    """
     failure = report.failure
     if failure is not None:
         code, action, _ = _UNREACHABLE if isinstance(failure, SourceUnreachableError) else _REFUSED
@@ -258,7 +305,7 @@ def decide(known: Known, report: ServerReport, context: Context) -> Decision:
 
 
 def wrong_settings(known: Known, info: SourceInfo) -> Iterator[tuple[str, str]]:
-    """Each setting of a server that keeps the relay from pulling, and why."""
+    """Yield the name of each server setting that keeps the relay from pulling, with the reason."""
     flavor, own_uuid = given_flavor(known.config), known.own_uuid
     if known.flavor and known.config.flavor in {"", known.flavor}:
         if known.flavor != info.flavor:
@@ -285,19 +332,21 @@ def wrong_settings(known: Known, info: SourceInfo) -> Iterator[tuple[str, str]]:
 
 
 def takes_writes(info: SourceInfo, *, is_attached: bool) -> bool:
-    """Whether a server looks like a primary: it is writable, and does not replicate."""
+    """Return whether a server looks like a primary: it is writable and does not replicate."""
     return not (info.read_only or is_attached or info.replication == "running")
 
 
 def awaits_promotion(choice: SourceChoice) -> bool:
-    """Whether an operator has failed over to a server that has not taken writes yet."""
+    """Return whether an operator has failed over to a server that has not become writable yet."""
     return choice.is_replica and choice.reason == FAILOVER
 
 
 def is_on_purpose(known: Known) -> bool:
-    """Whether the operator wants a replica as the source, so that another one will do as well.
+    """Return whether the operator intends the source to be a replica, so that another replica would
+    serve as well.
 
-    That is assumed as long as no server has answered. Semi-sync needs the primary.
+    This is assumed as long as no server has answered. It is never so with semi-sync, which needs
+    the primary.
     """
     choice = known.choice
     if known.config.semi_sync or choice.reason == FAILOVER:
@@ -306,7 +355,7 @@ def is_on_purpose(known: Known) -> bool:
 
 
 def missing_at(known: Known, info: SourceInfo) -> GtidSet:
-    """What a server must have to be the source, and lacks."""
+    """Return the transactions that a server lacks but must have to become the source."""
     sets = sets_of(info)
     found = sets.lacking(known.needed, known.source, known.position)
     if is_present(info, known.source):
@@ -315,8 +364,10 @@ def missing_at(known: Known, info: SourceInfo) -> GtidSet:
 
 
 def suspects_of(known: Known, info: SourceInfo) -> GtidSet:
-    """Transactions of a new source that may be errant: the relay lacks them, and they do not come
-    from the servers whose transactions it has been receiving.
+    """Return the transactions of a new source that may be errant.
+
+    These are transactions that the relay lacks, and that were not written by the servers whose
+    transactions the relay has been receiving.
     """
     if known.is_empty or is_present(info, known.source) or info.is_galera:
         return GtidSet()
@@ -333,7 +384,7 @@ def suspects_of(known: Known, info: SourceInfo) -> GtidSet:
 
 
 class _Case:
-    """The conditions that the rules are written in terms of."""
+    """One server under examination, with the derived conditions that the decision rules test."""
 
     def __init__(
         self, known: Known, report: ServerReport, info: SourceInfo, context: Context
@@ -350,14 +401,16 @@ class _Case:
             self.is_chosen and self.choice.is_new and self.choice.reason in {NAMED, FAILOVER}
         )
         self.needs_claim = not (self.is_chosen or context.is_failover)
-        """It would become the source although no operator has named it."""
+        """Whether the server would become the source although no operator has named it, and so
+        needs a reason; see `claim`.
+        """
         self.retired = next(
             (old for old in self.choice.retired if old.server_uuid == self.uuid), None
         )
 
     @cached_property
     def needed(self) -> GtidSet:
-        """What the server must have."""
+        """The GTIDs that the server must have to be the source."""
         if self.by_position:
             return GtidSet()
         return start_set(self.known.config, self.info) if self.known.is_empty else self.known.needed
@@ -368,7 +421,9 @@ class _Case:
 
     @cached_property
     def is_past(self) -> bool:
-        """Whether it is at the relay's position, and lacks only earlier transactions."""
+        """Whether the server has reached the relay's position, and lacks only earlier
+        transactions.
+        """
         return self.sets.is_past(self.lacks, self.needed, self.known.source, self.known.position)
 
     @cached_property
@@ -379,7 +434,7 @@ class _Case:
 
     @cached_property
     def written(self) -> GtidSet:
-        """Its own transactions that the relay lacks."""
+        """The transactions that the server has written itself and that the relay lacks."""
         if not self.has_sets:
             return GtidSet()
         had = self.known.executed.union(self.known.before_start)
@@ -395,13 +450,17 @@ class _Case:
 
     @cached_property
     def is_member(self) -> bool:
-        """Whether a replication group or Galera cluster brings it what the others write."""
+        """Whether the server belongs to a replication group or Galera cluster, which delivers the
+        other members' writes to it.
+        """
         return self.info.is_galera or (self.info.group is not None and bool(self.info.group.role))
 
     @cached_property
     def is_twin(self) -> bool:
-        """Whether it shares its GTIDs with the source: a member of the same group or Galera
-        cluster, or the same server at another address.
+        """Whether the server shares its GTIDs with the source.
+
+        This holds for a member of the same replication group or Galera cluster, and for the same
+        server at another address.
         """
         if self.uuid == self.choice.server_uuid:
             return True
@@ -413,7 +472,7 @@ class _Case:
 
     @cached_property
     def is_peer(self) -> bool:
-        """Whether it is as good a source as the chosen one."""
+        """Whether the server is as good a source as the chosen server."""
         if self.is_twin:
             return True
         is_fed = self.info.replication != "stopped" and not self.report.is_attached
@@ -421,10 +480,13 @@ class _Case:
 
     @cached_property
     def claim(self) -> str:
-        """Why it may replace the source although no operator has named it; "" if it may not."""
+        """The reason for which the server may replace the source although no operator has named it,
+        or "" if it may not.
+        """
         health, is_working = self.context.health, self.context.health == "working"
         if self.is_at_address:
-            # Applications go there too. A stand-in behind a proxy gives way to the primary.
+            # The source's address leads to this server now, so applications reach it too. A replica
+            # that stood in behind a proxy gives way to the primary.
             is_due = not is_working or (self.choice.is_replica and self.is_promoted)
             if self.report.is_attached or not (
                 is_due or (self.context.is_stalled and self.is_peer)
@@ -432,7 +494,8 @@ class _Case:
                 return ""
             return PEER if self.is_peer else MOVED
         if self.uuid == self.choice.server_uuid and not self.context.is_stalled:
-            # Another name for the source helps only if the present one does not lead there.
+            # Another address of the same source helps only if the current address no longer leads
+            # there.
             is_needed = not (is_working or self.context.resumes or open_promotion(self.choice))
             return PEER if is_needed or self.context.is_better_member else ""
         if self.is_peer:
@@ -441,14 +504,16 @@ class _Case:
         if is_working or not self.is_promoted or not self._may_return():
             return ""
         if health == "demoted" and self.lacks:
-            return PROMOTED  # its writes may arrive through the source, which has more than it
+            return PROMOTED  # its writes may arrive through the source, which is ahead
         # A writable standby whose replication is stopped looks the same until somebody writes.
         is_lost = health == "lost" and not awaits_promotion(self.choice)
         return PROMOTED if self.written or self.feeds_source or is_lost else ""
 
     @cached_property
     def feeds_source(self) -> bool:
-        """Whether its commits reach the relay through a source that has become its replica."""
+        """Whether the server's commits reach the relay through a source that has become the
+        server's replica.
+        """
         former = self.context.former
         if former is None or former.info is None or not former.info.read_only:
             return False
@@ -456,7 +521,9 @@ class _Case:
         return self.context.health == "demoted" and has_arrived
 
     def _may_return(self) -> bool:
-        """Whether it was never retired, or has demonstrably been promoted again."""
+        """Return whether the server was never replaced as the source, or has demonstrably been
+        promoted again since.
+        """
         if self.retired is None:
             return True
         if self.choice.reason != FAILOVER and self.context.health == "demoted":
@@ -464,12 +531,14 @@ class _Case:
         shared = self.known.executed.intersect(self.info.gtid_executed)
         has_followed = written_by_others(self.uuid, shared) > self.retired.of_others
         if has_followed and self.context.health == "demoted":
-            return True  # whatever it lacks has to be named
+            return True  # a later rule reports any transactions that it lacks
         return has_followed and not self.lacks
 
     @cached_property
     def stranded(self) -> GtidSet:
-        """Its own transactions that are not on their way to the relay."""
+        """The transactions that the server has written itself and that are not on their way to the
+        relay.
+        """
         former = self.context.former
         if self.is_twin or not self.needs_claim or self.claim:
             return GtidSet()
@@ -480,11 +549,13 @@ class _Case:
             former.info.replication != "running" and self.context.is_stalled
         )
         if may_get_them and not (former.is_attached or is_unfed):
-            return GtidSet()  # the source replicates from it
+            return GtidSet()  # the source replicates from this server
         return self.written.subtract(former.info.gtid_executed)
 
     def left_at(self, other: SourceInfo) -> GtidSet:
-        """What another server has, and neither the relay nor this one."""
+        """Return the transactions that the server `other` has, and that both the relay and the
+        examined server lack.
+        """
         had = self.known.executed.union(self.known.before_start).union(self.info.gtid_executed)
         return sets_of(other).never_received(had).union(other.gtid_owned.subtract(had))
 
@@ -493,7 +564,7 @@ class _Case:
         return f"kingbus source failover --to {shell_word(self.address)}"
 
 
-# Can it be pulled from at all? ------------------------------------------------------------------
+# Rules on whether the server can be pulled from at all ------------------------------------------
 
 
 def _unfit(case: _Case) -> Ruling | None:
@@ -526,7 +597,7 @@ def _other_server(case: _Case) -> Ruling | None:
     )
 
 
-# May it be the source? --------------------------------------------------------------------------
+# Rules on whether the server may be the source --------------------------------------------------
 
 
 def _loop(case: _Case) -> Ruling | None:
@@ -546,7 +617,7 @@ def _attached(case: _Case) -> Ruling:
 def _second_writer(case: _Case) -> Ruling | None:
     if case.info.read_only or not case.stranded:
         return None
-    # One of two primaries that replicate from each other shows itself only by going on writing.
+    # If two primaries replicate from each other, only continued writes reveal the second writer.
     goes_on = bool(case.stranded.intersect(case.context.has_committed))
     if not (case.retired is not None or case.is_promoted or goes_on):
         return None
@@ -625,7 +696,7 @@ def _standby(case: _Case) -> Ruling | None:
     return Ruling(f"{case.address} is a standby; it can be used once it is promoted")
 
 
-# Is its history the relay's? --------------------------------------------------------------------
+# Rules on whether the server's history matches the relay's --------------------------------------
 
 
 def _differs(differs: HistoryDiffers) -> Ruling:
@@ -701,7 +772,9 @@ def _lagging(case: _Case) -> Ruling | None:
 
 
 def _obstacle(case: _Case) -> str:
-    """Why replicating what it lacks from the relay would not help; "" if it would."""
+    """Return why the server cannot get its missing transactions by replicating from the relay, or
+    "" if it can.
+    """
     if gone := case.lacks.intersect(case.known.purged):
         return (
             f"The relay's log does not have {gone}. Unless the server gets these from another or "
@@ -719,14 +792,20 @@ def _obstacle(case: _Case) -> str:
 
 
 def _unhindered(case: _Case) -> str:
-    """The applier of a promoted server would wait for the relay, and the relay for it."""
+    """Return the advice to switch semi-sync off while a promoted server catches up, or "" if that
+    is not needed.
+
+    Otherwise the server's applier would wait for the relay, while the relay waits for the server.
+    """
     is_hindered = case.known.config.semi_sync and not case.info.read_only
     off = f"kingbus source semi-sync off {shell_word(case.address)} --as USER"
     return f" Switch semi-sync off there until it has them: `{off}`." if is_hindered else ""
 
 
 def can_give_up(info: SourceInfo, gtids: GtidSet) -> bool:
-    """Whether a server that lacks these transactions will not write others under their GTIDs."""
+    """Return whether the relay can give up `gtids`, because the server that lacks them will not
+    write other transactions under these GTIDs.
+    """
     return not (own_of(info, gtids) or info.is_galera)
 
 
@@ -771,7 +850,7 @@ def _abandoned(case: _Case) -> Ruling | None:
 def _errant(case: _Case) -> Ruling | None:
     errant = case.proof.errant
     if case.context.is_failover and not case.is_promoted and not case.is_twin:
-        # Nobody should have written there yet.
+        # The candidate is not promoted yet, so any transaction that it wrote itself is errant.
         errant = errant.union(written_by(case.uuid, suspects_of(case.known, case.info)))
     if not errant:
         return None
@@ -796,7 +875,7 @@ def _unproven(case: _Case) -> Ruling | None:
     )
 
 
-# Would a change lose anything? ------------------------------------------------------------------
+# Rules on whether a change of source would lose transactions ------------------------------------
 
 
 def _undrained(case: _Case) -> Ruling | None:
@@ -831,7 +910,7 @@ def _elsewhere(case: _Case) -> Ruling | None:
     if not case.has_sets or case.is_twin or case.known.source is None:
         return None
     if case.context.former is not None and case.context.former.info is not None:
-        return None  # it has all that the others have of it
+        return None  # the old source answers, and has all its own transactions
     for other in case.context.others:
         if left := written_by(case.known.source.source_uuid, case.left_at(other)):
             return Ruling(
@@ -942,7 +1021,7 @@ RULES: Final = (
     Rule(Code.FAILOVER, "change", _named, "is named by an operator"),
     Rule(Code.SOURCE, "continue", _present, "is the source"),
 )
-"""The rules for a server that has answered, in their order."""
+"""The decision rules for a server that has answered, in the order in which they are tried."""
 
 ROWS: Final = (
     _UNREACHABLE,

@@ -1,4 +1,6 @@
-"""Opens the connections for one dump: by a new login, or from the spare ones if that fails."""
+"""Opens the connections for one binlog dump, by a new login or, if that fails or hangs, from the
+spare connections.
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -15,21 +17,25 @@ from kingbus.servers.server_info import SourceInfo
 _log = log.get_logger("receiver")
 
 HEAD_START_SECONDS: Final = 0.2
-"""How long the login runs alone, before a spare connection is tried beside it."""
+"""How long a new login is tried alone, before a spare connection is tried in parallel."""
 PING_SECONDS_MAX: Final = 1.0
 """How long to wait for a spare connection's pending ping after the login has failed."""
 FULL_SECONDS: Final = 3.0
 """How long the login is repeated at a source that has no free connection."""
 FULL_PAUSE_SECONDS: Final = 0.02
-"""The pause between those logins. Every client that is being turned away holds the reserved
-connection for a moment, so the relay may need many attempts to get it."""
+"""The pause between logins at a source that has no free connection. Every rejected client occupies
+the reserved connection for a moment, so the relay may need many attempts to get it.
+"""
 
 Opened: TypeAlias = tuple[SourceConnection, SourceInfo]
 TakeSpare: TypeAlias = Callable[[], Awaitable[SourceConnection | None]]
 
 
 class Fallback:
-    """`ask` queries a connection's server, and closes the connection if that fails."""
+    """Opens a connection to the source by racing a new login against a spare connection.
+
+    The callback `ask` queries a connection's server, and closes the connection if that fails.
+    """
 
     def __init__(
         self,
@@ -42,7 +48,9 @@ class Fallback:
         self._take_spare = take_spare
         self._ask = ask
         self.is_short = False
-        """Whether connections are short: a spare one was taken, or the source was full."""
+        """Whether connections to the source are scarce: a spare connection was used, or the source
+        was full.
+        """
 
     async def _log_in_when_free(self, head_start: trio.CancelScope) -> SourceConnection:
         """Log in, and repeat that for a while if the source has no free connection."""
@@ -58,7 +66,9 @@ class Fallback:
             await trio.sleep(FULL_PAUSE_SECONDS)
 
     async def open(self) -> Opened:
-        """Return the connection that answers first. Raises the login's error if neither does."""
+        """Return the connection that answers first, new or spare. Raises the login's error if
+        neither answers.
+        """
         opened: list[Opened] = []
         failures: list[KingbusError] = []
         head_start, taking = trio.move_on_after(HEAD_START_SECONDS), trio.CancelScope()

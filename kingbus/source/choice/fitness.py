@@ -1,7 +1,9 @@
-"""Judges whether a server could be promoted now, and ranks those that could. Pure.
+"""Judges whether a server could be promoted now, and ranks the servers that could. This module does
+no I/O.
 
-The lists, the status, a promotion and the guard all ask here. `decision` compares a server's
-history with the relay's; this adds the record, and what only an operator's login can see.
+The listings, the status, promotions and guards all use this module. `decision` compares a server's
+history with the relay's. This module adds the server's recorded entry, and the state that only an
+operator's login can see.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -32,13 +34,17 @@ CLOSE_SECONDS: Final = 2
 """A replica that lags no more than this has caught up."""
 
 Verdict: TypeAlias = Literal["source", "ready", "behind", "unchecked", "unfit", "unreachable"]
-"""`source`: the relay pulls from it; `ready`: could be used now; `behind`: once it has the rest;
-`unchecked`: too little is known; `unfit`: not in its present state; `unreachable`: no answer."""
+"""A server's fitness for promotion.
+
+`source`: the relay pulls from the server. `ready`: the server could be promoted now. `behind`: it
+could be promoted once it has caught up. `unchecked`: too little is known. `unfit`: it cannot be
+promoted in its present state. `unreachable`: it does not answer.
+"""
 VERDICTS: Final[Sequence[Verdict]] = get_args(Verdict)
 
 
 class Flaw(StrEnum):
-    """Why a server cannot be promoted although its history is right."""
+    """A reason why a server cannot be promoted although its history matches the relay's."""
 
     UNSEEN = "unseen"
     STRANGER = "stranger"
@@ -71,7 +77,9 @@ class Obstacle(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Judgement:
-    """A verdict on a server. `code` is a `Flaw`, or the code of the decision."""
+    """Whether a server could be promoted, and why. `code` is a `Flaw`, or the code of the relay's
+    decision about the server.
+    """
 
     verdict: Verdict
     address: str = ""
@@ -81,13 +89,13 @@ class Judgement:
     version: str = ""
     server_uuid: str = ""
     is_replica: bool = False
-    """Whether it replicates from this relay."""
+    """Whether the server replicates from this relay."""
     missing: int = 0
     missing_set: GtidSet = field(default_factory=GtidSet)
     extra_set: GtidSet = field(default_factory=GtidSet)
-    """The transactions that only the relay has, and those that only the server has.
+    """The transactions that only the server has. `missing_set` has those that only the relay has.
 
-    Both sets are empty outside the leader.
+    Both sets are filled only on the leader.
     """
     seconds_behind: int | None = None
     priority: int = PRIORITY_DEFAULT
@@ -120,11 +128,12 @@ def judge(
     ours: frozenset[str],
     waived: Collection[Flaw] = (),
 ) -> Judgement:
-    """Judge a server by its entry, its facts, and the relay's comparison of their histories.
+    """Judge a server's fitness for promotion from its recorded entry, its observed state, and the
+    relay's comparison of histories.
 
-    Facts that are unknown or stale are None. `ours` are the addresses and identities of the relay
-    and its sources; other channels bring other data. A running promotion has `waived` the flaws
-    that it repairs.
+    `facts` is None if the state is unknown or stale. `ours` are the addresses and identities of the
+    relay and its sources; channels to other servers carry unrelated data. A running promotion
+    passes the flaws that it repairs as `waived`.
     """
     address = next(each.address for each in (entry, facts, decision) if each is not None)
     found = replace(decision or Judgement(verdict="unchecked"), address=address)
@@ -139,7 +148,8 @@ def judge(
         obstacles += [*_of_server(facts), *_of_data(facts, links), *_of_channels(facts, links)]
     if entry is not None and entry.role == SOURCE:
         return replace(found, verdict="source")
-    # A mark comes last, since its cause, such as a filter, has to be removed first.
+    # Report a "suspect" mark last, since its cause, such as a replication filter, has to be removed
+    # first.
     obstacles.sort(key=lambda each: each.flaw in _MARKS)
     is_refused = decision is not None and decision.verdict in {"unfit", "unreachable"}
     for flaw, reason, hint in obstacles:
@@ -150,11 +160,11 @@ def judge(
     if facts is None or decision is None or decision.server_uuid.lower() not in {"", facts.uuid}:
         reason = f"{address} has not been checked yet"
         return replace(found, verdict="unchecked", code=Flaw.UNSEEN.value, reason=reason, hint="")
-    # The comparison may be minutes old, so the facts tell the lag.
+    # The relay's comparison may be minutes old, so take the lag from the server's observed state.
     is_fed = any(link.receives == "Yes" for link in links)
     lag = min((link.seconds_behind for link in links if link.applies), default=None)
     if not is_fed:
-        lag = lag or None  # it cannot know what it has not received
+        lag = lag or None  # a disconnected replica's lag of 0 means nothing
     is_close = is_fed and lag is not None and lag <= CLOSE_SECONDS
     if found.verdict == "behind":
         found = replace(found, reason="", hint="")
@@ -166,12 +176,13 @@ def judge(
 
 
 def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
-    """Sort the source first, then the best successor. Equal ones keep their order.
+    """Sort servers for a failover: the source first, then the best successor. Equal servers keep
+    their order.
 
     Among ready candidates the highest priority wins. A priority never puts a lagging candidate
-    before a ready one, nor before one that lags less, since writes wait until it has caught up.
-    Replication to an older release is not supported, so among equal priorities a newer server comes
-    later. Such a server gets a warning in any case.
+    before a ready candidate, nor before a candidate that lags less, since writes wait until it has
+    caught up. Replication to an older release is not supported, so among equal priorities a newer
+    server comes later. Such a server gets a warning in any case.
     """
     found = list(judgements)
     versions = {each.address: each.version for each in found}
@@ -197,7 +208,9 @@ def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
 
 
 def newer_than(versions: Mapping[str, str], address: str, version: str) -> str:
-    """Warn if a server is of a later release than others, whose versions are given by address."""
+    """Return a warning if the server runs a later release than some of the servers in `versions`,
+    or else "".
+    """
     if not (older := _older(version, versions)):
         return ""
     others = ", ".join(f"{each} ({versions[each]})" for each in older)
@@ -210,22 +223,24 @@ def _older(version: str, versions: Mapping[str, str]) -> list[str]:
 
 
 def leads_to(link: ReplicaStatus, names: frozenset[str]) -> bool:
-    """Whether the channel's source has one of these addresses or identities."""
+    """Return whether a replication channel's source has one of the addresses or identities in
+    `names`.
+    """
     return not names.isdisjoint((link.address, link.source_uuid, identity_of("", link.source_id)))
 
 
 def named(filters: Mapping[str, str]) -> str:
-    """The filters of a binary log, as its configuration has them."""
+    """Format binary log filters as they appear in a configuration file."""
     return plain(", ".join(f"{name}={value}" for name, value in filters.items()), 300)
 
 
-# The obstacles, the lasting ones first -----------------------------------------------------------
+# The obstacles to a promotion, the lasting ones first -------------------------------------------
 
 
 def on_record(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
-    """The obstacles to a promotion that the record shows.
+    """Yield the obstacles to a promotion that show in the server's recorded entry.
 
-    `identity` is that of the server at the entry's address, or "" if unknown.
+    `identity` is that of the server now at the entry's address, or "" if unknown.
     """
     address = entry.address
     adopt = f"if it has all data: {add_command(address)}; otherwise: {seed_command(address)}"
@@ -273,7 +288,7 @@ def _of_server(facts: Facts) -> Iterator[Obstacle]:
         yield Obstacle(Flaw.UNSUPPORTED, reason, by_hand)
     if not facts.dialect.has_channels:
         yield Obstacle(Flaw.UNSUPPORTED, f"{address} is older than MySQL 5.7", by_hand)
-    # The longer list comes first, so that one GRANT is enough.
+    # Check the longer list of privileges first, so that the GRANT in the hint covers everything.
     with_plugin = [(Flaw.PLUGIN, PROMOTE + INSTALL_PLUGIN)] if facts.semi_sync is None else []
     for flaw, needs in (*with_plugin, (Flaw.PRIVILEGES, PROMOTE)):
         try:
@@ -285,9 +300,10 @@ def _of_server(facts: Facts) -> Iterator[Obstacle]:
 
 
 def unlogged(facts: Facts) -> Obstacle:
-    """The obstacle for a server that does not log what it replicates.
+    """Build the obstacle for a server that does not write replicated transactions to its binary
+    log.
 
-    The relay gets only what a server logs, and knows of MariaDB only what it has logged.
+    The relay receives only what a server logs, and on MariaDB it also knows only the logged GTIDs.
     """
     return Obstacle(
         Flaw.UNLOGGED,

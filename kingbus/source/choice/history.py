@@ -1,4 +1,6 @@
-"""The record of a server whose history differs from the relay's, and its remedies. Pure."""
+"""Builds the record of a server whose history differs from the relay's, and the advice for the
+operator. This module does no I/O.
+"""
 
 from enum import StrEnum
 from typing import Final
@@ -15,7 +17,7 @@ from kingbus.state.divergence import REASON_CHARS_MAX
 from kingbus.texts import unmarked
 
 HISTORY_DIFFERS: Final = "history-differs"
-"""The code in `health.table`."""
+"""The problem code in `health.table` for a server whose history differs from the relay's."""
 
 
 class Difference(StrEnum):
@@ -35,7 +37,9 @@ _REASONS: Final = {
     Difference.EMPTIED: "has empty transactions in place of some that the relay has: {}",
     Difference.WITHOUT_GTIDS: "has written transactions without GTIDs, which replicas cannot get",
 }
-"""A leader of log version 11 or before tells the kinds apart by these words."""
+"""The message for each kind of difference. The wording must stay, because a leader of log version
+11 or before tells the kinds apart by it.
+"""
 
 
 class HistoryDiffersError(SourceMissesError):
@@ -47,12 +51,16 @@ class HistoryDiffersError(SourceMissesError):
 
 
 def kind_of(differs: HistoryDiffers) -> str:
-    """The record's `Difference`, or a later version's kind. Released versions stored none."""
+    """Return the record's kind: a `Difference`, or a kind from a later version. For older records
+    without a kind, derive it from the reason.
+    """
     return differs.kind or kind_of_difference(differs.reason)
 
 
 def remedies(differs: HistoryDiffers) -> str:
-    """What an operator can choose from, with the commands in backticks."""
+    """Return the operator's options for a server whose history differs, with the commands in
+    backticks.
+    """
     if kind_of(differs) == Difference.WITHOUT_GTIDS:
         return (
             "Its gtid_mode was not ON. Nothing is pulled from it until you decide. To go on, set "
@@ -81,7 +89,7 @@ def remedies(differs: HistoryDiffers) -> str:
 
 
 def problem_of(differs: HistoryDiffers) -> Problem:
-    """The difference as `status` shows it."""
+    """Convert a recorded difference of histories to the problem that `kingbus status` shows."""
     return Problem(
         code=HISTORY_DIFFERS,
         subject=differs.source_address,
@@ -91,18 +99,24 @@ def problem_of(differs: HistoryDiffers) -> Problem:
 
 
 def is_stray(differs: HistoryDiffers) -> bool:
-    """Whether the server merely lacks these transactions, and has no others under their GTIDs."""
+    """Return whether the server merely lacks the recorded transactions, and has no other
+    transactions under their GTIDs.
+    """
     lacks = kind_of(differs) in {Difference.PASSED, Difference.EMPTIED}
     return lacks and not written_by(differs.source_uuid, lost_in(differs))
 
 
 def lost_in(differs: HistoryDiffers) -> GtidSet:
-    """The GTIDs of the lost transactions; empty if they had none."""
+    """Return the GTIDs of the transactions that the record says were lost. The set is empty if they
+    had no GTIDs.
+    """
     return GtidSet.decode(differs.lost) if differs.lost else GtidSet()
 
 
 def differing(info: SourceInfo, kind: Difference, lost: GtidSet) -> HistoryDiffers:
-    """The record of the difference for the log."""
+    """Build the log record which says that a server's history differs from the relay's in the
+    transactions `lost`.
+    """
     return HistoryDiffers(
         source_uuid=info.server_uuid.lower(),
         source_address=info.address,
@@ -115,12 +129,16 @@ def differing(info: SourceInfo, kind: Difference, lost: GtidSet) -> HistoryDiffe
 def record_of_loss(
     info: SourceInfo, lost: GtidSet, known: ReceiverSession | None
 ) -> HistoryDiffers:
-    """The record of lost transactions."""
+    """Build the log record which says that a server lacks the transactions `lost` and can never get
+    them.
+    """
     return differing(info, Difference.LOST if is_present(info, known) else Difference.PASSED, lost)
 
 
 def ends_of(lost: GtidSet) -> list[Gtid]:
-    """The lost transactions to compare: first and last of each gap, and the one before it."""
+    """Select the transactions to compare for a lost set: the first and last of each range, and the
+    transaction before each range.
+    """
     found = []
     for uuid, tag, first, last in lost.runs():
         found += [(uuid, tag, number) for number in sorted({first - 1, first, last}) if number]

@@ -1,8 +1,9 @@
-"""Asks the server at an address what `decision` needs to know, until there is a decision.
+"""Queries the server at an address for what `decision` needs to know, until there is a decision.
 
-Nothing is changed, so operators may ask too. An address is not a server: behind a balancer each
-connection may reach another. So a `SourceInfo` holds only for the connection that it came on, and a
-comparison counts only for the server with which it was made.
+Nothing is changed, so operators' commands may use this module too. An address does not identify a
+server: behind a load balancer, each connection may reach another. So a `SourceInfo` is valid only
+for the connection on which it was read, and a comparison only for the server with which it was
+made.
 """
 
 import math
@@ -56,18 +57,24 @@ from kingbus.state.identity import identity_of
 
 LAG_TRIES: Final = 3
 LAG_PAUSE_SECONDS: Final = 0.3
-"""A source sends a transaction a moment before its gtid_executed shows it: ask again."""
+"""The pause before a server that seems to lag is queried again. A source sends a transaction a
+moment before its gtid_executed shows it.
+"""
 EXTRA_PORT_SECONDS: Final = 1.0
-"""A firewall may drop connections to that port, so the ordinary one is tried after this time."""
+"""The timeout for a login at the source's `extra_port`, which a firewall may block. The ordinary
+port is tried afterwards.
+"""
 REACH_TRIES: Final = 24
-"""Connections that may be needed to reach the same server again through a balancer."""
+"""The most connections that are opened to reach the same server again through a load balancer."""
 MEMBERS_SECONDS_MAX: Final = 1.0
-"""How long members get to list their replicas; without their answers the older list holds."""
+"""How long to wait for the members to list their replicas. If they do not answer, the older list is
+used.
+"""
 _MAY_CATCH_UP: Final = frozenset({Code.LAGGING, Code.STRAY, Code.LOST})
 
 
 class Identity(Protocol):
-    """The server id and uuid that the whole cluster uses, given a configuration."""
+    """Provides the server id and UUID with which the whole cluster presents itself to a source."""
 
     def reported(self, source: str) -> tuple[str, int]: ...
     def server_id_of(self, config: SourceConfig | None) -> int: ...
@@ -93,8 +100,8 @@ class Connect(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Login:
-    """Where and how to ask. `config` need not be stored; without a password the stored one is
-    used.
+    """The address and credentials with which to log in at a server. `config` need not be stored.
+    Without `password`, the stored password is used.
     """
 
     config: SourceConfig
@@ -103,16 +110,22 @@ class Login:
     accepted: GtidSet | None = None
     """Errant transactions that an operator accepts with this request."""
     is_trusted: bool = False
-    """The server may have the password even if `config` does not lead to it."""
+    """Whether the server may be sent the password even if `config` does not list its address."""
     fallback: Fallback | None = None
-    """Opens the connections, if spare ones may stand in for new ones."""
+    """If set, this object opens the connections, and may use a spare connection instead of a new
+    login.
+    """
     is_for_dump: bool = False
-    """Whether the connection may keep the one that the source reserves for administrators."""
+    """Whether the connection is for the dump, and so may occupy the connection that the source
+    reserves for administrators.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Examined:
-    """A decision and its inputs."""
+    """A decision about a server, together with the stored state and the server's report on which it
+    was based.
+    """
 
     known: Known
     report: ServerReport
@@ -120,7 +133,9 @@ class Examined:
 
 
 def passing_server_id() -> int:
-    """An unused id. A source drops the dump and the registration of a replica with the same."""
+    """Return a random server id for a short-lived connection. A source would drop the dump and
+    registration of a replica with the same id.
+    """
     return secrets.randbits(31) | 1 << 31
 
 
@@ -129,12 +144,12 @@ async def _register_in_passing(connection: SourceConnection) -> None:
 
 
 async def _leave_reserved(connection: SourceConnection) -> int:
-    """Close a new connection and raise SourceBusyError if it exceeds the server's limit.
+    """Return the server's `extra_port`, or close the connection and raise SourceBusyError if it
+    exceeds the server's connection limit.
 
-    A server has only one reserved connection. While commits wait, the leader's dump needs it, or
-    else an operator does. So every other login gives it back, as if the login had been refused.
-
-    Otherwise return the server's `extra_port`, which is the dump's way past a thread pool.
+    A server has only one reserved connection. While commits wait, the leader's dump or an operator
+    needs it. So every other login gives it back, as if the login had been refused. The `extra_port`
+    lets the dump bypass a thread pool.
     """
     try:
         if await connection.is_over_limit():
@@ -148,9 +163,10 @@ async def _leave_reserved(connection: SourceConnection) -> int:
 
 
 async def until_ready(examine: Callable[[], Awaitable[Examined]]) -> Examined:
-    """Ask again while the answer is to wait, since another server behind the address may be ready.
+    """Repeat `examine` while the decision is to wait, since another server behind the same address
+    may be ready.
 
-    Ends when a server answers a second time.
+    The repetition ends when the same server answers a second time.
     """
     seen: set[tuple[str, str]] = set()
     while True:
@@ -179,9 +195,11 @@ class Inquiry:
         connect: Connect,
         attached_now: Callable[[], Awaitable[Collection[str]]] | None = None,
     ) -> None:
-        """`secret` returns the cluster key once this node has it, `attached` the uuids of the
-        cluster's replicas, and `attached_now` the same after asking the members; `connect` opens a
-        connection to a source.
+        """Store the collaborators.
+
+        `secret` returns the cluster key once this node has it. `attached` returns the UUIDs of the
+        cluster's replicas, and `attached_now` does the same after asking the members. `connect`
+        opens a connection to a source.
         """
         self.binlog_size = 0
         self.comparing = 0
@@ -207,13 +225,15 @@ class Inquiry:
     # -- what is stored -----------------------------------------------------------------------
 
     def needed(self) -> GtidSet:
-        """What a source must have by now."""
+        """Return the GTIDs that a source must have: the relay's executed set, without the
+        transactions that were given up.
+        """
         state = self._relay.state
         giving_up = GtidSet() if state.choice is None else decoded(state.choice.giving_up)
         return state.executed.subtract(state.given_up).subtract(giving_up)
 
     def _needs(self) -> tuple[GtidSet, Position | None]:
-        """`needed`, and its position if MariaDB's log has one."""
+        """Return the result of `needed`, and for a MariaDB log also the corresponding position."""
         state, needed = self._relay.state, self.needed()
         if state.flavor != MARIADB:
             return needed, None
@@ -221,8 +241,10 @@ class Inquiry:
         return needed, without(state.mariadb_position, state.executed, given_up)
 
     def known(self, login: Login, needs: tuple[GtidSet, Position | None] | None = None) -> Known:
-        """The stored state. `needs` is as of before a server was asked: it may seem to lack what
-        came since, even if it is the source.
+        """Collect the relay's stored state for a decision.
+
+        `needs` should be taken before the server is queried. Otherwise even the source may seem to
+        lack transactions that arrived in between.
         """
         needed, position = needs or self._needs()
         state, config = self._relay.state, login.config
@@ -255,20 +277,24 @@ class Inquiry:
 
     @property
     def has_key(self) -> bool:
-        """Whether this node can read the stored password."""
+        """Whether this node has the cluster key, and so can decrypt the stored password."""
         return self._secret() is not None
 
     def has_stored_login(self, config: SourceConfig, password: str) -> bool:
-        """Whether user and password are the stored ones, and a session has been begun."""
+        """Return whether the user and password equal the stored ones, and the receiver has had a
+        session with a source.
+        """
         state = self._relay.state
         is_user = state.source_config is not None and state.source_config.user == config.user
         return is_user and state.source is not None and self._password(config).reveal() == password
 
     def _password(self, config: SourceConfig) -> Secret:
-        """The stored password, as it is now. Raises SourceUnreachableError, SourceUnfitError."""
+        """Decrypt and return the currently stored password. Raises SourceUnreachableError or
+        SourceUnfitError.
+        """
         stored = self._relay.state.source_config
         if stored is not None and stored.user == config.user:
-            config = stored  # it may have changed since the session began
+            config = stored  # the password may have changed since the session began
         if not config.HasField("password"):
             return Secret("")
         secret = self._secret()
@@ -282,7 +308,7 @@ class Inquiry:
     # -- connections --------------------------------------------------------------------------
 
     async def connect(self, login: Login) -> SourceConnection:
-        """A connection that is logged in; the caller closes it."""
+        """Open a connection and log in. The caller must close the connection."""
         config, choice = login.config, self._relay.state.choice
         is_chosen = choice is not None and login.address == choice.address
         log_in = partial(
@@ -314,9 +340,11 @@ class Inquiry:
         return connection
 
     def _is_stored(self, login: Login) -> bool:
-        """Whether the address is a stored one, and so may be sent the password.
+        """Return whether the address is stored in the relay's state, and so may be sent the
+        password.
 
-        Members of a source's group count: the source names them, and it may have the password.
+        Members of the source's replication group count too, because the source names them and is
+        itself trusted with the password.
         """
         config = login.config
         return (
@@ -326,7 +354,9 @@ class Inquiry:
         )
 
     async def open(self, login: Login) -> tuple[SourceConnection, SourceInfo]:
-        """A connection, and what its server reports about itself; the caller closes it."""
+        """Open a connection, and return it with the server's description of itself. The caller must
+        close the connection.
+        """
         if login.fallback is not None:
             return await login.fallback.open()
         return await self.ask(login, await self.connect(login))
@@ -340,7 +370,8 @@ class Inquiry:
     async def ask(self, login: Login, connection: SourceConnection) -> Opened:
         """Ask the server about itself. Closes the connection if that fails."""
         try:
-            # Not the relay's uuid: a dump with it would end the session's.
+            # Use a random UUID, because a dump with the relay's UUID would end the receiver's own
+            # dump.
             info = await connection.ask(
                 replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS
             )
@@ -348,7 +379,8 @@ class Inquiry:
             connection.close()
             raise
         if info.is_galera and login.config.mode == POSITION:
-            # Such a relay cannot begin a new epoch, as it would if the node's host were renamed.
+            # Identify the node by its server id alone. Otherwise renaming its host would require a
+            # new epoch, which a relay in position mode cannot begin.
             info = replace(info, server_uuid=identity_of("", info.server_id))
         return connection, self._with_applied(info)
 
@@ -389,11 +421,12 @@ class Inquiry:
         waits: bool = True,
         registers: bool = True,
     ) -> Examined:
-        """The decision on the server at an address.
+        """Query the server at an address, and decide whether the relay may pull from it.
 
-        After `compare_seconds` of comparing it is `uncompared`, unless a difference is certain by
-        then. `waits`: give a server that lags a moment. `registers`: check the user's privilege,
-        which puts the relay into the server's list of replicas for that moment.
+        If comparing transactions takes more than `compare_seconds`, the decision is `uncompared`,
+        unless a difference is certain by then. With `waits`, a lagging server gets a moment to
+        catch up. With `registers`, the user's replication privilege is checked, which briefly puts
+        the relay into the server's list of replicas.
         """
         examined, connection = await self._examine(
             login, context, compare_seconds=compare_seconds, waits=waits, registers=registers
@@ -404,7 +437,9 @@ class Inquiry:
     async def for_dump(
         self, login: Login, context: Callable[[], Context]
     ) -> tuple[Examined, SourceConnection | None]:
-        """The decision and, if it is to pull, the connection on which it was made."""
+        """Decide whether to pull from a server. Return the decision and, if it is to pull, the
+        connection on which it was made.
+        """
         kept: SourceConnection | None = None
 
         async def examine() -> Examined:
@@ -478,7 +513,9 @@ class Inquiry:
         return found.decision.code in _MAY_CATCH_UP
 
     def _file_names(self) -> list[str]:
-        """A file of the source, and one of the relay: those from which a standby would read."""
+        """Return the newest binlog file's name at the source and at the relay. A standby would be
+        reading from one of these files.
+        """
         return [
             name for row in self._relay.state.files[-1:] for name in (row.name, row.served_name)
         ]
@@ -489,11 +526,12 @@ class Inquiry:
         )
 
     async def _is_attached(self, info: SourceInfo) -> bool:
-        """Whether the server replicates from this relay.
+        """Return whether the server replicates from this relay.
 
-        The list of replicas is some seconds old. The server's own answer takes precedence.
+        The cluster's list of replicas is some seconds old, so the server's own answer takes
+        precedence.
         """
-        is_galera = info.is_galera  # as a replica it is known by its server id alone
+        is_galera = info.is_galera  # a Galera replica is listed by server id alone
         uuid = identity_of("", info.server_id) if is_galera else info.server_uuid.lower()
         if info.replication in {"stopped", "none"} or uuid not in map(str.lower, self._attached()):
             return False
@@ -501,7 +539,8 @@ class Inquiry:
             return True
         if sets_of(info).has_written(self._relay.state.executed):
             return False
-        # It may just have been promoted, and the relay have all that it wrote since.
+        # The server may just have been promoted, and the relay may have all that it wrote since. So
+        # ask the members for a fresh list.
         if self._attached_now is not None:
             with trio.move_on_after(MEMBERS_SECONDS_MAX):
                 return uuid in map(str.lower, await self._attached_now())
@@ -528,7 +567,8 @@ class Inquiry:
     ) -> Proof | None:
         """Compare the server's transactions with the relay's.
 
-        It uses the connection up before it opens another: the user may be allowed only one.
+        The given connection is used up before another is opened, because the user may be allowed
+        only one connection.
         """
         unused = [(connection, info)]
         again = partial(self.reach, login, info)

@@ -1,9 +1,10 @@
-"""Decides whether a relay that holds files may change its mode. Only from positions to GTIDs.
+"""Decides whether a relay that already holds files may change its mode. The only allowed change is
+from positions to GTIDs.
 
 Each change of `gtid_mode` starts a new file. So the file that a source with `gtid_mode=ON` is
-writing has only transactions with GTIDs. Once the relay has one of them, that GTID stands for
-everything before it: see `state.by_position`. `session_plan.other_mode` checks the log; this module
-checks the source and the members.
+writing has only transactions with GTIDs. Once the relay has one of those transactions, its GTID
+stands for everything before it: see `state.by_position`. `session_plan.other_mode` checks the log;
+this module checks the source and the members.
 """
 
 from typing import Final, Protocol
@@ -20,7 +21,7 @@ _GO_BACK: Final = "kingbus source set --mode position, then kingbus source start
 
 
 class Places(Protocol):
-    """The question to the source."""
+    """A connection that can ask the source whether a binlog file and position exist."""
 
     async def has_place(self, file: str, position: int) -> bool: ...
 
@@ -28,8 +29,10 @@ class Places(Protocol):
 async def check_change(
     state: RelayState, config: SourceConfig, info: SourceInfo, source: Places
 ) -> None:
-    """Raise SourceUnfitError if the relay is to change to GTIDs, but is not in the newest file of
-    this source, whose `gtid_mode` is ON.
+    """Raise SourceUnfitError if the relay should change to GTIDs, but has not reached the source's
+    newest binlog file.
+
+    The caller has checked that the source's `gtid_mode` is ON.
     """
     if config.mode == POSITION or not changes_mode(state, config):
         return
@@ -50,9 +53,10 @@ async def check_change(
 def kept_settings(
     state: RelayState, config: SourceConfig, *, lowest_version: int
 ) -> dict[str, str]:
-    """What a new session records about the part of the log that was received by position.
+    """Return the settings with which a new session records the part of the log that was received by
+    file and position.
 
-    Raises SourceUnfitError if a member would not keep it.
+    Raises SourceUnfitError if a member runs a version that would not keep them.
     """
     if not changes_mode(state, config):
         return passed_on(state.source)

@@ -1,10 +1,10 @@
 """Compares transactions that a server and the relay both have under the same GTIDs.
 
-GTID sets alone prove nothing: they fit again once a server has written as many other transactions
-under the old numbers. This module compares the content; `decision` draws the conclusions.
+GTID sets alone prove nothing: they match again once a server has written as many other transactions
+under the old numbers. This module compares the content, and `decision` draws the conclusions.
 
-A dump uses up its connection, so each transaction needs another, which must lead to the same
-server.
+A dump uses up its connection, so each transaction needs a new connection, which must lead to the
+same server.
 """
 
 import contextlib
@@ -44,32 +44,40 @@ from kingbus.state.choice import left_out_at, written_by
 from kingbus.state.gaps import before_files
 
 SEARCH_SECONDS_MAX: Final = 20.0
-"""The limit for finding all that differs once something does; after that, fewer are named."""
+"""The time limit for finding all differing transactions once one difference is certain. After that,
+the message names fewer of them.
+"""
 SAMPLE_TRIES: Final = 2
 """How often a server is asked for a transaction that it does not send.
 
 A dump that is killed, or whose server shuts down, may end like one that has nothing to send.
 """
 EMPTY_ONES_MAX: Final = 16
-"""The most heartbeats to skip that the server has as empty transactions."""
+"""The most heartbeat transactions to skip, in the search for a comparable transaction, if the
+server has them as empty transactions.
+"""
 
 Reach: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
 """Returns a new connection to the server that is being compared, and its current info."""
 
 
 async def fingerprints_of(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]:
-    """Fingerprints that identify a server with the lost transactions after the relay drops them."""
+    """Return fingerprints of the `lost` transactions, by which a server that still has them can be
+    recognized after the relay has dropped them.
+    """
     found = [await find_stored(relay, *gtid) for gtid in ends_of(lost) if lost.contains_gtid(*gtid)]
     return [fingerprint_of(stored[0]) for stored in found if stored is not None]
 
 
 class Prover:
-    """One comparison of one server."""
+    """Compares one server's transactions with the relay's, and stores the result in `proof`."""
 
     def __init__(
         self, relay: ChannelLog, known: Known, info: SourceInfo, reach: Reach, *, server_id: int
     ) -> None:
-        """`server_id` is for the dumps; it must not be the relay's, whose dump they would end."""
+        """Prepare the comparison. `server_id` is used for its dumps, and must differ from the
+        relay's, whose own dump would otherwise be ended.
+        """
         self._relay = relay
         self._known = known
         self._info = info
@@ -78,13 +86,16 @@ class Prover:
         self._server_id = server_id
         self._left_out = left_out_at(known.choice, info.server_uuid)
         self.proof: Proof | None = None
-        """What is certain so far, for a caller that cannot wait until all of it is named."""
+        """The result that is certain so far, for a caller that cannot wait until the comparison has
+        finished.
+        """
 
     async def run(self, is_short_of_connections: Callable[[], bool]) -> None:
-        """Set `proof`. Raises as a connection does if the server could not be asked.
+        """Run the comparison and set `proof`. Raises the connection's errors if the server cannot
+        be queried.
 
-        If connections are short, the present source shows only the last transaction, as it does to
-        a dump that resumes.
+        If connections are scarce, only the last transaction of the current source is compared, as
+        when a dump resumes.
         """
         known, info = self._known, self._info
         if lost := self._sets.lost_by(known.needed, known.source, known.position):
@@ -97,8 +108,8 @@ class Prover:
             self.proof = Proof()
             return
         found = await self._compare_last()
-        # A replica of a source that was put back may have the first of its new transactions, and
-        # the later ones from the relay.
+        # A replica of a source that was restored to an older state may have the first of that
+        # source's new transactions, and later ones from the relay. So compare those GTIDs too.
         rewritten = [
             gtid for differs in known.differing.values() for gtid in ends_of(lost_in(differs))
         ]
@@ -109,7 +120,8 @@ class Prover:
             stored = await find_stored(self._relay, *gtid)
             if stored is not None and self._counts(stored[0]) and gtid != found.compared:
                 shown = await self._shown(stored[0])
-                # A former source that was rebuilt counts its old GTIDs, but has none of them.
+                # A former source that was rebuilt still lists its old GTIDs, but cannot send those
+                # transactions.
                 if shown.sample is not None or found.compared is None:
                     found = await self._judged(stored, shown)
         if not found.has_fault and not is_present(info, known.source):
@@ -127,7 +139,9 @@ class Prover:
         return False
 
     async def _errant_before_own(self) -> GtidSet:
-        """What the server wrote before those of its transactions that the relay has."""
+        """Return the errant transactions that the server wrote before the first of its transactions
+        that the relay has.
+        """
         known, found = self._known, GtidSet()
         hiding = self._sets.hiding_earlier(known.executed)
         if not hiding:
@@ -145,7 +159,11 @@ class Prover:
         return found
 
     async def _abandoned(self) -> str:
-        """A lost transaction that the server has. The relay's files no longer show those."""
+        """Return the GTID of a transaction whose loss was accepted but that this server still has,
+        or "".
+
+        Fingerprints are compared, because the relay's files no longer contain such transactions.
+        """
         for fingerprint in self._known.choice.abandoned:
             lost = TransactionSample(event=fingerprint.event)
             if self._sets.has_in_files(lost.gtid):
@@ -155,9 +173,9 @@ class Prover:
         return ""
 
     def _searching(self) -> contextlib.ExitStack:
-        """A context that limits the time and ignores errors.
+        """Return a context that limits the time and ignores errors.
 
-        It is for finding more details of a difference that is already certain.
+        It is used to find more details of a difference that is already certain.
         """
         stack = contextlib.ExitStack()
         stack.enter_context(trio.move_on_after(SEARCH_SECONDS_MAX))
@@ -165,7 +183,9 @@ class Prover:
         return stack
 
     def _counts(self, stored: TransactionSample) -> bool:
-        """Whether the server must have the same transaction, and can show it."""
+        """Return whether the server must have the same transaction as the relay's `stored`, and can
+        still send it.
+        """
         gtid, state = stored.gtid, self._relay.state
         if state.accepted_gap and not state.gap_keeps_files:
             return False  # an operator has chosen the source's history over these files
@@ -177,7 +197,9 @@ class Prover:
         return self._sets.has_in_files(gtid)
 
     async def _compare_last(self) -> Proof:
-        """Compare the last transaction that both have, and look for errant ones before it."""
+        """Compare the last transaction that both the server and the relay have, and look for errant
+        transactions before it.
+        """
         passed: set[tuple[bytes, str, int]] = set()
         suspects = suspects_of(self._known, self._info)
         while len(passed) <= EMPTY_ONES_MAX:
@@ -188,7 +210,8 @@ class Prover:
                 break
             shown = await self._shown(stored[0], also=suspects)
             self.proof = None
-            # An empty transaction was added later, so what comes before it may be in order.
+            # An empty transaction was injected later, so the transactions before it need not be
+            # errant.
             is_in_place = shown.sample is not None and not shown.sample.is_empty
             if is_in_place and (errant := self._errant(shown, suspects)):
                 return Proof(errant=errant)
@@ -198,11 +221,15 @@ class Prover:
         return Proof()
 
     def _errant(self, shown: Shown, suspects: GtidSet) -> GtidSet:
-        """The suspects that the server has before the last transaction of the relay."""
+        """Return those of the `suspects` that the server has logged before the relay's last
+        transaction.
+        """
         return self._sets.errant_in(shown.before, suspects, self._known.executed)
 
     async def _judged(self, stored: Stored, shown: Shown) -> Proof:
-        """The result for one transaction; if it differs, with those before it that differ too."""
+        """Compare one transaction and return the result. If it differs, the result includes the
+        preceding transactions that differ too.
+        """
         sample = stored[0]
         if shown.sample is None:
             return Proof(refusal=f"{sample} could not be compared: {shown.refusal}")
@@ -236,7 +263,9 @@ class Prover:
                 self._note(uuid, tag, first, last, is_emptied=other.is_empty)
 
     async def _find_replaced(self, lost: GtidSet) -> None:
-        """Find what a server has written anew under the numbers before those that it lacks."""
+        """Find the transactions that the server has rewritten under the numbers just before the
+        `lost` transactions.
+        """
         firsts = {(uuid, tag): first for uuid, tag, first, _ in reversed(list(lost.runs()))}
         for (uuid, tag), first in firsts.items():
             if first > 1 and await self._other_under((uuid, tag, first - 1)) is not None:
@@ -244,7 +273,9 @@ class Prover:
                 await self._find_first(uuid, tag, first - 1)
 
     async def _other_under(self, gtid: tuple[bytes, str, int]) -> TransactionSample | None:
-        """The server's transaction under this GTID, if it is known to be another one."""
+        """Return the server's transaction with this GTID if it is known to differ from the relay's,
+        and otherwise None.
+        """
         stored = await find_stored(self._relay, *gtid)
         if stored is None or not self._counts(stored[0]):
             return None
@@ -252,15 +283,15 @@ class Prover:
         return theirs if theirs is not None and self._differs(stored, theirs) else None
 
     async def _has_back(self, lost: GtidSet) -> bool:
-        """Whether the server has everything back that it had lost, unchanged.
+        """Return whether the server has regained all `lost` transactions unchanged.
 
-        Compares the first and last lost transactions and the one before each gap, where the server
-        would have written something else first.
+        This compares the first and last transaction of each range, and the transaction before each
+        range, where the server would have written something else first.
         """
         for gtid in ends_of(lost):
             stored = await find_stored(self._relay, *gtid)
             if stored is None and not self._known.executed.contains_gtid(*gtid):
-                continue  # nothing came before it
+                continue  # no transaction precedes this range
             if stored is None or not self._sets.has_in_files(gtid):
                 return False
             theirs = (await self._shown(stored[0])).sample
@@ -281,7 +312,9 @@ class Prover:
         return is_another(sample, theirs, is_origin=is_origin)
 
     async def _shown(self, stored: TransactionSample, also: GtidSet | None = None) -> Shown:
-        """The server's copy of a stored transaction."""
+        """Fetch the server's copy of a transaction that the relay has stored, through a new binlog
+        dump.
+        """
         also = GtidSet() if also is None else also
         for _ in range(SAMPLE_TRIES):
             shown = Shown()
@@ -297,7 +330,7 @@ class Prover:
             finally:
                 connection.close()
                 if errant := self._errant(shown, also):
-                    self.proof = Proof(errant=errant)  # if the rest takes too long
+                    self.proof = Proof(errant=errant)  # keep this result in case of a timeout
             if shown.sample is not None:
                 break
         return shown

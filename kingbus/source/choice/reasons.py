@@ -7,9 +7,11 @@ from kingbus.source.choice.fitness import Judgement, newer_than, ranked
 from kingbus.texts import plain
 
 OTHERS_MAX: Final = 16
-"""So many other servers get a sentence each. Any further ones share one sentence."""
+"""The most rejected servers that get a sentence each. Any further servers share one sentence."""
 REASON_CHARACTERS_MAX: Final = 400
-"""Both limits are also those of the API's `ExplainChoice`."""
+"""The maximum length of one sentence. The API's `ExplainChoice` has the same limit, and the limit
+`OTHERS_MAX`.
+"""
 
 
 def reasons_for(

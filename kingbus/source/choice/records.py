@@ -1,7 +1,8 @@
-"""What the log records about servers: which one is the source, and whose history differs.
+"""Reads and writes what the Raft log records about servers: which is the source, and whose history
+differs from the relay's.
 
-Every leader reads it there. While a member is too old for such an entry, this leader alone
-remembers it, and the next one goes by the last session.
+Every leader reads these records from the log. While a member runs a version without such entries,
+only the current leader remembers them, and the next leader relies on the last session.
 """
 
 from collections.abc import Callable
@@ -46,11 +47,13 @@ _AMEND_TRIES: Final = 5
 
 
 class ChoiceChangedError(KingbusError):
-    """Another choice was stored while this one was being made."""
+    """Another choice of source was stored while this choice was being made."""
 
 
 def choice_after(known: Known, report: ServerReport, decision: Decision) -> SourceChoice:
-    """The choice that follows from a decision to pull; the present one if nothing changes."""
+    """Return the choice of source that follows from a decision to pull. If nothing changes, return
+    the current choice itself.
+    """
     choice, info = known.choice, report.info
     assert info is not None
     uuid = info.server_uuid.lower()
@@ -67,7 +70,8 @@ def choice_after(known: Known, report: ServerReport, decision: Decision) -> Sour
         keeps_role = decision.code == Code.PEER and is_member and bool(choice.server_uuid)
         found.is_replica = choice.is_replica if keeps_role else is_replica
         if decision.code == Code.PEER and uuid == choice.server_uuid:
-            # Only its address changes. A primary that has been demoted is no replica on purpose.
+            # Only the source's address changes. A demoted primary must not count as a replica that
+            # the operator chose as the source.
             found.is_replica = choice.is_replica and is_replica
             found.reason = FAILOVER if awaits_promotion(choice) else PEER
         return _for_new_source(found, known, report)
@@ -76,16 +80,17 @@ def choice_after(known: Known, report: ServerReport, decision: Decision) -> Sour
     found = amended(choice)
     found.server_uuid, found.is_replica = uuid, is_replica
     if report.is_attached and choice.is_new:
-        found.reason = FAILOVER  # it can only be meant to be promoted
+        found.reason = FAILOVER  # a replica of the relay must be awaiting promotion
     del found.retired[:]
     found.retired.extend(old for old in choice.retired if old.server_uuid != uuid)
     return _for_new_source(found, known, report)
 
 
 def _for_new_source(choice: SourceChoice, known: Known, report: ServerReport) -> SourceChoice:
-    """Add to a choice what was given up for its server.
+    """Add to a choice of source the transactions that were given up or left out for its server.
 
-    Whatever the server has after all is not given up, since it must reach every replica.
+    Transactions that the server turns out to have are not given up, since they must reach every
+    replica.
     """
     info = report.info
     assert info is not None
@@ -102,7 +107,9 @@ class SourceRecords:
     """Reads and changes what the log records about one channel's servers."""
 
     def __init__(self, *, node: Node, relay: ChannelLog, lowest_version: Callable[[], int]) -> None:
-        """`lowest_version` returns the version of commands that all members understand."""
+        """Store the collaborators. `lowest_version` returns the highest command version that all
+        members understand.
+        """
         self._node = node
         self._relay = relay
         self.lowest_version = lowest_version
@@ -113,7 +120,9 @@ class SourceRecords:
     # -- the choice ---------------------------------------------------------------------------
 
     def choice(self, config: SourceConfig) -> SourceChoice:
-        """Who the source is, or would be if this configuration were stored."""
+        """Return the choice of source that applies under `config`, which need not be the stored
+        configuration.
+        """
         state = self._relay.state
         if state.choice is not None:
             return under_config(
@@ -133,7 +142,9 @@ class SourceRecords:
         return self._relay.state.choice is not None or self.lowest_version() >= CHOICE_VERSION
 
     async def choose(self, choice: SourceChoice) -> None:
-        """Store a choice. Raises ChoiceChangedError, and the node's errors."""
+        """Store a choice of source. Raises ChoiceChangedError if another choice came first, and the
+        Raft node's errors.
+        """
         state, proposed = self._relay.state, copy_of(choice)
         if not self.is_logged:
             assert state.source_config is not None
@@ -153,12 +164,14 @@ class SourceRecords:
 
     @property
     def keeps_promotions(self) -> bool:
-        """Whether all members are new enough for promotions and the safety of commits."""
+        """Whether all members run a version that records promotions and whether commits are
+        safe.
+        """
         return self._relay.state.choice is not None and self.lowest_version() >= PROMOTION_VERSION
 
     @property
     def keeps_instances(self) -> bool:
-        """Whether all members are new enough for entries of instances, and for maintenance."""
+        """Whether all members run a version that records instances and maintenance periods."""
         return self._relay.state.choice is not None and self.lowest_version() >= INSTANCES_VERSION
 
     @property
@@ -167,23 +180,24 @@ class SourceRecords:
         return self._relay.state.choice is not None and self.lowest_version() >= SUSPECTS_VERSION
 
     def instances(self) -> list[Instance]:
-        """The recorded database servers; none while no source is stored."""
+        """Return the recorded database servers, or an empty list while no source is stored."""
         config = self._relay.state.source_config
         if config is None or not config.addresses:
             return []
         return instances_of(self.choice(config), config)
 
     async def amend(self, change: Callable[[SourceChoice], None]) -> SourceChoice:
-        """Store what `change` makes of a copy of the logged choice, and return that.
+        """Apply `change` to a copy of the logged choice of source, store the result, and return it.
 
-        If another choice comes first, `change` is asked again. Raises as `choose` does.
+        If another choice is stored first, `change` is applied again. Raises the same errors as
+        `choose`.
         """
         for tries_left in reversed(range(_AMEND_TRIES)):
             present = self._relay.state.choice
             assert present is not None, "see `keeps_promotions`"
             wanted = copy_of(present)
             if self.keeps_suspects:
-                mark_wipes(wanted)  # those of version 0.4.0, before `change` can reset the flag
+                mark_wipes(wanted)  # convert wipe flags of 0.4.0 before `change` can reset them
             change(wanted)
             try:
                 if wanted != present:
@@ -195,7 +209,9 @@ class SourceRecords:
         return wanted
 
     async def follow(self, known: Known, report: ServerReport, decision: Decision) -> None:
-        """Store what follows from a decision to pull. Raises as `choose` does."""
+        """Store the choice of source that follows from a decision to pull. Raises the same errors
+        as `choose`.
+        """
         choice = choice_after(known, report, decision)
         if choice is not known.choice or (self.is_logged and self._relay.state.choice is None):
             await self.choose(choice)
@@ -212,12 +228,16 @@ class SourceRecords:
     # -- histories that differ ----------------------------------------------------------------
 
     def differing(self) -> dict[str, HistoryDiffers]:
-        """The known differences, by server uuid."""
+        """Return the known differences between servers' histories and the relay's, by server
+        UUID.
+        """
         logged = self._relay.state.differing.records()
         return self._differing | {record.source_uuid: record for record in logged}
 
     async def remember(self, differs: HistoryDiffers) -> None:
-        """Put a difference on record: the server may later purge the files that prove it."""
+        """Record that a server's history differs, because the server may later purge the files that
+        prove it.
+        """
         if self._relay.state.differing.against(differs.source_uuid) is not None:
             return
         if self.lowest_version() < version_needed(Command(history_differs=differs)):
@@ -226,7 +246,9 @@ class SourceRecords:
         await self._propose(differs)
 
     async def settle(self, source_uuid: str) -> None:
-        """An operator has dealt with a server's difference: take it off the record."""
+        """Remove the record that a server's history differs, after an operator has dealt with
+        it.
+        """
         self._differing.pop(source_uuid.lower(), None)
         if self._relay.state.differing.against(source_uuid) is not None:
             await self._propose(HistoryDiffers(source_uuid=source_uuid.lower(), settled=True))
@@ -237,5 +259,7 @@ class SourceRecords:
         await propose_and_apply(self._node, command)
 
     def forget_differences(self) -> None:
-        """The configuration has changed, so servers are checked again."""
+        """Forget the differences that are only in memory, so that servers are checked again after a
+        change of configuration.
+        """
         self._differing.clear()

@@ -1,6 +1,6 @@
-"""Reads a transaction from the relay's log, and by a short dump from a server.
+"""Reads a transaction from the relay's log, or from a server through a short binlog dump.
 
-`content` says whether the two are the same.
+The module `content` decides whether the two transactions are the same.
 """
 
 from bisect import bisect_left
@@ -45,23 +45,26 @@ from kingbus.source.choice.flavors.mariadb import position_at
 READ_BYTES: Final = 256 << 10
 ROWS_AT_ONCE: Final = 512
 PASSED_OVER_MAX: Final = 1000
-"""How far `last_stored` goes back."""
+"""The most transactions that `last_stored` examines, going back from the end of the log."""
 _EVENT_BYTES_MAX: Final = 2 * CONTENT_BYTES_MAX
 _REQUEST_CODES: Final = frozenset((1236, 1773))
-"""Errors about what a dump asks for. The session's dump asks for something else."""
+"""The MySQL error codes that concern only what one dump requested. They say nothing about the
+receiver's dump, which requests something else.
+"""
 
 Stored: TypeAlias = tuple[TransactionSample, FileRow]
 """A stored transaction and its file."""
 
 
-# From the relay ---------------------------------------------------------------------------------
+# Reading from the relay -------------------------------------------------------------------------
 
 
 async def last_stored(
     log: ChannelLog, counts: Callable[[TransactionSample], bool] = lambda _sample: True
 ) -> Stored | None:
-    """The last visible transaction with a GTID that `counts`, and its file; None if there is none
-    among the last thousand.
+    """Return the last visible transaction that has a GTID and satisfies `counts`, with its file.
+
+    Returns None if there is no such transaction among the last `PASSED_OVER_MAX`.
     """
     left = PASSED_OVER_MAX
     for file in reversed(log.state.files):
@@ -85,7 +88,9 @@ async def last_stored(
 
 
 async def find_stored(log: ChannelLog, uuid: bytes, tag: str, number: int) -> Stored | None:
-    """Any transaction by its GTID, and its file; None if it is not stored."""
+    """Find a transaction in the relay's log by its GTID, and return it with its file. Return None
+    if it is not stored.
+    """
     state = log.state
 
     def is_before(file: FileRow) -> bool:
@@ -130,7 +135,9 @@ async def _batch(log: ChannelLog, row: Row) -> ServedBatch | None:
 
 
 def _stored_at(batch: ServedBatch, first: int, row: Row, file: FileRow) -> TransactionSample:
-    """The transaction that begins with this packet, as far as the batch has it."""
+    """Read the transaction that begins at packet number `first`, as far as the batch contains
+    it.
+    """
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
     reader = SampleReader(
         _bare(batch.event(first), crc_bytes), server_version=file.start.server_version
@@ -142,33 +149,36 @@ def _stored_at(batch: ServedBatch, first: int, row: Row, file: FileRow) -> Trans
 
 
 def _bare(event: bytes | memoryview, crc_bytes: int) -> bytes:
-    """An event without its checksum, or the beginning of a large one."""
+    """Return an event without its checksum, truncated if it is large."""
     return bytes(event[: min(len(event) - crc_bytes, _EVENT_BYTES_MAX)])
 
 
-# From a server ----------------------------------------------------------------------------------
+# Reading from a server --------------------------------------------------------------------------
 
 
 @dataclass(slots=True, kw_only=True)
 class Shown:
-    """What a server has sent when it was asked for a transaction."""
+    """A server's response to a binlog dump that requested one transaction."""
 
     sample: TransactionSample | None = None
-    """None if it did not send that one."""
+    """The requested transaction, or None if the server did not send it."""
     before: GtidSet = field(default_factory=GtidSet)
-    """Transactions that come before it in the server's binary log: of MySQL those that were asked
-    for as well, of MariaDB the last one of each server."""
+    """The GTIDs that precede the requested transaction in the server's binary log. For MySQL these
+    are limited to the GTIDs that were also requested. For MariaDB they are the last GTID of each
+    server id.
+    """
     refusal: str = ""
-    """Why it did not."""
+    """Why the server did not send the transaction."""
 
 
 def ask_for(
     stored: TransactionSample, info: SourceInfo, executed: GtidSet, *, server_id: int, also: GtidSet
 ) -> tuple[str | None, int, bytes]:
-    """A dump that starts with this transaction and ends at the end of the log. MySQL sends the
-    transactions in `also` too, wherever they are.
+    """Build the request for a dump that starts with the transaction `stored` and stops at the end
+    of the binary log.
 
-    Returns the position to set at MariaDB before (None for MySQL), the command and its body.
+    MySQL also sends the transactions in `also`, wherever they are. Returns the GTID position to set
+    beforehand at MariaDB (None for MySQL), the command, and the command's body.
     """
     uuid, tag, number = stored.gtid
     if info.flavor == MARIADB:
@@ -183,11 +193,14 @@ def ask_for(
 
 
 def _before(uuid: bytes, number: int, info: SourceInfo, executed: GtidSet) -> Position:
-    """The position of a replica that lacks only one domain's transactions, from a GTID on."""
+    """Return the MariaDB position of a replica that has everything except one domain's transactions
+    from the given GTID on.
+    """
     domain, _ = split_key(uuid)
     last = dict(position_at(info).last)
     last.pop(domain, None)
-    # Of equal numbers, another server's may come after it in the log.
+    # If two server ids have used the same number, the other server's transaction may come later in
+    # the log, so prefer this server id.
     found = [(*Position.of(info.gtid_purged).last.get(domain, (0, 0)), True)]
     for key, _, first, end in executed.runs():
         if is_key(key) and split_key(key)[0] == domain and first < number:
@@ -201,10 +214,11 @@ def _before(uuid: bytes, number: int, info: SourceInfo, executed: GtidSet) -> Po
 async def read_shown(
     connection: SourceConnection, expected: TransactionSample, shown: Shown
 ) -> None:
-    """Fill `shown` from a dump that `ask_for` has asked for; it stays valid if this is cancelled.
+    """Read the dump that `ask_for` has requested into `shown`, which stays valid if this task is
+    cancelled.
 
     Raises SourceUnreachableError if the dump breaks off, and SourceRefusedError if the user may not
-    have any.
+    request dumps.
     """
     packets = _Packets(connection, expected)
     crc_bytes, version = 0, ""
@@ -239,7 +253,9 @@ async def read_shown(
 
 
 class _Packets:
-    """The packets of a dump. Of an event with several, only the first is returned."""
+    """Reads the packets of a binlog dump. If an event spans several packets, only the first is
+    returned.
+    """
 
     def __init__(self, connection: SourceConnection, expected: TransactionSample) -> None:
         self._connection = connection
@@ -274,7 +290,9 @@ class _Packets:
 
 
 def _refusal(packet: bytes, address: str, expected: TransactionSample) -> str:
-    """The text of an ERR packet about this one dump; raises for any other."""
+    """Return the text of an ERR packet that concerns only this dump's request. Raise an exception
+    for any other error.
+    """
     code, state, text = error_fields(packet)
     reason = f"{address}: {expected} could not be compared: {text} (error {code})"
     error = error_packet(code, state, text)

@@ -1,8 +1,9 @@
-"""The monitor of one address: its latest reports, and the one rule for logging in there.
+"""Keeps the latest reports from one server address, and decides when to log in there.
 
-Reports come in two ways. A poll logs in anew, which shows whether the next session could. During a
-session `watch` also keeps a connection, so that no slow login delays the pulse of each second. Only
-a poll tries a refused login again, since every refusal may count towards locking the account.
+Reports come in two ways. The monitor's poll logs in anew, which shows whether the next session
+could log in. During a session, `watch` also keeps a connection open, so that no slow login delays
+its query of each second (the `Pulse`). Only the monitor's poll retries a refused login, since every
+refusal may count towards locking the account.
 """
 
 from collections.abc import Awaitable, Callable
@@ -28,18 +29,20 @@ from kingbus.source.monitor.stalls import PULSES_KEPT
 _log = log.get_logger("receiver")
 
 REFUSAL_CHECK_SECONDS: Final = 1.0
-"""The pause between checks whether a refusal is over; storing a password has no event."""
+"""The pause between checks of whether a refused login may be retried. Polling is needed because
+storing a new password triggers no event.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class Commits:
-    """A server's own transactions, as seen by polling it."""
+    """Tracks the transactions that a server has written itself, over successive polls."""
 
     first: GtidSet
     latest: GtidSet
     seen_at: float
     settled: GtidSet = field(default_factory=GtidSet)
-    """Those after the first poll that have had time to reach the relay."""
+    """The transactions written since the first poll that have had time to reach the relay."""
 
     def note(self, own: GtidSet, *, now: float, delay: float) -> None:
         if now - self.seen_at >= delay:
@@ -57,8 +60,10 @@ class AddressMonitor:
         changed: Callable[[], None],
         refused_seconds: float,
     ) -> None:
-        """`stored` returns the stored configuration, `changed` is called when the server becomes
-        read-only or writable, and `refused_seconds` is the pause after a first refusal.
+        """Store the collaborators.
+
+        `stored` returns the stored configuration. `changed` is called when the server becomes
+        read-only or writable. `refused_seconds` is the pause after the first refused login.
         """
         self.address = address
         self._stored = stored
@@ -69,15 +74,19 @@ class AddressMonitor:
         self._commits: tuple[str, Commits] | None = None
         """The server's uuid, and the commits that were seen there."""
         self.source: Examined | None = None
-        """The last poll that reached the chosen server."""
+        """The result of the last poll that reached the chosen source."""
         self.other: Examined | None = None
-        """The last poll, if it did not lead to the chosen server."""
+        """The result of the last poll, if it reached a server other than the chosen source."""
         self.has_replicated = False
         """Whether any poll has found the chosen server's replication running."""
         self.ahead_since: tuple[float, int] | None = None
-        """Since when the server has had more than the relay, and how much the relay had then."""
+        """The time since which the server has had more transactions than the relay, and the relay's
+        transaction count at that time.
+        """
         self.pulses: tuple[Pulse, ...] = ()
-        """The last `PULSES_KEPT` of a session, the newest last."""
+        """The session's last `PULSES_KEPT` polls of the source's semi-sync and read-only state, the
+        newest last.
+        """
         self.read_only = False
         """Whether the session's server is read-only; False without a session."""
         self.lockout: Problem | None = None
@@ -87,7 +96,9 @@ class AddressMonitor:
 
     @property
     def login(self) -> LoginCheck:
-        """The check of the stored password; storing one begins a new check."""
+        """The state of logins with the stored password. Storing a new password resets this
+        state.
+        """
         stored = self._stored()
         if self._login is None or self._login[0] is not stored:
             was_refused = self._login is not None and self._login[1].refusal is not None
@@ -101,7 +112,9 @@ class AddressMonitor:
         self._login = None
 
     def note_login(self, check: LoginCheck, seen: Examined, *, with_privilege: bool) -> None:
-        """Record how a poll's login went. `check` is `login` as of when the poll began."""
+        """Record whether a poll's login succeeded. `check` is the value that `login` had when the
+        poll began.
+        """
         failure = seen.report.failure
         if isinstance(failure, SourceRefusedError):
             self._note_refusal(check, failure)
@@ -116,9 +129,11 @@ class AddressMonitor:
     async def connection(
         self, connect: Callable[[], Awaitable[SourceConnection]], *, retry_seconds: float
     ) -> SourceConnection:
-        """Wait for a connection to keep. An unreachable server is tried every `retry_seconds`.
+        """Open a long-lived connection, retrying until it succeeds. An unreachable server is tried
+        every `retry_seconds`.
 
-        The first retries come sooner: after a takeover, commits hold all connections for a moment.
+        The first retries come sooner, because after a change of leader, waiting commits occupy all
+        connections for a moment.
         """
         backoff = Backoff(min(REFUSAL_CHECK_SECONDS, retry_seconds), retry_seconds)
         while True:
@@ -138,7 +153,7 @@ class AddressMonitor:
     # -- polls --------------------------------------------------------------------------------
 
     def note_source(self, seen: Examined) -> None:
-        """Record a poll that reached the chosen server, or none at its address."""
+        """Record a poll that reached the chosen source, or got no answer at its address."""
         info = seen.report.info
         self.source, self.other = seen, None
         self.has_replicated |= info is not None and info.replication == "running"
@@ -153,32 +168,40 @@ class AddressMonitor:
 
     @property
     def has_committed(self) -> GtidSet:
-        """The server's own transactions since its first poll, except those of the last seconds."""
+        """The transactions that the server has written since its first poll, except those of the
+        last seconds.
+        """
         return GtidSet() if self._commits is None else self._commits[1].settled
 
     def forget_polls(self) -> None:
-        """Drop what the polls have shown, since it was judged against another source."""
+        """Discard the results of earlier polls, since they were judged against another source."""
         self.source = self.other = self.ahead_since = self._commits = self._login = None
         self.has_replicated = False
 
     # -- the session's server -----------------------------------------------------------------
 
     def session_began(self, info: SourceInfo) -> None:
-        """Start from what the session was told, until the first pulse."""
+        """Initialize the state from the server's description at the start of a session, until the
+        first poll arrives.
+        """
         self.pulses, self.read_only = (), info.read_only
 
     def note_pulse(self, pulse: Pulse | None) -> None:
-        """Record a pulse; None if the kept connection is lost."""
+        """Record a poll of the source's semi-sync and read-only state. None means that the polling
+        connection was lost.
+        """
         self.pulses = (*self.pulses, pulse)[-PULSES_KEPT:] if pulse is not None else ()
         if pulse is not None and pulse.read_only != self.read_only:
             self.read_only = pulse.read_only
             self._changed()
 
     def note_opened(self) -> None:
-        """Record that a promotion has made the server writable, ahead of the next pulse."""
+        """Record that a promotion has made the server writable, without waiting for the next
+        poll.
+        """
         self.read_only = False
         self._changed()
 
     def session_ended(self) -> None:
-        """Drop what only held during the session."""
+        """Discard the state that was valid only during the session."""
         self.pulses, self.read_only, self.lockout = (), False, None

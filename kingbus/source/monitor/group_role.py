@@ -1,8 +1,8 @@
-"""Which member of a replication group to pull from: the primary, a secondary, or any.
+"""Decides which member of a replication group to pull from: the primary, a secondary, or any.
 
-A session begins with any member that can be pulled from, so that nothing waits for an election.
-If that member's role is not the configured one, another is tried on a connection of its own while
-the dump goes on. The session ends only when the other is known to be fit.
+A session begins with any member that can be pulled from, so that nothing waits for an election. If
+that member does not have the configured role, another member is tried on a separate connection
+while the dump goes on. The session ends only when the other member is known to be fit.
 
 `auto` keeps the role that the first candidate had when it was named, or that the last failover led
 to; with semi-sync it means the primary. Mode `position` ignores roles.
@@ -25,36 +25,48 @@ from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
 CHOICE: Final = "replication_group_choice"
-"""Among the source's variables in the log: the role that the first candidate had when an operator
-named it, a space, and that candidate. The role is empty while the group has no primary."""
+"""The name under which the log stores the role to follow, among the source's variables.
+
+The value is the role that the first candidate had when an operator named it, a space, and that
+candidate's address. The role is empty while the group has no primary.
+"""
 
 RETRY_SECONDS: Final = 10.0
 RETRY_SECONDS_MAX: Final = 600.0
-"""The pause doubles with each change that fails, because each ends a session that worked."""
+"""The longest pause between attempts to change to another group member. The pause doubles with each
+failed change, because each change ends a working session.
+"""
 
 
 class OtherMemberError(KingbusError):
-    """Ends a session, so that the next one is with a member of the followed role."""
+    """Ends a session, so that the next session connects to a group member with the role to
+    follow.
+    """
 
 
-# Plain functions --------------------------------------------------------------------------------
+# Functions without I/O --------------------------------------------------------------------------
 
 
 def stored_follow(follow: str) -> str:
-    """How `follow` is stored: the default as "", so that older members accept it."""
+    """Convert the `follow` option to its stored form. The default is stored as "", so that members
+    of older versions accept it.
+    """
     return "" if follow == "auto" else follow
 
 
 def fixed_role(config: SourceConfig) -> str:
-    """What the settings ask for; "" if that depends on the member that an operator names.
+    """Return the group role that the settings require, or "" if the role depends on the member that
+    an operator names.
 
-    Only the primary's clients wait for semi-sync acknowledgements.
+    Semi-sync implies the primary, because only the primary's clients wait for acknowledgements.
     """
     return config.follow or (PRIMARY if config.semi_sync else "")
 
 
 def followed_role(config: SourceConfig, source: ReceiverSession | None) -> str:
-    """`primary`, `secondary` or `any`; "" if the source is not known to be a group."""
+    """Return the group role to pull from: `primary`, `secondary` or `any`. Return "" if the source
+    is not known to be a replication group.
+    """
     if source is None or CHOICE not in source.variables:
         return ""
     return fixed_role(config) or source.variables[CHOICE].partition(" ")[0]
@@ -63,7 +75,8 @@ def followed_role(config: SourceConfig, source: ReceiverSession | None) -> str:
 def role_choice(
     known: Mapping[str, str], group: Group | None, *, first: str, address: str
 ) -> dict[str, str]:
-    """The variable for the log, given the `known` ones and the group as seen at `address`.
+    """Build the `CHOICE` variable for the log from the `known` variables and the group as seen at
+    `address`.
 
     If the `first` candidate cannot be asked for its role, the primary is followed.
     """
@@ -78,9 +91,10 @@ def role_choice(
 
 
 def better_members(group: Group | None, role: str, config: SourceConfig) -> list[str]:
-    """The members with this role, if the one that was asked has the other; stored ones first.
+    """List the group members with `role`, configured addresses first, if the queried member has a
+    different role.
 
-    Positions are only valid at one server, so without GTIDs there are none.
+    File positions are valid at only one server, so without GTIDs the list is empty.
     """
     if group is None or group.role in {"", role} or config.mode == POSITION:
         return []
@@ -92,31 +106,35 @@ def _none_of(role: str, reason: str) -> str:
     return f"no {role} of the replication group can be pulled from: {reason}"
 
 
-# Asking -----------------------------------------------------------------------------------------
+# Querying the members ---------------------------------------------------------------------------
 
 
 class Following:
-    """One receiver's search for a member of the followed role."""
+    """Moves one receiver to a member of the replication group that has the role to follow."""
 
     def __init__(self, *, relay: ChannelLog, inquiry: Inquiry, records: SourceRecords) -> None:
         self._relay = relay
         self._inquiry = inquiry
         self._records = records
         self._tries_at = 0.0
-        self._has_changed = False  # since the member last had the required role
+        self._has_changed = False  # since the source last had the required role
         self._backoff = Backoff(RETRY_SECONDS, RETRY_SECONDS_MAX)
         self._pause = RETRY_SECONDS
         self.problem = ""
-        """Why the relay pulls from a member with another role."""
+        """Why the relay pulls from a group member that does not have the role to follow, or ""."""
 
     def forget(self) -> None:
-        """Start again, as the settings have changed."""
+        """Reset the retry state and the reported problem, for example after the settings have
+        changed.
+        """
         self._tries_at, self._has_changed, self.problem = 0.0, False, ""
         self._backoff.reset()
         self._pause = RETRY_SECONDS
 
     async def check(self, config: SourceConfig, group: Group | None) -> None:
-        """Raises OtherMemberError once a better member than the present one is chosen."""
+        """Switch to a group member with the role to follow, if the current member lacks it. Raises
+        OtherMemberError once such a member is chosen.
+        """
         role = followed_role(config, self._relay.state.source)
         members = better_members(group, role, config)
         if not members:
@@ -136,12 +154,15 @@ class Following:
                     raise OtherMemberError(f"{address} is a {role} of the replication group")
                 reasons.append(reason)
         finally:
-            # Also after a change: if its session fails, the next one is with this member again.
+            # Pause after a successful change too: if the new session fails, the receiver returns to
+            # this member.
             self._tries_at = trio.current_time() + self._pause
         self.problem = _none_of(role, reasons[0])
 
     async def _change(self, config: SourceConfig, address: str, role: str) -> str:
-        """Choose a member. Returns why it cannot be pulled from now, or ""."""
+        """Make the group member at `address` the source. Return why it cannot be pulled from now,
+        or "" on success.
+        """
         # The source has just named this member, which the log may not have yet.
         login, examined = Login(config=config, address=address, is_trusted=True), None
         with trio.move_on_after(CHECK_SECONDS_MAX):

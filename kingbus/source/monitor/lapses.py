@@ -18,7 +18,12 @@ GATHER_SECONDS: Final = 10.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lapse:
-    """`total` is the server's counter, and `commits` its rise; None if it was not seen before."""
+    """A rise in the source's count of commits that were confirmed without a semi-sync
+    acknowledgement.
+
+    `total` is the server's counter. `commits` is the rise, or None if the counter had not been read
+    before.
+    """
 
     address: str
     total: int
@@ -33,9 +38,9 @@ class Lapse:
 
 
 class Lapses:
-    """Follows the counter during one term of a leader.
+    """Tracks the source's count of unacknowledged commits during one term of a leader.
 
-    It outlives sessions, since most lapses happen between two.
+    This object outlives sessions, since most unacknowledged commits happen between two sessions.
     """
 
     def __init__(self) -> None:
@@ -45,7 +50,9 @@ class Lapses:
         self._steady_at = 0.0
 
     def note(self, address: str, uuid: str, counter: int, now: float) -> Lapse | None:
-        """Take a poll of the counter; returns a lapse once it is over, or has lasted for long."""
+        """Record a reading of the counter. Return its rise once it has stopped rising, or has been
+        rising for `GATHER_SECONDS`.
+        """
         is_known = (address, uuid) == self._server
         if not is_known or counter < self._polled:  # a restart or FLUSH STATUS resets it
             self._reported = 0
@@ -61,8 +68,11 @@ class Lapses:
 
 
 def lost_protection(address: str, pulses: Sequence[Pulse]) -> Problem | None:
-    """For a relay that does not acknowledge: the source has semi-sync on, and has stopped waiting
-    for lack of replicas, as when they were moved under the relay.
+    """Report a source that has semi-sync on, but has stopped waiting because it has too few
+    semi-sync replicas.
+
+    This check is for a relay that does not acknowledge. The problem arises when the source's
+    replicas are moved under the relay.
     """
     states = [pulse.semi_sync for pulse in pulses[-2:] if pulse.semi_sync and not pulse.read_only]
     if len(states) < 2 or any(

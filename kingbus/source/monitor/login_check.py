@@ -1,8 +1,8 @@
-"""Whether the source would accept the receiver's next login. Pure.
+"""Tracks whether the source would accept the receiver's next login. This module does no I/O.
 
-A dump outlives a change of its user's password, a lock and a revoked privilege. The monitor logs
-in anew for each poll, so it finds out first. This module remembers a refusal, and decides when to
-try again.
+A running dump survives a change of its user's password, a locked account and a revoked privilege.
+The monitor logs in anew for each poll, so it notices such a change first. This module remembers a
+refusal, and decides when to try again.
 """
 
 from dataclasses import dataclass
@@ -12,10 +12,14 @@ from kingbus.problems import NEXT_LOGIN_FAILS, Problem
 from kingbus.servers.errors import SourceLoginError, SourcePrivilegeError, SourceRefusedError
 
 PRIVILEGE_SECONDS: Final = 45.0
-"""The pause between checks of the privilege; each lists the relay as a replica for a moment."""
+"""The pause between checks of the replication privilege. Each check briefly lists the relay as a
+replica at the source.
+"""
 DENIED_SECONDS: Final = (3600.0, 6 * 3600.0, 86400.0)
-"""After the second, third and every later refusal of a password. FAILED_LOGIN_ATTEMPTS counts them
-however far apart they are, and a locked account would not take the right password either."""
+"""The pauses after the second, third and every later refusal of a password. They are long because
+FAILED_LOGIN_ATTEMPTS counts refusals however far apart they are, and a locked account would refuse
+the right password too.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -27,7 +31,7 @@ class LoginCheck:
 
     retry_seconds: float
     privilege_at: float
-    """When the privilege is checked next."""
+    """The time at which the replication privilege is checked next."""
     refusal: SourceRefusedError | None = None
     retry_at: float = float("-inf")
     denials: int = 0
@@ -44,13 +48,13 @@ class LoginCheck:
         return self.refusal is not None and not isinstance(self.refusal, SourcePrivilegeError)
 
     def accepted(self, now: float, *, with_privilege: bool) -> None:
-        """A login has worked."""
+        """Record a successful login, which clears any earlier refusal."""
         self.refusal, self.denials, self.retry_at = None, 0, float("-inf")
         if with_privilege:
             self.privilege_at = now + PRIVILEGE_SECONDS
 
     def refused(self, error: SourceRefusedError, now: float) -> None:
-        """A login was refused."""
+        """Record a refused login, and set the time of the next attempt."""
         self.refusal, pause = error, self.retry_seconds
         if self.is_denied:
             pauses = (pause, *DENIED_SECONDS)
@@ -59,7 +63,9 @@ class LoginCheck:
         self.retry_at = now + pause
 
     def problem(self, address: str) -> Problem | None:
-        """The refusal, for a receiver that is still pulling."""
+        """Return the refused login as a problem for the status of a receiver that is still pulling,
+        or None if no login was refused.
+        """
         error = self.refusal
         if error is None:
             return None

@@ -51,7 +51,7 @@ FAILURES_MAX: Final = 3
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pace:
-    """Seconds; tests set shorter ones."""
+    """The monitor's polling intervals and time limits, in seconds. Tests set shorter values."""
 
     source: float = 10.0
     """The pause between polls of the source's address while it is healthy."""
@@ -60,8 +60,9 @@ class Pace:
     refused: float = 60.0
     """The pause after a refused login, since many of them may lock the account."""
     doubt: float = 3.0
-    """A source that is silent for so long is doubtful, and a relay that receives nothing while
-    another server has more is stalled."""
+    """The time after which a silent source counts as doubtful. A relay that receives nothing for
+    this long, while another server has more transactions, counts as stalled.
+    """
     lost: float = 10.0
 
 
@@ -71,19 +72,19 @@ class SessionState:
 
     is_running: bool = False
     is_quiet: bool = False
-    """The source has just said that it has nothing more."""
+    """Whether the source has just signalled, by a heartbeat, that it has nothing more to send."""
     silent_seconds: float = 0.0
     failures: int = 0
     """Consecutive attempts that did not lead to a session."""
     unanswered: int = 0
-    """How many of the most recent ones got no answer."""
+    """How many of the most recent connection attempts in a row got no answer."""
     read_only: bool = False
     is_rejecting: bool = False
-    """A server answers at the address, and the decision is not to pull from it."""
+    """Whether a server answers at the source's address, but the decision is not to pull from it."""
     has_error: bool = False
-    """The receiver waits for an operator."""
+    """Whether the receiver has stopped with an error that needs an operator."""
     is_refused: bool = False
-    """The source refuses this node's login or privilege."""
+    """Whether the source refuses this node's login or replication privilege."""
 
 
 class Monitor:
@@ -100,8 +101,10 @@ class Monitor:
         changed: Callable[[], None],
         pace: Pace,
     ) -> None:
-        """`changed` is called when another source was chosen. While the reserve `is_full`, a
-        stalled receiver is not blamed on any server.
+        """Store the collaborators.
+
+        `changed` is called when another source has been chosen. While `is_full` reports that the
+        relay's disk reserve is full, a stalled receiver is not blamed on any server.
         """
         self._relay = relay
         self._inquiry = inquiry
@@ -115,7 +118,7 @@ class Monitor:
         self._monitors: dict[str, AddressMonitor] = {}
 
     def at(self, address: str) -> AddressMonitor:
-        """The one monitor of an address."""
+        """Return the monitor of an address, creating it on first use."""
         if address not in self._monitors:
             self._monitors[address] = AddressMonitor(
                 address,
@@ -129,28 +132,30 @@ class Monitor:
         return self.at(self._records.choice(config).address)
 
     def _others(self) -> list[Examined]:
-        """The last polls that did not lead to the chosen server."""
+        """Return the latest poll of each address that did not lead to the chosen source."""
         return [monitor.other for monitor in self._monitors.values() if monitor.other is not None]
 
     def wake(self) -> None:
-        """Something has happened to the source: poll at once."""
+        """Poll at once, because something has happened to the source."""
         self._woken.notify()
 
     def forget(self) -> None:
-        """Another source was chosen, so all that was seen is out of date."""
+        """Discard the results of all polls, which are out of date once another source has been
+        chosen.
+        """
         for monitor in self._monitors.values():
             monitor.forget_polls()
         self.wake()
 
     def logged_in(self) -> None:
-        """A session has begun, so earlier refusals are out of date."""
+        """Discard earlier login refusals, which are out of date once a session has begun."""
         for monitor in self._monitors.values():
             monitor.forget_login()
 
     # -- what was seen ------------------------------------------------------------------------
 
     def health(self, config: SourceConfig) -> Health:
-        """The health of the chosen source."""
+        """Return the health of the chosen source: working, doubtful, demoted or lost."""
         link, choice = self._link(), self._records.choice(config)
         if link.unanswered >= FAILURES_MAX or link.silent_seconds >= self._pace.lost:
             return "lost"
@@ -168,16 +173,19 @@ class Monitor:
         return "doubtful" if link.read_only and should_lead else "working"
 
     def problems(self) -> Iterator[Problem]:
-        """What is wrong at the servers, other than what keeps the receiver from pulling."""
+        """Yield the problems found at the servers, apart from those that keep the receiver from
+        pulling.
+        """
         config = self._config
         if config is None:
             return
         for seen in self._others():
-            if seen.decision.is_divergence:  # its other faults matter only once it is needed
+            if seen.decision.is_divergence:  # other faults matter only at a failover
                 yield divergence(seen.report.address, seen.decision)
             elif found := _not_rejoined(seen):
                 yield found
-        if open_promotion(self._records.choice(config)) is None:  # it is a problem of its own
+        # an open promotion is reported itself
+        if open_promotion(self._records.choice(config)) is None:
             yield from self._demotion(config)
         chosen = self._chosen(config)
         if self._link().is_running and (refusal := chosen.login.problem(chosen.address)):
@@ -242,7 +250,7 @@ class Monitor:
             )
 
     def reasons(self) -> Iterator[str]:
-        """Why the other servers that answer are not taken."""
+        """Yield, for each other server that answers, why the relay does not pull from it."""
         for seen in self._others():
             if not seen.decision.pulls and seen.report.info is not None:
                 yield seen.decision.text_about(seen.report.address)
@@ -250,7 +258,9 @@ class Monitor:
     # -- polling ------------------------------------------------------------------------------
 
     async def run(self, config: SourceConfig) -> None:
-        """Never returns. Each address has a task of its own, so that a slow one delays no other."""
+        """Poll all addresses until cancelled. Each address has its own task, so that a slow server
+        delays no other.
+        """
         self._config = config
         watched: set[str] = set()
         try:
@@ -275,7 +285,7 @@ class Monitor:
 
     async def _watch(self, config: SourceConfig, address: str, watched: set[str]) -> None:
         pace = self._pace
-        await self._pause(pace.troubled)  # the receiver goes first
+        await self._pause(pace.troubled)  # let the receiver connect first
         while address in self._addresses(config):
             choice = self._records.choice(config)
             if self._is_due(config, choice, address):
@@ -298,13 +308,14 @@ class Monitor:
         chosen, monitor = self.at(choice.address), self.at(address)
         is_early = trio.current_time() < monitor.login.retry_at
         if monitor is chosen:
-            # While the receiver connects, it sees for itself, and the user may have one connection.
+            # Do not poll the source while the receiver connects: the receiver sees the result
+            # itself, and the user may be limited to one connection.
             return self._link().is_running and not is_early
         if is_working and chosen.login.is_denied and is_early:
-            return False  # the new password has been replicated there, and so has the lock's limit
+            return False  # this replica would refuse the password too, and might lock the account
         is_member = address in members_of(config, self._relay.state.source)
         if is_working and is_member:
-            monitor.other = None  # what it said while the source failed is out of date
+            monitor.other = None  # polls from while the source failed are out of date
             return False
         return not is_working or chosen.source is not None
 
@@ -337,7 +348,9 @@ class Monitor:
         return decision
 
     def _note_other(self, monitor: AddressMonitor, seen: Examined) -> None:
-        """Record a poll of another server than the chosen one, and whether it is ahead."""
+        """Record a poll of a server other than the chosen source, and whether that server is ahead
+        of the relay.
+        """
         info, decision, before = seen.report.info, seen.decision, monitor.other
         if decision.action == "stop" and (before is None or before.decision.code != decision.code):
             _log.warning(decision.text, code=decision.code.value)
@@ -353,7 +366,7 @@ class Monitor:
                 old.server_uuid == info.server_uuid.lower() for old in known.choice.retired
             )
             if not (is_former or takes_writes(info, is_attached=seen.report.is_attached)):
-                more = more.subtract(own_of(info, more))  # errant ones are no reason to go there
+                more = more.subtract(own_of(info, more))  # errant transactions do not make it ahead
         has = self._relay.state.executed.count()
         if not more or not (is_on_purpose(seen.known) or self._link().read_only):
             monitor.ahead_since = None
@@ -370,7 +383,7 @@ class Monitor:
         is_long = trio.current_time() - since >= self._pace.doubt
         return Context(
             health=health,
-            resumes=self._link().is_running,  # its own session shows the source's history
+            resumes=self._link().is_running,  # the session itself checks the source's history
             is_stalled=is_long and had == self._relay.state.executed.count(),
             has_committed=monitor.has_committed,
             former=former,
@@ -378,18 +391,22 @@ class Monitor:
 
 
 def _has_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
-    """Whether a server's replication is stopped. Without REPLICATION CLIENT it looks like none."""
+    """Return whether a server's replication is stopped. Without REPLICATION CLIENT, stopped
+    replication looks like no replication.
+    """
     has_replicated = monitor.has_replicated or bool(info.applied.last)
     return info.replication == "stopped" or (info.replication == "unseen" and has_replicated)
 
 
 def _not_rejoined(seen: Examined) -> Problem | None:
-    """A former source whose applier would wait for an acknowledgement, and show no error."""
+    """Report a former source that replicates with semi-sync still on. Its applier would wait for an
+    acknowledgement without showing an error.
+    """
     info, address = seen.report.info, seen.report.address
     if info is None or not (info.has_semi_sync and info.semi_sync and seen.report.is_attached):
         return None
     if info.group_name:
-        return None  # its members have semi-sync on, and do not wait
+        return None  # group members have semi-sync on, but do not wait
     if all(old.server_uuid != info.server_uuid.lower() for old in seen.known.choice.retired):
         return None
     return Problem(
@@ -402,6 +419,8 @@ def _not_rejoined(seen: Examined) -> Problem | None:
 
 
 def divergence(address: str, decision: Decision) -> Problem:
-    """The divergence as a problem. Remedies may lose data, so its action names all of them."""
+    """Convert a decision about diverged histories to a problem. Its action lists all remedies,
+    because each may lose data.
+    """
     text = decision.text_about(address)
     return Problem(code=decision.problem, subject=address, text=text, action=decision.advice)

@@ -1,7 +1,9 @@
-"""Whether the server at the source's address is still the process that the relay has pulled from.
+"""Detects whether the source has restarted, or has been replaced, since the relay last verified its
+history.
 
-Every start of a server begins a new binary log file, and the receiver takes that file only after it
-has compared the two histories. So each member can tell from the log whether a start is verified.
+Every start of a server begins a new binary log file, and the receiver stores that file only after
+it has compared the two histories. So each member can tell from the log whether a start has been
+verified.
 """
 
 from dataclasses import dataclass, replace
@@ -16,16 +18,19 @@ from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
 Doubt: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
-"""Why a server is not verified.
+"""Why the server at the source's address is not verified.
 
-The first two have all GTIDs of the relay, but perhaps other transactions under them. The last two
-are a restarted source and a stranger that lack some.
+`restarted` and `stranger` (a different server) have all GTIDs of the relay, but perhaps other
+transactions under them. `lacking` is a restarted source, and `unfit-stranger` a different server,
+that lacks some GTIDs.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Process:
-    """The server behind one connection. `started` is by its own clock."""
+    """The identity and start time of the server behind one connection. `started` is by the server's
+    own clock.
+    """
 
     identity: str
     started: int
@@ -41,7 +46,9 @@ class Restarts:
         self._inquiry = inquiry
 
     async def identify(self, login: Login, connection: SourceConnection) -> Process:
-        """Ask who answers, and if that is in doubt, what it has. Raises as a connection does."""
+        """Read the server's identity and start time, and if the server is not verified, whether it
+        lacks transactions. Raises the connection's errors.
+        """
         found = Process(identity=await connection.server_uuid(), started=await connection.started())
         if self.doubt(found) is None:
             return found
@@ -51,7 +58,9 @@ class Restarts:
         return replace(found, identity=info.server_uuid.lower(), is_lacking=is_lacking)
 
     def doubt(self, process: Process) -> Doubt | None:
-        """Why this server is not verified; None if it is, or if the relay holds nothing."""
+        """Return why this server is not verified, or None if it is verified or the relay has no
+        files.
+        """
         state = self._relay.state
         if state.source_config is None or not state.files:
             return None

@@ -1,7 +1,8 @@
-"""Decides what the log says about the commits that the source has confirmed. Pure.
+"""Decides what the Raft log records about the safety of the source's confirmed commits. This module
+does no I/O.
 
-A dead source cannot be asked, and the leader that watched it may be gone too. So a failover reads
-in the log whether it loses commits. The record changes only when the answer does.
+A dead source cannot be queried, and the leader that watched it may be gone too. So a failover reads
+in the log whether it would lose commits. The record changes only when that answer changes.
 """
 
 from collections.abc import Mapping
@@ -14,14 +15,22 @@ from kingbus.servers.semi_sync import SWITCH_ON, TIMEOUT_SECONDS_MIN, waits_long
 from kingbus.state.promotion import BEGUN, CALLING_OFF
 
 LAG_SECONDS: Final = 5
-"""Without semi-sync some commits are always on their way. This much lag counts as known loss."""
+"""The lag that counts as a known loss of commits without semi-sync. A smaller lag is normal, since
+some commits are always in transit.
+"""
 NOTICE_SECONDS: Final = 5.0
-"""A crash is noticed within this time, so a shorter gap says nothing."""
+"""The time within which a crash of the source is noticed. A shorter gap in contact is no evidence
+that the source ran without the relay.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Safety:
-    """The fields of `SourceChoice`. With neither set, nothing is promised or known to be lost."""
+    """Whether confirmed commits are safe in the relay, or else why they are not, as stored in
+    `SourceChoice`.
+
+    If neither field is set, nothing is promised and nothing is known to be lost.
+    """
 
     is_safe: bool = False
     unsafe: str = ""
@@ -39,9 +48,11 @@ def is_holding(breach: Problem | None) -> bool:
 def with_semi_sync(
     before: Safety, *, holds: bool | None, breach: Problem | None, has_caught_up: bool
 ) -> Safety:
-    """The record after a pulse. `holds` is about commits from now on; None if that is unknown.
+    """Return the safety record that follows from a poll of a semi-sync source.
 
-    `has_caught_up`: the relay has all that the source confirmed before semi-sync held.
+    `holds` says whether commits wait for the relay from now on, or is None if that is unknown.
+    `has_caught_up` says whether the relay has everything that the source confirmed before commits
+    began to wait.
     """
     if is_holding(breach):  # nothing is promised any more, but no commit is known to be lost
         return Safety(unsafe=before.unsafe)
@@ -51,7 +62,9 @@ def with_semi_sync(
 
 
 def without_semi_sync(before: Safety, *, seconds_behind: int | None) -> Safety:
-    """The record after a pulse of a source whose commits the relay does not acknowledge."""
+    """Return the safety record that follows from a poll of a source whose commits the relay does
+    not acknowledge.
+    """
     if seconds_behind is None or 0 < seconds_behind < LAG_SECONDS:
         return Safety(unsafe=before.unsafe)
     lagging = f"the relay was {LAG_SECONDS} s or more behind, without semi-sync"
@@ -59,10 +72,11 @@ def without_semi_sync(before: Safety, *, seconds_behind: int | None) -> Safety:
 
 
 def safe_settings(choice: SourceChoice) -> Mapping[str, str]:
-    """The semi-sync settings under which the log says that commits are safe; none if it does not.
+    """Return the semi-sync settings under which the log says that commits are safe, or nothing if
+    commits are not safe.
 
-    A promotion copies them before it opens the new source, so until that has been asked, those of
-    its predecessor count.
+    A promotion copies these settings before it makes the new source writable. So until the new
+    source has been polled, its predecessor's settings apply.
     """
     if not choice.is_safe:
         return {}
@@ -70,28 +84,32 @@ def safe_settings(choice: SourceChoice) -> Mapping[str, str]:
 
 
 def keeps_settings(choice: SourceChoice, *, is_read_only: bool, is_enabled: bool) -> bool:
-    """Tell whether the stored semi-sync settings stay, whatever the source shows now.
+    """Return whether the stored semi-sync settings should be kept, regardless of what the source
+    shows now.
 
     A source that has restarted read-only and without semi-sync has confirmed nothing since. Storing
     its new settings would keep guards from replacing it if it dies again. A promotion or a call-off
-    would also take them for the operator's wish, and open a source without semi-sync.
+    would also take them for the operator's choice, and make a source writable without semi-sync.
     """
     was_enabled = choice.semi_sync.get("enabled") == "ON"
     return is_read_only and was_enabled and (choice.is_safe or not is_enabled)
 
 
 def after_error(choice: SourceChoice) -> Safety:
-    """The record once the receiver has stopped pulling from a source that goes on."""
+    """Return the safety record that applies after the receiver has stopped pulling from a source
+    that is still running.
+    """
     if choice.unsafe or waits_longer(safe_settings(choice), TIMEOUT_SECONDS_MIN):
         return Safety.of(choice)
     return Safety(unsafe="the receiver had stopped with an error, and commits did not wait for it")
 
 
 def note_unsafe(choice: SourceChoice, reason: str) -> None:
-    """Record a witness's word that the source may confirm commits which the relay lacks.
+    """Record a report, from a guard or command, that the source may confirm commits which the relay
+    lacks.
 
-    A promotion that relies on the opposite is called off. The receiver records that commits are
-    safe again once it has seen semi-sync hold, and has caught up.
+    A promotion that relies on safe commits is called off. The receiver records that commits are
+    safe again once it has seen semi-sync working and has caught up.
     """
     choice.is_safe, choice.unsafe = False, choice.unsafe or reason
     if choice.promotion.state == BEGUN and choice.promotion.is_cut_off:
@@ -99,9 +117,11 @@ def note_unsafe(choice: SourceChoice, reason: str) -> None:
 
 
 def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: float) -> str:
-    """Why the source may have confirmed commits that the relay lacks; "" if no reason is known.
+    """Return why the source may have confirmed commits that the relay lacks, or "" if no reason is
+    known.
 
-    For `unseen_seconds` it may have run without the relay. One that is silent may only be cut off.
+    `unseen_seconds` is how long the source may have run without the relay. A silent source may
+    still be running behind a network partition.
     """
     if choice.unsafe or waits_longer(safe_settings(choice), unseen_seconds):
         return choice.unsafe
@@ -113,9 +133,11 @@ def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: fl
 
 
 def guard_obstacle(choice: SourceChoice, config: SourceConfig | None) -> str:
-    """Why a source could not be replaced without an operator; "" if nothing would be lost.
+    """Return why a guard may not replace the source without an operator, or "" if a failover would
+    lose nothing.
 
-    A source that is only cut off goes on running, so it must hold its commits for good.
+    A source behind a network partition goes on running, so its commits must wait without timing
+    out.
     """
     if config is None or not config.started:
         return "the receiver is stopped"

@@ -1,4 +1,6 @@
-"""Tells from the last pulses that a source which the relay pulls from cannot commit. Pure."""
+"""Detects from the latest polls that commits are stuck at a source from which the relay is pulling.
+This module does no I/O.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -9,11 +11,15 @@ from kingbus.servers.semi_sync import ACKNOWLEDGE, CONNECT_DIRECTLY, SWITCH_ON
 from kingbus.servers.server_info import Pulse
 
 PULSES_KEPT: Final = 4
-"""The polls that are kept span three seconds. A change of the leader holds commits for one."""
+"""How many polls of the source are kept. They span three seconds, whereas a change of leader blocks
+commits for only one second.
+"""
 
 
 def is_unreleased(pulses: Sequence[Pulse]) -> bool:
-    """Tell whether commits waited at each of these pulses, and none was released between them."""
+    """Return whether commits were waiting at each of these polls, and none was acknowledged between
+    them.
+    """
     states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync is not None]
     return 0 < len(states) == len(pulses) and all(
         state.waiting and state.acknowledged == states[0].acknowledged for state in states
@@ -52,10 +58,11 @@ def lost_acknowledgements(address: str, pulses: Sequence[Pulse]) -> Problem | No
 def stall(
     address: str, pulses: Sequence[Pulse], *, acknowledges: bool, unsent: GtidSet
 ) -> Problem | None:
-    """Why commits wait; None if they do not.
+    """Return a problem that explains why commits wait at the source, or None if they do not wait.
 
-    `acknowledges`: the relay is configured to. `unsent` are the source's own transactions of the
-    last pulse that the relay lacks, although the source says that it has nothing more to send.
+    `acknowledges` says whether the relay is configured to acknowledge. `unsent` are the
+    transactions that the source was logging at the last poll and that the relay lacks, although the
+    source says that it has nothing more to send.
     """
 
     def problem(text: str, action: str, advice: str = "") -> Problem:

@@ -35,7 +35,9 @@ from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 
 POLL_SECONDS: Final = 1.0
-"""The pause between checks for a new file, and between two polls of `Pulse`."""
+"""The pause between checks for a new binlog file, and between polls of the source's semi-sync and
+read-only state.
+"""
 SWITCH_SECONDS: Final = 0.05
 ASK_SECONDS: Final = 10.0
 GROUP_SECONDS: Final = 2.0
@@ -44,15 +46,16 @@ GROUP_SECONDS: Final = 2.0
 It is short, since with semi-sync a new primary waits for the relay.
 """
 INTERVALS_PER_SECOND: Final = 1000
-"""The source sends its complete GTID set for each check of its binary log. So a set with many
-intervals is checked less often."""
+"""How many GTID intervals add one second to the pause between checks of the source's binary log.
+The source sends its complete GTID set for each check, so a large set is checked less often.
+"""
 
 _log = log.get_logger("receiver")
 
 
 class LeftGroupError(SourceUnreachableError):
-    """The source answers, but is not in its replication group: nothing that the others have will
-    come from it.
+    """The source answers, but has left its replication group, so it will not deliver the other
+    members' transactions.
     """
 
 
@@ -89,12 +92,14 @@ class SourceWatch:
         registered: tuple[str, int] | None,
         reported: Callable[[], tuple[str, int]],
     ) -> None:
-        """`monitor` is that of the source's address: it decides when to `connect`, and keeps the
-        pulses. `info` is the source's at the start of the session. `changed` is called with each
-        answer, `pulsed` with each pulse, and `follow` with the group. `asked` counts the source's
-        requests for an acknowledgement. `identity` is the relay's server id and uuid,
-        `registered` the address for replicas that the source was told at the
-        start of the session, `reported` the current one.
+        """Store the collaborators.
+
+        `monitor` belongs to the source's address: it decides when to call `connect`, and keeps the
+        polls. `info` describes the source at the start of the session. `changed` is called with
+        each reading of the settings, `pulsed` with each poll, and `follow` with the replication
+        group. `asked` counts the source's requests for an acknowledgement. `identity` is the
+        relay's server id and UUID. `registered` is the address for replicas that was registered at
+        the source when the session began, and `reported` returns the current address.
         """
         self._connect = connect
         self._monitor = monitor
@@ -104,7 +109,9 @@ class SourceWatch:
         self._info = info
         self._had = relay.state.executed.subtract(relay.state.given_up)
         self._position = relay.state.position_to_ask
-        """What the source had at the last check of its binary log."""
+        """The MariaDB position that the source had at the last check of its binary log. `_had`
+        holds the corresponding GTID set.
+        """
         self._checks_at = 0.0
         self._lowest_version = lowest_version
         self._changed = changed
@@ -114,17 +121,22 @@ class SourceWatch:
         self._identity = identity
         self._reported = reported
         self._registered = registered
-        """The address last reported to the source; None if it has forgotten it."""
+        """The relay's address as last registered at the source, or None if the source has forgotten
+        it.
+        """
         self._tells = False
-        """Whether it was reported on this connection, with which the source forgets it."""
+        """Whether the address was registered on the polling connection. The source forgets it when
+        that connection closes.
+        """
         self._file = 0
         self._privilege_at = 0.0
         """When the account's privilege for the reserved connection is checked next."""
 
     async def run(self) -> None:
-        """Never returns, and ignores errors of the source.
+        """Poll the source until cancelled, reconnecting after errors of the source.
 
-        Raises LeftGroupError, LogResetError, OtherMemberError and SemiSyncInstalledError.
+        Raises LeftGroupError, LogResetError, OtherMemberError or SemiSyncInstalledError to end the
+        session.
         """
         await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))  # a session may end at once
         while True:
@@ -143,7 +155,9 @@ class SourceWatch:
             await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))
 
     async def _due(self, connection: SourceConnection) -> None:
-        """Take the source's pulse until the next query of its settings is due."""
+        """Poll the source's semi-sync and read-only state until the next query of its settings is
+        due.
+        """
         group = self._info.group
         is_member = bool(self._info.group_name if group is None else group.members)
         due_at = trio.current_time() + (
@@ -165,10 +179,11 @@ class SourceWatch:
                 return
 
     async def _check_privilege(self, connection: SourceConnection) -> None:
-        """Find out whether the relay could log in if waiting commits took every connection.
+        """Check whether the relay could still log in if waiting commits occupied every connection.
 
-        A missing privilege is checked with every pulse, so that the status soon follows a GRANT.
-        Nothing is asked while commits are stuck, since a waiting GRANT would block the query.
+        A missing privilege is checked again at every poll, so that the status soon reflects a
+        GRANT. Nothing is queried while commits are stuck, since a waiting GRANT would block the
+        query.
         """
         pulses, now = self._monitor.pulses, trio.current_time()
         is_used = self._acknowledges() and pulses and pulses[-1].semi_sync is not None
@@ -177,7 +192,9 @@ class SourceWatch:
             self._privilege_at = now if self._monitor.lockout else now + ASK_SECONDS
 
     async def _switched_on(self, pulse: Pulse) -> None:
-        """Wait until a source that did not ask for acknowledgements does, so that the log knows."""
+        """Wait until a source whose commits did not wait starts to request acknowledgements, so
+        that the change can be logged at once.
+        """
         semi_sync, asked = pulse.semi_sync, self._asked()
         if semi_sync is None or semi_sync.holds_commits or not self._acknowledges():
             await trio.sleep_forever()
@@ -209,10 +226,10 @@ class SourceWatch:
             await self._follow(settings.group)
 
     async def _register(self, connection: SourceConnection) -> None:
-        """Reports the relay's address for replicas to the source, if it has changed.
+        """Register the relay's address for replicas at the source, if the address has changed.
 
-        Topology tools use it. MySQL keeps one entry per server id, MariaDB one per connection, and
-        shows both.
+        Topology tools use this address. MySQL keeps one entry per server id. MariaDB keeps one
+        entry per connection, and shows them all.
         """
         now = self._reported()
         if now == self._registered:
@@ -223,7 +240,7 @@ class SourceWatch:
         self._registered, self._tells = now, True
 
     def _check_group(self, group: Group | None) -> None:
-        """Raises LeftGroupError if other members go on without this one."""
+        """Raise LeftGroupError if the replication group goes on without the source."""
         source = self._relay.state.source
         if source is None:
             return
@@ -232,7 +249,7 @@ class SourceWatch:
             raise LeftGroupError(f"{source.source_address}: {reason}")
 
     async def _check_log(self, connection: SourceConnection) -> None:
-        """Raises LogResetError if the source lacks what it had at the last check."""
+        """Raise LogResetError if the source lacks transactions that it had at the last check."""
         state, now = self._relay.state, trio.current_time()
         if state.source is None or now < self._checks_at:
             return
@@ -249,7 +266,7 @@ class SourceWatch:
             raise LogResetError(f"{info.address}: its binary log was reset, or its end was lost")
 
     async def _check_end(self, connection: SourceConnection) -> None:
-        """Raises LogResetError if the source's binary log ends before the relay's."""
+        """Raise LogResetError if the source's binary log ends before the relay's copy does."""
         files = self._relay.state.files
         if not files or files[-1].epoch != self._relay.state.epoch:
             return
@@ -258,7 +275,7 @@ class SourceWatch:
             raise LogResetError(f"{self._info.address}: its binary log was reset")
 
     async def _tell(self, settings: SourceSettings) -> None:
-        """Proposes the settings if they differ from the log's."""
+        """Propose the source's settings to the Raft log if they differ from the stored settings."""
         known, config = self._relay.state.source, self._relay.state.source_config
         if known is None or config is None:
             return

@@ -1,14 +1,16 @@
-"""Sends semi-sync acknowledgements: what a majority has committed and this node has applied.
+"""Sends semi-sync acknowledgements for the transactions that a majority has committed and this node
+has applied.
 
-The position acknowledged is the relay's visible end, or the end of what the source has left out
-right after it because the relay has that already. Must not know how the source's bytes are read, or
-how a batch gets into the log.
+The acknowledged position is the relay's visible end. If the source has left out transactions right
+after that position because the relay already has them, their end is acknowledged instead. This
+module must not depend on how the source's bytes are read, or on how a batch gets into the log.
 
-It is sent by the task that applies the batch. The acknowledger's own task only sends what the
-socket did not take at once.
+The task that applies a batch sends the acknowledgement. The acknowledger's own task only sends the
+bytes that the socket did not accept at once.
 
-An acknowledgement covers everything before it. So whatever is applied while one is being sent needs
-only one more, not one per transaction or batch. The first is sent without a request.
+An acknowledgement covers everything before it. So all batches that are applied while an
+acknowledgement is being sent need only one further acknowledgement. The first acknowledgement is
+sent without a request.
 """
 
 import trio
@@ -21,9 +23,9 @@ from kingbus.servers.connection import SourceConnection
 
 
 class Acknowledger:
-    """Acknowledges for one session. `run` it during the dump.
+    """Sends the semi-sync acknowledgements of one session. Keep `run` running during the dump.
 
-    `stream` has the requests, and `plain` is the stream that it feeds.
+    `stream` parses the source's requests for acknowledgements, and passes the events on to `plain`.
     """
 
     def __init__(
@@ -40,21 +42,25 @@ class Acknowledger:
         self.position = 0
         """The last acknowledged position."""
         self.is_on = True
-        """Whether semi-sync is on at the source, which sends its headers also while it is off."""
+        """Whether semi-sync is on at the source. The source sends semi-sync headers even while it
+        is off.
+        """
         self.counts_later = False
-        """Whether someone will call `write_metrics` within a tick."""
+        """Whether the pump will call `write_metrics` soon, so that each acknowledgement need not
+        update the metrics.
+        """
         self._scope = trio.CancelScope()
         self._is_stopped = False
         self._connection = connection
         self._relay = relay
         self._stream = stream
         self._plain = plain
-        self._skipped: tuple[str, int, int] | None = None  # as last handed on
+        self._skipped: tuple[str, int, int] | None = None  # as of the last `handed_on`
         self._session = session
         self._metrics = counts
         self._unsent: tuple[bytes, str, int] | None = None  # the rest of a packet; file, position
         self._has_unsent = trio.Event()
-        self._is_due = False  # another one, after the unsent one
+        self._is_due = False  # another acknowledgement follows the unsent one
         self._uncounted = 0
         self._asked_counted = 0
         self._has_begun = False
@@ -76,32 +82,35 @@ class Acknowledger:
 
     @property
     def wants(self) -> bool:
-        """Whether the source may wait for something that was not handed on yet.
+        """Whether the source may be waiting for an acknowledgement that has not been scheduled yet.
 
-        It does not ask for transactions that it leaves out, but waits for them all the same.
+        The source requests no acknowledgement for transactions that it leaves out of the dump, but
+        still waits for one.
         """
         has_skipped = self.is_active and self._plain.skipped not in {None, self._skipped}
         return self._stream.is_asked or has_skipped
 
     def handed_on(self, *, is_applied: bool) -> None:
-        """Every complete transaction that was read is now in a batch that will be acknowledged.
+        """Record that every complete transaction read so far is in a batch that will be
+        acknowledged.
 
-        `is_applied`: all of them are applied already. This happens if the source waits for
-        transactions that the relay already has.
+        `is_applied` means that all those batches are already applied, so a requested
+        acknowledgement is sent at once. This happens if the source waits for transactions that the
+        relay already has.
         """
         stream = self._stream
         self.write_metrics()
         is_requested, self._skipped = self.wants, self._plain.skipped
         if is_applied and self.is_active and not self._has_begun:
-            # A dump by set omits what the relay has, but the source may still wait for that since
-            # the last leader died.
+            # A dump by GTID set omits the transactions that the relay has, but the source may have
+            # been waiting for their acknowledgement since the last leader died.
             self._has_begun = is_requested = True
         stream.is_asked = False
         if is_requested and is_applied:
             self.applied()
 
     def write_metrics(self) -> None:
-        """Brings the metrics up to date."""
+        """Bring the semi-sync metrics up to date."""
         if self._stream.asked != self._asked_counted:
             self._metrics.semi_sync_asked.inc(self._stream.asked - self._asked_counted)
             self._asked_counted = self._stream.asked
@@ -111,7 +120,9 @@ class Acknowledger:
         self._metrics.semi_sync_active.set(self.is_used)
 
     def applied(self) -> None:
-        """This node has applied the requested transactions, and they are visible. Never raises."""
+        """Acknowledge the relay's visible end, now that this node has applied the requested
+        transactions. This method never raises.
+        """
         if self._is_stopped:
             return
         if self._unsent is not None:
@@ -138,12 +149,14 @@ class Acknowledger:
             self.write_metrics()
 
     def stop(self) -> None:
-        """Nothing more is sent, and `run` returns."""
+        """Stop sending acknowledgements, and make `run` return."""
         self._is_stopped = True
         self._scope.cancel()
 
     async def run(self) -> None:
-        """Sends what the socket did not take, until `stop`; raises if the connection is lost."""
+        """Send the bytes that the socket did not accept at once, until `stop` is called. Raises if
+        the connection is lost.
+        """
         with self._scope:
             while True:
                 await self._has_unsent.wait()

@@ -1,6 +1,7 @@
-"""Adds the time of receipt to the batches of `IngestStream`, which knows no clock.
+"""Adds the time of receipt to the batches of `IngestStream`, which has no clock.
 
-Decides whether the receiver is caught up: only then is that also about the time of the commit.
+This module also decides whether the receiver is caught up, because only then does the time of
+receipt approximate the time of the commit.
 """
 
 import math
@@ -12,17 +13,23 @@ from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.binlog.steady_parser import SteadyBatch
 
 RECENT_SECONDS: Final = 2.5
-"""How long a sign of being caught up counts. An idle source gives one every second."""
+"""How long the receiver counts as caught up after a heartbeat or a fresh event. An idle source
+sends a heartbeat every second.
+"""
 PROMPT_SECONDS: Final = 2.0
-"""Events this old are fresh; their timestamps are rounded down to seconds."""
+"""The age up to which an event counts as fresh. The limit allows for timestamps being rounded down
+to seconds.
+"""
 STEP_SECONDS: Final = 5.0
 """A receiver falls behind gradually. If the age of events jumps by this much, a clock was set."""
 VERSIONS_SECONDS: Final = 0.1
-"""How often the steady path asks whether all members know the time of receipt."""
+"""How often the steady path checks whether all members understand the field with the time of
+receipt.
+"""
 
 
 class CatchingUp:
-    """Whether the receiver has lately had all that the source had."""
+    """Tracks whether the receiver has recently been caught up with the source."""
 
     def __init__(self, clock_difference: float) -> None:
         self._usual_age = self._stepped_age = -clock_difference
@@ -35,7 +42,7 @@ class CatchingUp:
         self._seen_at = now
 
     def note_events(self, now: float, stamped: int) -> None:
-        """The last event that could be read has this timestamp."""
+        """Record that the newest event read at time `now` has the timestamp `stamped`."""
         age = now - stamped
         if -PROMPT_SECONDS <= age - self._usual_age <= PROMPT_SECONDS:
             self._seen_at = now
@@ -48,9 +55,10 @@ class CatchingUp:
 
 
 class DatedStream(IngestStream):
-    """`clock` gives the Unix time. It is left out of the log unless `is_understood` by all members.
+    """An `IngestStream` that stamps each batch with its time of receipt.
 
-    The source's clock is `clock_difference` seconds ahead of it.
+    `clock` returns the Unix time, and the source's clock is `clock_difference` seconds ahead of it.
+    The time is stored only while `is_understood` reports that all members understand the field.
     """
 
     def __init__(
@@ -70,7 +78,7 @@ class DatedStream(IngestStream):
         self._heartbeats_noted = 0
 
     def take(self, *, idle: bool) -> list[IngestedBatch]:
-        """The next batch, with its time of receipt."""
+        """Return the next batches, stamped with their time of receipt."""
         batches = super().take(idle=idle)
         if batches:
             self._date(batches, self._received_time())
@@ -84,7 +92,9 @@ class DatedStream(IngestStream):
     def take_steady(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
     ) -> SteadyBatch | None:
-        """The batch, with its time of receipt."""
+        """Parse `data` into a batch on the steady path, and stamp the batch with its time of
+        receipt.
+        """
         batch = super().take_steady(data, semi_sync, unasked_bytes_max)
         if batch is not None and batch.used:
             now = self._clock()
@@ -94,7 +104,9 @@ class DatedStream(IngestStream):
         return batch
 
     def _received_time(self) -> float:
-        """The Unix time, or 0 while a member does not know this field."""
+        """Return the current Unix time, or 0 while some member does not understand the field for
+        it.
+        """
         self._is_dated, self._asked_at = self._is_understood(), self._clock()
         return self._asked_at if self._is_dated else 0
 

@@ -1,7 +1,7 @@
-"""The batches of a session that are in flight, in order.
+"""Tracks, in order, the batches of a session that have been proposed but not yet applied.
 
-The first that is refused or lost ends the session. One that is applied is acknowledged at once, by
-the task that applied it. Must not know how batches are read or cut.
+The first batch that is refused or lost ends the session. An applied batch is acknowledged at once,
+by the task that applied it. This module must not depend on how batches are read or cut.
 """
 
 from collections import deque
@@ -16,11 +16,13 @@ from kingbus.source.stream.acknowledger import Acknowledger
 
 
 class SessionOverError(KingbusError):
-    """The log has a newer session, or refused a batch of this one."""
+    """The log has a newer receiver session, or has refused a batch of this session."""
 
 
 class Pipeline:
-    """For one session. `watch` it during the dump."""
+    """Proposes one session's batches and tracks them until they are applied. Keep `watch` running
+    during the dump.
+    """
 
     def __init__(
         self, node: Node, relay: ChannelLog, session: int, acknowledger: Acknowledger | None
@@ -38,8 +40,10 @@ class Pipeline:
         self._failed = trio.Event()
 
     def propose_steady(self, data: bytes, sequence: int, *, is_awaited: bool) -> bool:
-        """Proposes a batch without waiting; False, and nothing has changed, if the node cannot."""
-        # Noted first, because a single node applies it before it returns.
+        """Propose a batch without waiting. Return False, with nothing changed, if the node cannot
+        do that now.
+        """
+        # Record the batch first, because a single-node cluster applies it before the call returns.
         self._waiting.append((sequence, is_awaited))
         self.under_way += 1
         if self._node.propose_steady(data, self._settled) is not None:
@@ -49,13 +53,17 @@ class Pipeline:
         return False
 
     async def propose(self, data: bytes, sequence: int, *, is_awaited: bool) -> None:
-        """Raises what the node raises, which ends the session: another leader, or none."""
+        """Propose a batch. Raises the node's error if this node is no longer the leader, which ends
+        the session.
+        """
         self._waiting.append((sequence, is_awaited))
         self.under_way += 1
         await self._node.propose(data, settled=self._settled)
 
     def handed_on(self) -> None:
-        """Every complete transaction that was parsed is in flight or applied."""
+        """Tell the acknowledger that every complete transaction parsed so far is in flight or
+        applied.
+        """
         if self._acknowledger is None:
             return
         if self._acknowledger.wants and self._waiting:
@@ -63,7 +71,9 @@ class Pipeline:
         self._acknowledger.handed_on(is_applied=not self._waiting)
 
     def _settled(self, proposal: Proposal) -> None:
-        """The oldest batch was applied, or one was lost. Runs in a task of the node."""
+        """Handle the outcome of a proposal: the oldest batch was applied, or a batch was lost. This
+        callback runs in a task of the Raft node.
+        """
         if self._failure is not None:
             return
         sequence, is_awaited = self._waiting[0]
@@ -86,7 +96,7 @@ class Pipeline:
         self._failed.set()
 
     async def watch(self) -> None:
-        """Never returns; raises when a batch is refused or lost."""
+        """Wait until a batch is refused or lost, and then raise that error."""
         await self._failed.wait()
         assert self._failure is not None
         raise self._failure

@@ -15,16 +15,21 @@ from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 
 WAKE_SECONDS: Final = 0.05
-"""Not shorter: a wake-up just before the new dump is registered would be the last, and the thread
-would then sleep for a second."""
+"""The pause between wake-up packets to the source. It must not be shorter: a wake-up just before
+the new dump is registered would be the last, and MySQL's thread would then sleep for a second.
+"""
 HANDOFF_SECONDS_MAX: Final = 1.5
-"""There may be no next leader."""
+"""How long the former leader keeps its connection at most, since there may be no next leader."""
 NOTHING: Final = acknowledgement("", 0)
-"""A position before every binlog file, so it acknowledges no transaction."""
+"""An acknowledgement for a position before every binlog file, which therefore releases no
+transaction.
+"""
 
 
 class Handoff:
-    """The connections of one receiver that are being ended. They run in `nursery`."""
+    """Closes a former leader's semi-sync connections without delaying the source's commits. Its
+    tasks run in `nursery`.
+    """
 
     def __init__(self) -> None:
         self.nursery: trio.Nursery | None = None

@@ -15,5 +15,7 @@ from kingbus.source.choice.flavors.server_sets import ServerSets
 
 
 def sets_of(info: SourceInfo) -> ServerSets:
-    """The server's GTID sets, with the arithmetic of its flavor."""
+    """Return the server's GTID sets, wrapped in the class that implements its flavor's
+    arithmetic.
+    """
     return MariaDBSets(info) if info.flavor == MARIADB else MySQLSets(info)

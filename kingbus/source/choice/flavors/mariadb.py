@@ -14,10 +14,12 @@ from kingbus.source.choice.flavors.server_sets import ENDS_MAX, Gtid, ServerSets
 
 
 def with_applied(info: SourceInfo, executed: GtidSet, source: ReceiverSession | None) -> SourceInfo:
-    """Count what MariaDB has replicated without logging it as executed and purged, like MySQL.
+    """Return `info` with the transactions that a MariaDB server has applied but not logged counted
+    as executed and purged, as MySQL does.
 
-    That is so after a restore, and with log_slave_updates=OFF. Such a server serves a replica that
-    is exactly at its gtid_slave_pos. Only the relay's domains count, since others may be deleted.
+    Such transactions exist after a restore, and with log_slave_updates=OFF. The server can then
+    serve a replica that is exactly at its gtid_slave_pos. Only the relay's domains count, since
+    other domains may have been deleted.
     """
     is_source = is_present(info, source)
     is_reset = is_source and not info.gtid_executed and bool(own_of(info, executed))
@@ -39,12 +41,12 @@ def with_applied(info: SourceInfo, executed: GtidSet, source: ReceiverSession | 
 
 
 def position_at(info: SourceInfo) -> Position:
-    """Where a MariaDB server's binary log ends in each domain."""
+    """Return the last GTID of each domain in a MariaDB server's binary log."""
     return info.position if info.position.last else Position.of(info.gtid_executed)
 
 
 def _keys_of(gtids: GtidSet) -> set[bytes]:
-    """The keys of domain and server in a set."""
+    """Return the (domain, server id) keys that occur in a GTID set."""
     return {key for key, *_ in gtids.runs() if is_key(key)}
 
 
@@ -53,7 +55,9 @@ def _domain_of(key: bytes) -> int:
 
 
 class MariaDBSets(ServerSets):
-    """Compares by position within each domain, as the server itself does."""
+    """Compares a MariaDB server's GTIDs with the relay's by position within each domain, as MariaDB
+    itself does.
+    """
 
     errant_effect = "never get them"
     takes_empty_transactions = False
@@ -61,9 +65,12 @@ class MariaDBSets(ServerSets):
     def lacking(
         self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
     ) -> GtidSet:
-        """A replica's position must be in the server's binary log, except for domains that it does
-        not know (deleted, or of another source), which it compares if they appear again. A server
-        that has none of the domains is not a source of this log.
+        """Return the relay's transactions that the server lacks, in the domains where its binary
+        log does not contain the relay's position.
+
+        MariaDB ignores domains that it does not know (deleted, or of another source), and compares
+        them if they appear again. But a server that has none of the relay's domains is not a source
+        of this log, and lacks everything.
         """
         has, had = self.info.gtid_executed, (position or Position.of(executed)).last
         shared = Position.of(has).last.keys() & had.keys()
@@ -77,8 +84,11 @@ class MariaDBSets(ServerSets):
         return left.only({key for key in left.uuids() if split_key(key)[0] in behind})
 
     def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
-        """The server ignores a domain that it has never heard of. For a new source that means that
-        it has missed all of another server's writes, if each server has a domain of its own.
+        """Return the transactions that a new source lacks although MariaDB's own position check
+        would not notice.
+
+        MariaDB ignores a domain that it has never seen. If each server has a domain of its own, a
+        new source without a domain has missed all of another server's writes.
         """
         info = self.info
         found = GtidSet() if info.is_galera else self._skipped(executed.subtract(purged))
@@ -87,11 +97,12 @@ class MariaDBSets(ServerSets):
         return found.union(executed.only(keys))
 
     def _skipped(self, executed: GtidSet) -> GtidSet:
-        """What the server lacks although it may have all that came later, such as a write at a
-        replica from which the relay pulled.
+        """Return the transactions that the server lacks although it may have all later ones, such
+        as a local write at a replica from which the relay pulled.
 
-        A server that was restored does not list those that wrote before, so of an unlisted one only
-        numbers count that another server has used too: the two wrote side by side.
+        A restored server does not list the server ids that wrote before its backup. So an unlisted
+        server id counts only if another server id has used the same sequence numbers, which shows
+        that both wrote at the same time.
         """
         has, purged, found = self.info.gtid_executed, Position.of(self.info.gtid_purged), GtidSet()
         listed, domains, keys = has.uuids(), Position.of(has).last, _keys_of(executed)
@@ -122,14 +133,21 @@ class MariaDBSets(ServerSets):
         return self._skipped(executed).contains(lacks)
 
     def in_place_of(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
-        """The server sends only what follows the relay's position in its own log."""
+        """Return the server's transactions that the relay lacks, if they share a domain with
+        `lacks`.
+
+        They would never reach the relay, because the server sends only what follows the relay's
+        position in its own binary log.
+        """
         more = self.never_received(executed)
         shared = Position.of(more).last.keys() & Position.of(lacks).last.keys()
         return more if shared else GtidSet()
 
     def _passed(self, executed: GtidSet, position: Position | None) -> GtidSet:
-        """The server became the source without having received everything of a domain, and has
-        written other transactions there since.
+        """Return the transactions that the server lacks and whose sequence numbers it has reused.
+
+        This happens if the server became the source without having received all of a domain, and
+        has written in that domain since.
         """
         has, now, found = self.info.gtid_executed, position_at(self.info), GtidSet()
         if self.info.replication == "running":
@@ -142,7 +160,8 @@ class MariaDBSets(ServerSets):
             had = executed.only(writers)
             common = Position.of(had.intersect(has)).end_of(key)
             for writer, _, first, end in had.subtract(has).runs():
-                # A server that was restored from a backup does not list those that wrote before.
+                # A server that was restored from a backup does not list the server ids that wrote
+                # before the backup.
                 begin = first if writer in has.uuids() else max(first, common + 1)
                 if begin <= end:
                     found.add(writer, "", begin, end)
@@ -150,7 +169,9 @@ class MariaDBSets(ServerSets):
         return found
 
     def never_received(self, executed: GtidSet) -> GtidSet:
-        """Only numbers after the last one received from the same server are missing."""
+        """Return the server's transactions that the relay lacks. Only numbers above the relay's
+        last number from the same server id count.
+        """
         ends: dict[bytes, int] = {}
         for key, _, _, last in executed.runs():
             ends[key] = max(last, ends.get(key, 0))
@@ -163,10 +184,12 @@ class MariaDBSets(ServerSets):
     def purged_gap(
         self, executed: GtidSet, before_start: GtidSet | None = None, needed: GtidSet | None = None
     ) -> GtidSet:
-        """The server only tells the last purged GTID of each domain. The relay is past it if it has
-        it, or if it came `before_start`. Otherwise it is missing if its number is above that of
-        `needed`, or if it is next for a server that still writes there; the source itself refuses a
-        dump in any other case.
+        """Return the transactions that the server has purged and the relay lacks.
+
+        MariaDB reports only the last purged GTID of each domain. The relay is past that GTID if it
+        has it, or if the GTID is in `before_start`. Otherwise the GTID counts as missing if its
+        number is above that of `needed`, or if it continues the numbers of a server id that still
+        writes in the domain. In any other case the source itself refuses the dump.
         """
         highest = Position.of(executed if needed is None else needed)
         ends, missing = server_ends(executed), GtidSet()
@@ -198,7 +221,8 @@ class MariaDBSets(ServerSets):
     def has_in_files(self, gtid: Gtid) -> bool:
         info, (key, _, number) = self.info, gtid
         purged_end = Position.of(info.gtid_purged).end_of(key)
-        # Where numbers have fallen, those of the server that wrote last came after the others.
+        # If a domain's sequence numbers have decreased, the transactions of the server id that
+        # wrote last are the newer ones.
         domain, server = split_key(key)
         last_server, last = position_at(info).last.get(domain, (None, 0))
         is_kept = number > purged_end or (server == last_server and last < purged_end)
@@ -206,7 +230,11 @@ class MariaDBSets(ServerSets):
         return is_there and not info.gtid_purged.contains_gtid(*gtid)
 
     def hiding_earlier(self, executed: GtidSet) -> list[Gtid]:
-        """They may have come through one of the server's replicas, which lacked the others."""
+        """Return the first of the server's own transactions that the relay has, for each domain.
+
+        These may have reached the relay through one of the server's replicas, which lacked the
+        server's earlier transactions.
+        """
         if self.info.is_galera:
             return []
         firsts = {key: first for key, _, first, _ in own_of(self.info, executed).runs()}

@@ -1,4 +1,6 @@
-"""The GTID sets of a MySQL server. They are exact, so plain set arithmetic answers most."""
+"""Compares a MySQL server's GTID sets with the relay's. MySQL's sets are exact, so plain set
+arithmetic answers most questions.
+"""
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
@@ -9,7 +11,9 @@ from kingbus.state.choice import written_by
 
 
 class MySQLSets(ServerSets):
-    """A set lists every transaction, so nothing is overlooked, passed or hidden."""
+    """The GTID sets of a MySQL server. They list every transaction, so the methods for MariaDB's
+    hidden gaps return nothing.
+    """
 
     errant_effect = "apply them too late"
     takes_empty_transactions = True
@@ -20,12 +24,13 @@ class MySQLSets(ServerSets):
         return executed.subtract(self.info.gtid_executed).subtract(self._committing(source))
 
     def _committing(self, source: ReceiverSession | None) -> GtidSet:
-        """What the server is committing and will not roll back.
+        """Return the transactions that the server is still committing but will not roll back.
 
-        With AFTER_SYNC a source does not count a transaction as executed before a replica has
-        acknowledged it. Only for the relay's source and for a member of a group, which has agreed
-        on it, is it certain all the same. So is what another semi-sync primary has written itself:
-        the relay can only have that from its binary log, through one of its replicas.
+        With AFTER_SYNC, a source does not count a transaction as executed until a replica has
+        acknowledged it. Such a transaction is nevertheless certain at the relay's source, and at a
+        member of a replication group that has agreed on it. It is also certain at another semi-sync
+        primary that wrote it: the relay can only have got it from that server's binary log, through
+        one of its replicas.
         """
         info = self.info
         is_member = info.group is not None and bool(info.group.role)
@@ -68,7 +73,8 @@ class MySQLSets(ServerSets):
 
     def has_in_files(self, gtid: Gtid) -> bool:
         info = self.info
-        # What it is committing is in the binary log for certain only while it waits for semi-sync.
+        # A transaction that is still committing is certain to be in the binary log only while it
+        # waits for semi-sync.
         waits = info.has_semi_sync and info.semi_sync and info.gtid_owned.contains_gtid(*gtid)
         is_there = waits or info.gtid_executed.contains_gtid(*gtid)
         return is_there and not info.gtid_purged.contains_gtid(*gtid)

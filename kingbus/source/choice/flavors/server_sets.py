@@ -1,7 +1,9 @@
-"""The questions about a server's GTID sets whose answers depend on its flavor.
+"""The interface for comparing a server's GTID sets with the relay's, which MySQL and MariaDB
+implement differently.
 
-In all of them `executed` is what the relay has, `source` the relay's last session, and `position`
-the relay's MariaDB position where that may not be the highest numbers of `executed`.
+In all methods, `executed` is the relay's GTID set, and `source` is the receiver's last session.
+`position` is the relay's MariaDB position, for cases where that differs from the highest numbers of
+`executed`.
 """
 
 from abc import ABC, abstractmethod
@@ -20,18 +22,22 @@ ENDS_MAX: Final = 12
 
 
 def own_of(info: SourceInfo, gtids: GtidSet) -> GtidSet:
-    """The transactions of a set that have the GTIDs under which this server writes."""
+    """Return the transactions in `gtids` that carry this server's own identity or the name of its
+    replication group.
+    """
     found = written_by(info.server_uuid, gtids)
     return found.union(written_by(info.group_name, gtids)) if info.group_name else found
 
 
 class ServerSets(ABC):
-    """What one server has reported, to be compared with what the relay has."""
+    """The GTID sets that one server has reported, with methods that compare them with the
+    relay's.
+    """
 
     errant_effect: ClassVar[str]
-    """What replicas would do with the server's errant transactions, after "Replicas would"."""
+    """Completes the message "Replicas would ..." about the server's errant transactions."""
     takes_empty_transactions: ClassVar[bool]
-    """Whether committing empty transactions fills a hole in its set."""
+    """Whether committing empty transactions can fill a gap in the server's GTID set."""
 
     def __init__(self, info: SourceInfo) -> None:
         self.info = info
@@ -42,12 +48,17 @@ class ServerSets(ABC):
     def lacking(
         self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
     ) -> GtidSet:
-        """What the relay has and the server lacks, by the test that it applies to a replica."""
+        """Return the relay's transactions that the server lacks, by the test that the server
+        applies to a connecting replica.
+        """
 
     @abstractmethod
     def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
-        """What a new source lacks beyond `lacking`. `purged` is what the relay has no files of,
-        and `domains` are those that the last source has not deleted.
+        """Return the transactions that a new source lacks in addition to those that `lacking`
+        finds.
+
+        `purged` are the GTIDs for which the relay has no files, and `domains` are the domains that
+        the last source has not deleted.
         """
 
     @abstractmethod
@@ -58,22 +69,26 @@ class ServerSets(ABC):
         source: ReceiverSession | None,
         position: Position | None,
     ) -> bool:
-        """Whether the server has all that came after `lacks`, so that it will never get them."""
+        """Return whether the server has all transactions that came after `lacks`, so that it will
+        never get the missing ones.
+        """
 
     @abstractmethod
     def in_place_of(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
-        """The server's other transactions, if it could not send them once it took `lacks`."""
+        """Return the server's transactions that it could no longer send to the relay once it had
+        applied the transactions in `lacks`.
+        """
 
     def lost_by(
         self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
     ) -> GtidSet:
-        """Transactions that the server lacks and can never get.
+        """Return the transactions that the server lacks and can never get.
 
-        That is what the current source wrote itself, by the GTIDs, and no longer has, and what any
-        server has `_passed`. Another server with a gap may be a replica that is still filling it,
-        and the relay does not pull from it before that. A server without any GTID was just reset,
-        and its gtid_purged may still be set. A Galera node may lag another node that wrote under
-        the same server id.
+        These are the transactions that the current source wrote itself and no longer has, and those
+        whose numbers any server has reused (`_passed`). Another server with a gap may be a replica
+        that is still filling it, and the relay does not pull from it until then. A server without
+        any GTID was just reset, and its gtid_purged may still be set. A Galera node may lag behind
+        another node that wrote under the same server id.
         """
         info = self.info
         if not info.gtid_executed or info.is_galera:
@@ -86,16 +101,20 @@ class ServerSets(ABC):
 
     @abstractmethod
     def _passed(self, executed: GtidSet, position: Position | None) -> GtidSet:
-        """What the server lacks, and whose numbers it has used for other transactions."""
+        """Return the transactions that the server lacks and whose numbers it has reused for other
+        transactions.
+        """
 
     # -- what only the server has -------------------------------------------------------------
 
     @abstractmethod
     def never_received(self, executed: GtidSet) -> GtidSet:
-        """What the server has and the relay lacks."""
+        """Return the transactions that the server has and the relay lacks."""
 
     def has_written(self, executed: GtidSet) -> GtidSet:
-        """What the server has written, or is committing, that the relay lacks."""
+        """Return the transactions that the server has written itself, or is committing, and that
+        the relay lacks.
+        """
         waiting = self.info.gtid_owned.subtract(executed)
         return own_of(self.info, self.never_received(executed).union(waiting))
 
@@ -103,23 +122,27 @@ class ServerSets(ABC):
     def purged_gap(
         self, executed: GtidSet, before_start: GtidSet | None = None, needed: GtidSet | None = None
     ) -> GtidSet:
-        """What the server has purged and the relay lacks.
+        """Return the transactions that the server has purged and the relay lacks.
 
-        `before_start` came before the relay's newest file; `needed` lacks what was given up.
+        `before_start` are the GTIDs from before the relay's newest file. `needed` is `executed`
+        without the transactions that were given up.
         """
 
     @abstractmethod
     def gap_behind(self, executed: GtidSet) -> GtidSet:
-        """What a differing source has written after everything that the relay ever sent out.
+        """Return the transactions that a diverged source has written after everything that the
+        relay ever sent out.
 
-        Once that counts as purged, a replica with the old rows lacks it and is refused, while a
-        rebuilt replica has it. Empty while the source lacks anything that the relay has, because
-        then the two kinds of replicas cannot be told apart.
+        Once these count as purged, a replica with the old rows lacks them and is refused, while a
+        rebuilt replica has them. The result is empty while the source lacks anything that the relay
+        has, because then the two kinds of replicas cannot be told apart.
         """
 
     @abstractmethod
     def errant_in(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
-        """The `suspects` among what the server has `before` the relay's last transaction."""
+        """Return the errant transactions: those of `suspects` that are in `before`, the server's
+        GTIDs preceding the relay's last transaction.
+        """
 
     # -- which transactions to compare --------------------------------------------------------
 
@@ -128,31 +151,41 @@ class ServerSets(ABC):
         """Whether the server has a transaction with this GTID and has not purged it."""
 
     def own_ends(self, executed: GtidSet) -> list[Gtid]:
-        """The last transactions that the server wrote itself: one for each tag or domain."""
+        """Return the last transaction in `executed` that the server wrote itself, for each tag or
+        domain.
+        """
         ends = {(uuid, tag): last for uuid, tag, _, last in self._written(executed).runs()}
         return [(uuid, tag, last) for (uuid, tag), last in ends.items()][:ENDS_MAX]
 
     @abstractmethod
     def hiding_earlier(self, executed: GtidSet) -> list[Gtid]:
-        """The server's transactions in the relay whose numbers may hide earlier, errant ones."""
+        """Return the server's transactions in the relay's log whose numbers may hide earlier,
+        errant transactions.
+        """
 
     @abstractmethod
     def _written(self, executed: GtidSet) -> GtidSet:
-        """The transactions in a set that the server wrote itself, by their GTIDs."""
+        """Return the transactions in `executed` that the server wrote itself, judging by their
+        GTIDs.
+        """
 
     # -- names --------------------------------------------------------------------------------
 
     @property
     @abstractmethod
     def replica_uuid(self) -> str:
-        """The uuid that the server gives when it replicates; "" if it gives none."""
+        """The UUID that the server announces when it connects as a replica, or "" if it announces
+        none.
+        """
 
     @abstractmethod
     def named(self, gtids: GtidSet) -> str:
-        """Name some of the server's transactions in a message."""
+        """Format some of the server's GTIDs for a message."""
 
     @abstractmethod
     def describe_gap(
         self, missing: GtidSet, executed: GtidSet, position: Position | None
     ) -> tuple[str, str]:
-        """The words after "has purged transactions", and the argument for `accept-gap`."""
+        """Return the text that follows "has purged transactions" in a message, and the argument for
+        `kingbus source accept-gap`.
+        """
