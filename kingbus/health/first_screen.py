@@ -12,7 +12,9 @@ from kingbus.texts import counted
 
 SCREEN_COLUMNS: Final = 100
 PROBLEM_ROWS_MAX: Final = 12
-"""The other half of a screen of 24 rows is for the four answers and the first instances."""
+"""The most terminal rows for problems at the top. The other half of a 24-row screen shows the
+primary, commits, failover, guards and the first instances.
+"""
 MORE_PROBLEMS: Final = "MORE PROBLEMS"
 
 _INSTANCE_COLUMNS: Final = {
@@ -31,9 +33,11 @@ _NO_FAILOVER: Final = "would not work: "
 def split_problems(
     verdict: Verdict, findings: Sequence[Finding], sites: Sequence[Site]
 ) -> tuple[list[Finding], list[Finding]]:
-    """Divide the findings into those shown above the four answers and those shown later.
+    """Divide the findings into those shown above each channel's summary and those shown further
+    down.
 
-    Many problems would otherwise push the answers off the screen. The worst one is always above.
+    Many problems would otherwise push the summary off the screen. The worst finding is always shown
+    above.
     """
     merged = together(findings)
     if not sites or _rows(top_lines(verdict, merged, 0)) <= PROBLEM_ROWS_MAX:
@@ -88,7 +92,9 @@ def worst_sites_first(sites: Sequence[Site]) -> list[Site]:
 
 
 def answer_lines(site: Site, above: Sequence[Finding]) -> list[str]:
-    """Return the four answers with their labels. The findings `above` are not repeated."""
+    """Return a channel's labelled summary lines: primary, commits, automatic failover and guards.
+    The findings in `above` are not repeated.
+    """
     channel = _of_channel(site)
     answers = {
         f"Primary{channel}": site["primary"]["text"],
@@ -107,7 +113,9 @@ def _of_channel(site: Site) -> str:
 
 
 def _successor_text(site: Site, above: Sequence[Finding]) -> str:
-    """Refer to the finding that explains why a failover would not work, if there is one."""
+    """Return the text about automatic failover, with "see above" in place of a reason that a
+    finding in `above` already gives.
+    """
     text = site["successor"]["text"]
     primaries = {
         f"source {row['address']}{_of_channel(site)}"
@@ -146,7 +154,9 @@ def _age(time: str | None, now: float) -> str:
 
 
 def reason_lines(sites: Sequence[Site], findings: Sequence[Finding]) -> Iterator[str]:
-    """Say why a server is unfit, unless its state or a finding says so already."""
+    """Yield the reason why each unfit server cannot be promoted, unless its state or a finding
+    already shows it.
+    """
     subjects = {each.subject for each in findings}
     for site in sites:
         for row in site["instances"]:

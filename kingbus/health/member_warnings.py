@@ -8,7 +8,7 @@ from kingbus.pb.command_pb2 import MemberAttributes
 from kingbus.state.retention import reserve_warning
 
 VOTERS_MIN: Final = 3
-"""The fewest that survive the loss of one."""
+"""The fewest voters with which a cluster survives the loss of one voter."""
 
 STALL_SECONDS: Final = 5.0
 
@@ -16,7 +16,9 @@ STALL_SECONDS: Final = 5.0
 def small_reserve(
     cluster: Cluster, announced: Mapping[int, MemberAttributes], max_binlog_size: int
 ) -> str:
-    """Whose reserve is too small for the source's files; empty if nobody's is."""
+    """Return a warning that names the members whose `reserve-data-size` is too small for the
+    source's binlog files, or "".
+    """
     reserves = {
         each.name: announced[each.id].reserve_bytes for each in cluster if each.id in announced
     }
@@ -24,7 +26,9 @@ def small_reserve(
 
 
 def lost_redundancy(cluster: Cluster) -> str:
-    """What a cluster that was recovered from one member still lacks; empty if nothing."""
+    """Return a warning if a cluster that was recovered from one member still has too few voters, or
+    else "".
+    """
     voters = len(cluster.voters)
     if voters >= min(VOTERS_MIN, 1 + len(cluster.removed)):
         return ""
@@ -33,7 +37,9 @@ def lost_redundancy(cluster: Cluster) -> str:
 
 
 def stalled_disk(writing_seconds: float) -> str:
-    """A warning if the log's present write has been going on for too long; otherwise ""."""
+    """Return a warning if the current write to the log has been going on for too long, or else
+    "".
+    """
     if writing_seconds < STALL_SECONDS:
         return ""
     return f"the disk stalls: a write to the log has not ended within {STALL_SECONDS:g} s"

@@ -9,8 +9,9 @@ NO_SPARE: Final = "one more failure stops the cluster"
 
 
 class Quorum:
-    """Members of an older version do not say which others are up; these count as up.
+    """Counts which members are up, and whether they form a majority with a leader.
 
+    A node of an older version does not report which other members are up, so all count as up.
     `silent` members are connected but do not answer, so the cluster cannot rely on them.
     """
 
@@ -26,12 +27,14 @@ class Quorum:
         self.has_no_spare = self.has_leader and self._spare == 0
 
     def __str__(self) -> str:
-        """Who is up, and what the cluster lacks or can still tolerate."""
+        """Describe how many members are up, and what the cluster lacks or can still tolerate."""
         return f"{self.headline}; {NO_SPARE}" if self.has_no_spare else self.headline
 
     @property
     def headline(self) -> str:
-        """The text without NO_SPARE, which a verdict says once for all of its findings."""
+        """The description of the members without the phrase NO_SPARE, which a verdict adds once for
+        all of its findings.
+        """
         counted = f"{self._count - len(self.lost)} of {self._count} members up"
         if self.lost:
             counted += f" ({', '.join(self.lost)} down)"

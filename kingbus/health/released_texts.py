@@ -1,8 +1,8 @@
-"""The codes of what released versions report only as text. Pure.
+"""Derives problem codes from the messages of released versions, which report only text. This module
+does no I/O.
 
-These texts are frozen with their versions. No other module may match English.
-
-Codes are an interface and texts are not, so rewording a warning cannot change a verdict.
+These texts are frozen with their versions. No other module may match English text. Codes are an
+interface and texts are not, so rewording a warning cannot change a verdict.
 """
 
 import re
@@ -60,34 +60,42 @@ def _code(patterns: dict[str, str], text: str, otherwise: str) -> str:
 
 
 def code_of_warning(text: str) -> str:
-    """The code of a member's warning."""
+    """Return the problem code for the text of a member's warning."""
     return _code(_WARNINGS, text, OTHER)
 
 
 def code_of_refusal(message: str) -> str:
-    """The code of an error of the admin API; "" if it has none."""
+    """Return the code for an error message of the admin API, or "" if the message has no code."""
     return _code(_REFUSALS, message, "")
 
 
 def codes_of_search(last: Mapping[str, Any]) -> set[str]:
-    """The codes in the last line of a search. Of a mere text, only those that clients act on."""
+    """Return the warning codes in the last line of a search result. From a plain text, only the
+    codes that clients act on are derived.
+    """
     if "warnings" in last:
         return {warning["code"] for warning in last["warnings"]}
     return {code for pattern, code in _SEARCH.items() if re.search(pattern, last["warning"] or "")}
 
 
 def code_of_journal_warning(subject: str, text: str) -> str:
-    """The code of a warning in the journal, whose text begins with the member's name."""
+    """Return the problem code for a warning in the journal, whose text begins with the member's
+    name.
+    """
     return code_of_warning(text.removeprefix(f"{subject}: "))
 
 
 def kind_of_difference(reason: str) -> str:
-    """The `kind` of a HistoryDiffers record that was stored without one."""
+    """Derive the `kind` of a HistoryDiffers record that was stored without a kind from its
+    reason.
+    """
     return _code(_DIFFERENCES, reason, "lost")
 
 
 def problems_of(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemData]:
-    """What a member has raised, whether it sent codes or only `warnings`."""
+    """Yield the problems that a member reports, deriving codes for any that it sent only as
+    `warnings` text.
+    """
     coded = member.get("problems", [])
     yield from coded
     texts = {problem["text"] for problem in coded}
@@ -105,7 +113,9 @@ def problems_of(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemDa
 
 
 def error_code_of(source: SyncerStatusData) -> str:
-    """The code of a receiver's `error`, whether the leader sent one or not."""
+    """Return the code of a receiver's `error`, deriving it from the text if the leader sent no
+    code.
+    """
     if code := source.get("error_code"):
         return code
     error = source.get("error") or ""

@@ -1,4 +1,5 @@
-"""The one word for a replica's state in `status`, `doctor`, the page and the events. Pure.
+"""Chooses the word for a replica's state that `status`, `doctor`, the web page and the events all
+use. This module does no I/O.
 
 A relay knows what it has sent, not what a replica has applied, so no state says "up to date".
 """
@@ -9,35 +10,43 @@ from kingbus.api_types import ArchiveData, ClusterReplicaData, SeenReplicaData
 from kingbus.health.summary import LAG_SECONDS
 
 State: TypeAlias = Literal["refused", "cut off", "lagging", "away", "attached"]
-"""In the order of the tables. The words are also values in `/events` and `/live`."""
+"""The state of a replica, listed in the order in which tables sort them. The words are also values
+in `/events` and `/live`.
+"""
 
 CODES: Final[dict[State, str]] = {
     "away": "replica-away",
     "cut off": "replica-cut-off",
     "refused": "replica-does-not-fit",
 }
-"""The problem of a replica that is not attached."""
+"""The problem code for each state of a replica that is not attached."""
 
 
 def of_attached(replica: ClusterReplicaData) -> State:
-    """The state of a replica that a member lists. One whose lag is unknown is just attached."""
+    """Return the state of a replica that is attached to a member. A replica with unknown lag counts
+    as "attached".
+    """
     return "lagging" if (replica["lag_seconds"] or 0) > LAG_SECONDS else "attached"
 
 
 def of_absent(replica: SeenReplicaData, archive: ArchiveData | None) -> State:
-    """The state of a replica that no member lists."""
+    """Return the state of a known replica that is not attached to any member."""
     is_purged = replica["is_cut_off"] and not is_archived(replica["channel"], archive)
     return by_cause(replica.get("refusal"), is_purged=is_purged)
 
 
 def by_cause(refusal: str | None, *, is_purged: bool) -> State:
-    """The state of an absent replica, from why it got error 1236 and whether its file is gone."""
+    """Return the state of an absent replica, given why it got error 1236 and whether its binlog
+    file is purged.
+    """
     if refusal:
         return "cut off" if refusal == "purged" else "refused"
     return "cut off" if is_purged else "away"
 
 
 def is_archived(channel: str, archive: ArchiveData | None) -> bool:
-    """Whether the archive serves a channel's purged files. It only has the default channel."""
+    """Return whether the archive serves a channel's purged files. The archive covers only the
+    default channel.
+    """
     serves = archive is not None and archive["serving"] and not archive["files_missing"]
     return serves and not channel

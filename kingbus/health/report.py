@@ -27,11 +27,15 @@ SourceStatus: TypeAlias = SyncerStatusData | UnknownSource
 
 
 AdminPort: TypeAlias = Literal["led", "answers", "hangs", "closed", "unknown"]
-"""What a member's admin port does; `led`: it answers, and the member has a leader."""
+"""The result of probing a member's admin port. `led` means that the port answers and the member has
+a leader.
+"""
 
 
 class Report(TypedDict):
-    """`kingbus status --json` prints this, so the keys are an interface."""
+    """One node's admin API replies about the cluster. `kingbus status --json` prints this
+    dictionary, so its keys are a released interface.
+    """
 
     node: NodeStatusData
     cluster: list[ClusterMemberData]
@@ -40,22 +44,25 @@ class Report(TypedDict):
     source: SourceStatus
     channels: list[ChannelData]
     cluster_status: ClusterStatusData | None
-    """None if the request failed, or the node is of an earlier version."""
+    """The status of all members and replicas. None if the request failed, or the node runs an
+    earlier version.
+    """
     failed: dict[str, str]
     """The errors of requests, by path."""
     named_sources: dict[str, SourceStatus]
     admin_ports: NotRequired[dict[str, AdminPort]]
-    """Of the members that count as down, by name."""
+    """The result of probing the admin port of each member that counts as down, by member name."""
     now: NotRequired[float]
-    """In seconds since 1970; added for the checks that depend on the time."""
+    """The current Unix time, which is added for the checks that depend on it."""
 
 
 def as_of(
     status: ClusterStatusData | None, cluster: list[ClusterMemberData]
 ) -> list[ClusterMemberData]:
-    """The members of `GET /cluster`, up or down as in the later reply about all of them.
+    """Return the members of `GET /cluster`, with their up and leader flags updated from the later
+    reply `status`.
 
-    While members come and go, the verdict would contradict the table otherwise.
+    Otherwise the verdict could contradict the table while members start or stop.
     """
     later = {each["Id"]: each for each in status["members"]} if status is not None else {}
 
@@ -68,7 +75,9 @@ def as_of(
 
 
 def attached_replicas(report: Report) -> list[ClusterReplicaData]:
-    """The replicas of all members; without `cluster_status`, only those of the node."""
+    """List the replicas attached to any member. Without `cluster_status`, list only those of the
+    queried node.
+    """
     if status := report["cluster_status"]:
         return status["replicas"]
     return [

@@ -33,7 +33,9 @@ _OPEN_PROMOTION: Final = frozenset({"begun", "switched", "calling-off"})
 
 
 class Answer(TypedDict):
-    """The answer to one of the four questions."""
+    """One line of a channel's summary, about its primary, its commits, its successor or its
+    guards.
+    """
 
     text: str
     severity: Severity
@@ -46,13 +48,16 @@ class InstanceRow(TypedDict):
     role: str
     """`primary`, `replica`, `former primary` or `seeding`."""
     state: str
-    """`up`, `replicating`, `not replicating`, `not rejoined`, `read-only`, `suspect`, `lost`,
-    `down` or `unknown`. A `lost` server has not been asked since it was replaced."""
+    """The server's state: `up`, `replicating`, `not replicating`, `not rejoined`, `read-only`,
+    `suspect`, `lost`, `down` or `unknown`. A `lost` server has not answered since it was replaced.
+    """
     lag: int | None
-    """In seconds; None for the primary, and if the lag is unknown."""
+    """The replication lag in seconds. None for the primary, and if the lag is unknown."""
     priority: int | None
     fitness: str | None
-    """`successor`, `ready`, `behind`, `unfit` or `unchecked`; None for the primary."""
+    """The server's fitness for promotion: `successor`, `ready`, `behind`, `unfit` or `unchecked`.
+    None for the primary.
+    """
     reason: str
     """Why the server could not be promoted, or a warning about its promotion; else empty."""
     verified_at: str | None
@@ -70,7 +75,9 @@ class GuardRow(TypedDict):
 
 
 class Site(TypedDict):
-    """`kingbus status --json` prints this, so the keys are an interface."""
+    """The summary of one channel's database servers. `kingbus status --json` prints this
+    dictionary, so its keys are a released interface.
+    """
 
     channel: str
     primary: Answer
@@ -78,7 +85,9 @@ class Site(TypedDict):
     successor: Answer
     guards: Answer
     instances: list[InstanceRow]
-    """The primary, the successor, the servers with a problem, and then the rest."""
+    """The channel's servers in display order: the primary, the successor, the servers with a
+    problem, and then the rest.
+    """
     guard_rows: list[GuardRow]
     recent_failover: str | None
 
@@ -96,7 +105,9 @@ def sites_of(report: Report, findings: Sequence[Finding], now: float) -> list[Si
 
 
 def _has_instances(source: SyncerStatusData) -> bool:
-    """Tell a site from a mere relay, whose source and configured addresses are listed too."""
+    """Return whether a channel has guards or recorded replicas. A plain relay lists only its source
+    and its configured addresses.
+    """
     failover = source.get("failover")
     if failover and (failover["is_guarded"] or failover["guards"]):
         return True
@@ -137,7 +148,9 @@ def worst(severities: Iterable[Severity]) -> Severity:
 
 
 def _mark_unknown(site: Site, address: str) -> None:
-    """Withdraw what the leader said, because the cluster has lost that leader since."""
+    """Mark a channel's summary and servers as unknown, because the leader that reported them has
+    been lost since.
+    """
     unknown = _answer("unknown: the relay has no leader", "down")
     site["primary"] = _answer(f"unknown: the relay has no leader; the last was {address}", "down")
     site["commits"] = site["successor"] = site["guards"] = unknown
@@ -245,7 +258,9 @@ def _candidate(source: SyncerStatusData) -> str | None:
 
 
 def _successor(source: SyncerStatusData, channel: str) -> Answer:
-    """Repeat the guards' own choice, since ranking the rows again could name another server."""
+    """Describe the server that would take over. The guards' own choice is shown, since ranking the
+    servers again could name another.
+    """
     failover = source.get("failover")
     if not failover:
         return _answer("unknown: the leader is too old to report it", "warning")

@@ -1,4 +1,6 @@
-"""What the source suffers while the receiver is away, and whether it could return. Pure."""
+"""Describes how the source is affected while the receiver does not pull, and whether the receiver
+could reconnect. This module does no I/O.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -10,11 +12,15 @@ from kingbus.texts import shell_word
 
 COMMITS_WAIT: Final = "commits at the source wait for the relay"
 LONG_WAIT_SECONDS: Final = 60
-"""After a shorter timeout the source goes on before anybody reads the status."""
+"""The semi-sync timeout from which waiting commits are reported as an outage. With a shorter
+timeout, the source resumes before anybody reads the status.
+"""
 
 
 def switch_off(address: str) -> str:
-    """The command that frees a source. With the address it works while all nodes are down."""
+    """Return the command that switches semi-sync off at a source. It names the address, so that it
+    works even while all nodes are down.
+    """
     return f"kingbus source semi-sync off {shell_word(address)} --as USER"
 
 
@@ -24,7 +30,9 @@ def release(address: str) -> str:
 
 
 def waiting_commits(source: SyncerStatusData) -> str:
-    """Say that commits wait while nothing is pulled, by the last known settings; "" if not."""
+    """Return a sentence saying that commits wait while nothing is pulled, or "" if the source's
+    last known settings do not make them wait.
+    """
     if not source.get("semi_sync"):
         return ""
     settings: Mapping[str, str] = source.get("source_semi_sync") or {}
@@ -39,7 +47,9 @@ def waiting_commits(source: SyncerStatusData) -> str:
 
 
 def holds_commits(source: SyncerStatusData) -> bool:
-    """Whether commits are known to wait for long while nothing is pulled."""
+    """Return whether the source's commits are known to wait for at least `LONG_WAIT_SECONDS` while
+    nothing is pulled.
+    """
     settings: Mapping[str, str] = source.get("source_semi_sync") or {}
     timeout = settings.get("timeout", "")
     is_long = timeout.isdecimal() and int(timeout) >= LONG_WAIT_SECONDS * 1000
@@ -47,7 +57,9 @@ def holds_commits(source: SyncerStatusData) -> bool:
 
 
 def refused_login(source: SyncerStatusData) -> tuple[str, str] | None:
-    """Why a receiver that is pulling could not connect again, and what to do about it."""
+    """Return why a receiver that is pulling could not log in again, and the remedy. Return None if
+    no login is refused.
+    """
     for problem in source.get("problems") or ():
         if problem["code"] in LOGIN_REFUSALS:
             return problem["text"], problem["action"]

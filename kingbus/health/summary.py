@@ -17,13 +17,15 @@ _UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
 
 
 def copy_text(donor: str, done_bytes: int, total_bytes: int, seconds_left: int | None) -> str:
-    """The progress of a member that copies a peer's files."""
+    """Describe the progress of a member that copies a peer's files."""
     text = f"copying from {donor}: {format_size(done_bytes)} of {format_size(total_bytes)}"
     return text if seconds_left is None else f"{text}, {duration(max(1, seconds_left))} left"
 
 
 def duration(seconds: float | None) -> str | None:
-    """A duration in its largest unit, rounded down: `3 h`."""
+    """Format a duration in a single unit, rounded down, such as `3 h`. A unit is used once the
+    duration reaches two of it.
+    """
     if seconds is None:
         return None
     for size, unit in _UNITS:
@@ -33,23 +35,27 @@ def duration(seconds: float | None) -> str | None:
 
 
 def lacks_listener(status: ClusterStatusData) -> bool:
-    """Whether replicas are away and have no member to return to.
+    """Return whether replicas are absent and no member listens for them.
 
-    Members report only the listener of the default channel.
+    Only the default channel is checked, because members report only its listener.
     """
     listens = any(each["isUp"] and each["listener"] for each in status["members"])
     return not listens and any(not each["channel"] for each in status["away"])
 
 
 class Replica(TypedDict):
-    """What a replica's name needs. It also uses `channel` and `server_id` if they are there."""
+    """The fields from which a replica's name is built. `channel` and `server_id` are used too if
+    they are present.
+    """
 
     host: str
     uuid: str
 
 
 class ReplicaNames:
-    """Names that tell these replicas apart: the host, with the uuid if others have that host."""
+    """Gives replicas unambiguous names for messages: the host, followed by the UUID if several
+    replicas share that host.
+    """
 
     def __init__(self, replicas: Iterable[Replica]) -> None:
         distinct = {(each["host"], _identity(each)) for each in replicas}
@@ -57,15 +63,15 @@ class ReplicaNames:
 
     @classmethod
     def in_cluster(cls, status: ClusterStatusData) -> Self:
-        """For all replicas, attached or away."""
+        """Create the names for all replicas of the cluster, attached or absent."""
         return cls((*status["replicas"], *status["away"]))
 
     def of(self, replica: Replica) -> str:
-        """The name of one of them."""
+        """Return the name of a replica."""
         return self.named(replica["host"], _identity(replica), replica.get("channel"))
 
     def named(self, host: str, identity: str, channel: object) -> str:
-        """The name of the one with this host and uuid."""
+        """Return the name of the replica with this host, identity and channel."""
         name = host or identity
         if host and self._on_host[host] > 1:
             name += f" ({identity})"
@@ -73,18 +79,20 @@ class ReplicaNames:
 
 
 def _identity(replica: Replica) -> str:
-    """Attached MariaDB replicas have no uuid."""
+    """Return a replica's UUID, or its server id for an attached MariaDB replica, which has no
+    UUID.
+    """
     return replica["uuid"] or f"server id {replica.get('server_id')}"
 
 
 def urgency(replica: ClusterReplicaData | SeenReplicaData) -> tuple[float, str]:
-    """Sort key: the replica that will be cut off first comes first."""
+    """Return a sort key that puts first the replica that will be cut off soonest."""
     seconds = replica.get("seconds_until_cut_off")
     return (float("inf") if seconds is None else seconds), replica["uuid"]
 
 
 def cut_off_in(seconds: float) -> str:
-    """What happens to a replica, and when."""
+    """Describe when a replica will be cut off, worded to follow its name."""
     if seconds < 1:
         return "can be cut off at any moment"
     return f"will be cut off in {duration(seconds)}"

@@ -12,7 +12,7 @@ from kingbus.texts import seed_command
 
 
 class Alert(NamedTuple):
-    """A rule of Prometheus, which fires once a problem has lasted for `after`."""
+    """A Prometheus alerting rule, which fires once a problem has lasted for `after`."""
 
     name: str
     after: str
@@ -20,23 +20,27 @@ class Alert(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """All problems of one code. A check may replace `cause`, `action` and `advice` with texts that
-    have the names and addresses.
+    """The severity, meaning and advice that all problems with one code share.
+
+    A check may replace `cause`, `action` and `advice` with texts that contain the actual names and
+    addresses.
     """
 
     severity: Severity
     alert: Alert | None
-    """None if only a command can notice it, and no node."""
+    """The Prometheus alert for this problem. None if only a command can notice the problem, and no
+    node can.
+    """
     meaning: str
     action: str
-    """A complete command, or one short sentence."""
+    """What to do, as a complete command or one short sentence."""
     advice: str = ""
     """What `doctor` prints in place of `action`; commands are in backticks."""
     cause: str = ""
     is_broken: bool = False
     """Whether something does not work now, for which `doctor` exits with 2."""
     mild_if: str = ""
-    """When it is only a warning."""
+    """The condition under which this problem is only a warning, in words."""
 
 
 _NO_LEADER: Final = Alert("KingbusNoLeader", "30s")
@@ -313,7 +317,9 @@ _MACHINES: Final = {
 
 
 def _diverged(meaning: str, severity: Severity = "degraded") -> Kind:
-    """A stop of `source.choice.decision`. A remedy may lose data, so the action lists them all."""
+    """Build the table entry for diverged histories that stop the receiver. Each remedy may lose
+    data, so the action refers to the full list.
+    """
     action = "choose among the commands that kingbus status shows for this server"
     return Kind(severity, _DIVERGED, meaning, action, is_broken=True)
 
@@ -718,5 +724,5 @@ TABLE: Final = _MEMBERS | _MACHINES | _SOURCES | _REPLICAS | _ARCHIVE
 
 
 def severity_of(problem: Problem) -> Severity:
-    """How bad a problem of this version is."""
+    """Return the severity of a problem whose code this version knows."""
     return "warning" if problem.is_mild else TABLE[problem.code].severity

@@ -16,7 +16,9 @@ EXIT_CODES: Final = {OK: 0, DEGRADED: 1, DOWN: 2}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """The result. `reason` is the fault, or what the cluster can still tolerate."""
+    """The cluster's overall status: OK, DEGRADED or DOWN. `reason` names the faults, or says how
+    many failures the cluster can still tolerate.
+    """
 
     status: str
     reason: str
@@ -30,17 +32,21 @@ class Verdict:
 
 
 def verdict_of(members: Sequence[ClusterMemberData], findings: Sequence[Finding]) -> Verdict:
-    """The worst severity among the findings, with all that are more than warnings."""
+    """Derive the cluster's verdict from the worst finding. The reason names the findings that are
+    more than warnings.
+    """
     quorum = Quorum(members)
     faults = [found for found in findings if found.severity != "warning"]
     if not faults:
         return Verdict(status=OK, reason=str(quorum))
     worst = [found for found in faults if found.severity == "down"]
-    # Without a leader, the rest is a consequence or out of date.
+    # Without a leader, name only the worst findings, since the others are consequences or out of
+    # date.
     named = faults if quorum.has_leader else worst
     merged = by_problem(named)
     reasons = list(dict.fromkeys(found.headline or found.text for found in merged))
-    # Several problems may have this consequence; it is said once, after the last of them.
+    # Several problems may leave the cluster without a spare voter. Say so only once, after the last
+    # of them.
     causes = [reasons.index(found.headline) for found in merged if found.leaves_no_spare]
     if causes:
         reasons.insert(max(causes) + 1, NO_SPARE)

@@ -1,6 +1,7 @@
-"""Findings about what replicas have applied, from their own replica status. Pure.
+"""Finds problems with what replicas have applied, from each replica's own status. This module does
+no I/O.
 
-A relay only knows what it has sent.
+The replica's status is needed because the relay knows only what it has sent.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,7 +14,7 @@ from kingbus.health.summary import LAG_SECONDS, duration
 
 
 class Channel(Protocol):
-    """What is read of a `ReplicaStatus`."""
+    """The fields of a `ReplicaStatus` that these checks read."""
 
     @property
     def source_uuid(self) -> str: ...
@@ -30,7 +31,9 @@ class Channel(Protocol):
 
 
 def of_relay(rows: Sequence[Channel], report: Report) -> list[Channel]:
-    """The rows of a replica's status whose source is this relay; all rows if that is unknown."""
+    """Select the rows of a replica's status whose source is this relay. Return all rows if none
+    matches.
+    """
     sources = sources_of(report).values()
     uuids = {source["syncer_uuid"].lower() for source in sources}
     ids = {source["syncer_id"] for source in sources}
@@ -39,7 +42,9 @@ def of_relay(rows: Sequence[Channel], report: Report) -> list[Channel]:
 
 
 def applying(name: str, rows: Sequence[Channel]) -> Iterator[Finding]:
-    """Whether a replica applies what it receives, and how late."""
+    """Report a replica that does not apply the transactions that it receives, or applies them
+    late.
+    """
     for row in rows:
         error, behind = str(row.apply_error), row.seconds_behind - row.delay
         if not row.applies:

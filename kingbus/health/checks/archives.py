@@ -1,4 +1,6 @@
-"""Findings about the archive, except for write errors, which members raise. Pure."""
+"""Finds problems with the archive, except for write errors, which the members report themselves.
+This module does no I/O.
+"""
 
 from collections.abc import Iterator
 from typing import Final
@@ -12,11 +14,13 @@ from kingbus.texts import counted
 
 ARCHIVE: Final = "archive"
 LATE_SECONDS: Final = 600
-"""The open file is archived every 30 s, if the store keeps up."""
+"""How far the archive may lag before that is a problem. The open file is archived every 30 s if the
+store keeps up.
+"""
 
 
 def contents(report: Report) -> Iterator[Finding]:
-    """Missing and damaged files."""
+    """Report files that are missing from the archive or damaged."""
     archive = report["archive"]
     if archive is None:
         return
@@ -29,12 +33,14 @@ def contents(report: Report) -> Iterator[Finding]:
 
 
 def lateness(report: Report) -> Iterator[Finding]:
-    """An archive that does not keep up, unless something else says why. See `report["now"]`."""
+    """Report an archive that lags as of `report["now"]`, unless another problem explains the
+    lag.
+    """
     archive = report["archive"]
     if archive is None or not archive["files_behind"] or not archive["recoverable_until"]:
         return
     if report["source"].get("status") != "running":
-        return  # then nothing new is archived either
+        return  # a stopped receiver leaves nothing new to archive
     if any(each["code"] == "archive-behind" for _, each in of_members(report)):
         return
     late = report["now"] - parse_time(archive["recoverable_until"])

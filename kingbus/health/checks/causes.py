@@ -28,11 +28,15 @@ _NOT_PROMOTABLE: Final = (
 """The codes that explain why a server cannot take over."""
 
 _Link = tuple[Finding | None, Finding | None, str]
-"""A consequence, its cause, and the words that tell the consequence after the cause."""
+"""A finding that is a consequence, the finding that causes it, and the text that describes the
+consequence after the cause.
+"""
 
 
 def linked(report: Report, findings: Sequence[Finding]) -> list[Finding]:
-    """Return the findings, of which each consequence names its cause."""
+    """Return the findings, with `follows` set on each finding that is the consequence of
+    another.
+    """
     links = list(_of_lost_leader(report, findings))
     for channel, source in sources_of(report).items():
         suffix = f" of channel {channel}" if channel else ""
@@ -56,7 +60,8 @@ def _of_lost_leader(report: Report, findings: Sequence[Finding]) -> Iterator[_Li
     if Quorum(report["cluster"]).has_leader:
         return
     cause = next((each for each in findings if each.code in {"no-majority", "no-leader"}), None)
-    # A member that has ended by itself says why, and starting it again would not help.
+    # A member that has exited by itself reports its own reason, and starting it again would not
+    # help.
     ended = {row["name"] for row in member_rows(report) if row.get("has_ended")}
     for each in findings:
         if each.code == "commits-wait":
@@ -101,7 +106,9 @@ def _of_source(
 def _of_servers(
     report: Report, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
 ) -> Iterator[_Link]:
-    """Link what is seen of a recorded server in two ways."""
+    """Link findings that describe the same fault of a recorded server, such as a server that is
+    down and its absent replica.
+    """
     status, names = report["cluster_status"], replica_names(report)
     absent = status["away"] if status else ()
     away = {each["uuid"]: each for each in absent if each["channel"] == channel}

@@ -1,4 +1,6 @@
-"""Turns a report into the list of problems that everything else reads. Pure."""
+"""Runs all checks on a report, and produces the list of problems that the rest of the package uses.
+This module does no I/O.
+"""
 
 from collections.abc import Callable, Iterable
 from typing import Final
@@ -49,7 +51,7 @@ _ORDER: Final = ("down", "degraded", "warning")
 
 
 def examined(report: Report, now: float) -> list[Finding]:
-    """All findings, the worst first. `now` is in seconds since 1970."""
+    """Run all checks and return the findings, the worst first. `now` is a Unix time."""
     dated: Report = {**report, "now": now}
     found = causes.linked(dated, [finding for check in CHECKS for finding in check(dated)])
     return sorted(found, key=lambda each: _ORDER.index(each.severity))

@@ -1,4 +1,6 @@
-"""Findings about requests that failed, and may hide other findings. Pure."""
+"""Reports admin API requests that failed, since their missing replies may hide other problems. This
+module does no I/O.
+"""
 
 from collections.abc import Iterator
 
@@ -8,15 +10,19 @@ from kingbus.health.report import Report
 
 
 def unanswered(admin: str, reason: str) -> Finding:
-    """The only finding if the node that was asked gives no report."""
+    """Build the finding for a node that did not answer at all. It is the only finding in that
+    case.
+    """
     problem = "it does not answer, so the state of the cluster is unknown"
     return finding("node-silent", f"node {admin}", problem, cause=reason, text=reason)
 
 
 def unknown_sources(report: Report) -> Iterator[Finding]:
-    """Sources that the leader did not report. It is no fault that an account may not see them."""
+    """Report each source whose status the leader did not deliver, unless the account is merely not
+    allowed to see it.
+    """
     if not Quorum(report["cluster"]).has_leader:
-        return  # `members.majority` has the cause
+        return  # `members.majority` reports the cause
     for channel, source in {"": report["source"], **report["named_sources"]}.items():
         if source.get("status") is None and not source.get("forbidden"):
             yield finding(
@@ -29,7 +35,7 @@ def unknown_sources(report: Report) -> Iterator[Finding]:
 
 
 def failed_requests(report: Report) -> Iterator[Finding]:
-    """Other requests that the node did not answer."""
+    """Report each failed API request other than those for a source's status."""
     for path, error in report["failed"].items():
         yield finding(
             "request-failed",

@@ -1,4 +1,6 @@
-"""A finding: a problem together with what the table says about it. Pure."""
+"""Defines a finding, which is a detected problem with its severity and advice from `health.table`,
+and groups findings for display. This module does no I/O.
+"""
 
 import re
 import shlex
@@ -16,16 +18,20 @@ from kingbus.texts import for_channel
 # The values of doctor's `--json`, and its exit codes. People are shown only the severity.
 OK: Final = "OK"
 WARNING: Final = "WARNING"
-"""It works, but will fail, or has less in reserve than it should."""
+"""The level of a finding where everything still works, but something will fail or has too little in
+reserve.
+"""
 BROKEN: Final = "BROKEN"
-"""Something does not work now."""
+"""The level of a finding where something does not work now."""
 EXIT_CODES: Final = {OK: 0, WARNING: 1, BROKEN: 2}
 NAMED_MAX: Final = 3
 
 _PROGRAM: Final = "kingbus "
 _QUOTED: Final = re.compile(r"(?<=`)kingbus [^`]+(?=`)")
 _OFFLINE: Final = frozenset({"run", "join", "config", "storage", "login"})
-"""Commands that do not ask a node, or not this one."""
+"""The commands that do not contact the examined node, and so get no connection options added in
+advice.
+"""
 
 
 class Consequence(NamedTuple):
@@ -34,7 +40,9 @@ class Consequence(NamedTuple):
     code: str
     subject: str
     effect: str
-    """What people are told of the consequence after the cause; "" if that goes without saying."""
+    """The text about the consequence that is shown after the cause, or "" if the consequence is
+    obvious.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,35 +54,37 @@ class Finding:
     is_broken: bool
     subject: str
     problem: str
-    """What is wrong, to be read after the subject."""
+    """What is wrong, worded to follow the subject."""
     text: str
     """Subject and problem as a sentence that stands alone."""
     cause: str
     action: str
-    """A complete command, or one short sentence."""
+    """What to do, as a complete command or one short sentence."""
     advice: str
-    """`doctor`'s "to do"."""
+    """The longer instructions that `kingbus doctor` prints after "to do"."""
     headline: str = ""
-    """What the verdict says, if not `text`."""
+    """The text for the one-line verdict. If it is empty, the verdict uses `text`."""
     leaves_no_spare: bool = False
     """Whether the verdict adds that one more failure stops the cluster."""
     plural: str = ""
-    """For replicas: what several with this problem do or are."""
+    """The wording for several replicas with this problem, such as "are cut off"."""
     follows: Consequence | None = None
-    """The finding from which this one only follows; see `causes`."""
+    """The finding of which this finding is merely a consequence; see `causes`."""
 
     @property
     def level(self) -> str:
-        """Its `severity` in `doctor --json`."""
+        """The value of the finding's `severity` key in `doctor --json`."""
         return BROKEN if self.is_broken else WARNING
 
     def as_problem(self) -> dict[str, str]:
-        """An entry of `problems`, whose keys are an interface."""
+        """Convert the finding to an entry of the JSON list `problems`, whose keys are a released
+        interface.
+        """
         keys = ("code", "severity", "subject", "text", "action")
         return {key: getattr(self, key) for key in keys}
 
     def of_channel(self, channel: str) -> "Finding":
-        """With commands and headline for a channel's source."""
+        """Return a copy whose commands and headline name `channel`."""
         if not channel:
             return self
         return replace(
@@ -85,7 +95,9 @@ class Finding:
         )
 
     def with_options(self, **options: str) -> "Finding":
-        """With what its commands need to reach the cluster; the values are quoted for a shell."""
+        """Return a copy whose commands include `options`, which they need to reach the cluster. The
+        values must already be quoted for a shell.
+        """
 
         def complete(command: str) -> str:
             words = shlex.split(command)
@@ -114,7 +126,9 @@ class Finding:
 def finding(
     code: str, subject: str, problem: str, *, is_mild: bool = False, **texts: str
 ) -> Finding:
-    """The finding of a code. `texts` are fields of `Finding`; the table has the empty ones."""
+    """Build a finding for a problem code. `texts` sets fields of `Finding`, and the table of
+    problems supplies those that are left empty.
+    """
     kind = TABLE[code]
     assert kind.mild_if or not is_mild, f"the table does not say when {code} is mild"
     action = texts.get("action") or kind.action
@@ -135,7 +149,9 @@ def finding(
 
 
 def raised(problem: ProblemData, subject: str, *, is_mild: bool = False, **texts: str) -> Finding:
-    """The finding of what a member has raised. A later version's code keeps its own severity."""
+    """Convert a problem that a member has reported to a finding. A code from a later version keeps
+    the severity that the member gave it.
+    """
     code, severity, step = problem["code"], problem["severity"], problem.get("step", "")
     texts |= {"action": step, "advice": "" if problem["action"] == step else problem["action"]}
     if code not in TABLE:
@@ -151,7 +167,9 @@ def together(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def _by_cause(findings: Sequence[Finding]) -> list[Finding]:
-    """Tell each consequence as a part of its cause, in the place of the first of them."""
+    """Merge each consequence into the finding that causes it, at the list position of whichever
+    comes first.
+    """
     causes = {(each.code, each.subject): each for each in findings if each.follows is None}
     groups: dict[Finding, list[Finding]] = {}
     for found in findings:
@@ -164,11 +182,13 @@ def _by_cause(findings: Sequence[Finding]) -> list[Finding]:
 
 
 def _with_consequence(cause: Finding, consequence: Finding) -> Finding:
-    """Keep the action of the cause, and take the code and the severity of the worse finding."""
+    """Merge a consequence into its cause, keeping the cause's action and taking the code and
+    severity of the worse finding.
+    """
     assert consequence.follows is not None
     effect = consequence.follows.effect and f"; {consequence.follows.effect}"
     worse, advice = worst_first([cause, consequence])[0], cause.advice
-    if consequence.severity == "down":  # Its advice has a way out, or warns of a wrong one.
+    if consequence.severity == "down":  # its advice has a way out, or warns of a wrong one
         own = advice.removesuffix(".")
         advice = consequence.advice if own in consequence.advice else f"{own}. {consequence.advice}"
     return replace(
@@ -183,7 +203,7 @@ def _with_consequence(cause: Finding, consequence: Finding) -> Finding:
 
 
 def by_problem(findings: Iterable[Finding]) -> list[Finding]:
-    """Make one entry of the findings of all subjects that have the same problem."""
+    """Merge the findings of all subjects that have the same problem into one entry."""
     alike: dict[tuple[str, ...], list[Finding]] = {}
     for found in findings:
         own = found.problem, found.cause, found.action, found.advice
@@ -220,7 +240,9 @@ def _merged(some: Sequence[Finding]) -> Finding:
 
 
 def measures_of(report: Report) -> Iterator[tuple[str, MeasuresData]]:
-    """The members' measurements by name. Members of earlier versions have none."""
+    """Yield each member's name with its measurements. Members of earlier versions report no
+    measurements.
+    """
     status = report["cluster_status"]
     for member in status["members"] if status else ():
         if measures := member.get("measures"):
@@ -228,11 +250,15 @@ def measures_of(report: Report) -> Iterator[tuple[str, MeasuresData]]:
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Sorted by severity, then what is broken first, otherwise in the same order."""
+    """Sort findings by descending severity, with broken ones first within a severity, and otherwise
+    in their original order.
+    """
     order = get_args(Severity)
     return sorted(findings, key=lambda found: (-order.index(found.severity), not found.is_broken))
 
 
 def worst_of(findings: Iterable[Finding]) -> str:
-    """The `status` of `doctor --json`; OK if there is no finding."""
+    """Return the overall `status` for `doctor --json`: the worst level among the findings, or OK if
+    there are none.
+    """
     return max((found.level for found in findings), key=EXIT_CODES.__getitem__, default=OK)

@@ -10,15 +10,19 @@ from kingbus.health.summary import LAG_SECONDS, duration
 from kingbus.inputs.units import format_size
 
 SLOW_WRITE_SECONDS: Final = 0.5
-"""From this time on, a member's heartbeats may be late; etcd warns at the same value."""
+"""The write time above which a disk counts as slow, because the member's Raft heartbeats may then
+be late. etcd warns at the same value.
+"""
 RESERVE_MARGIN: Final = 1.25
-"""The advised reserve allows for a rate that is this much higher."""
+"""The safety factor on the source's write rate when a larger `reserve-data-size` is advised."""
 OPEN_FILES_SHARE: Final = 0.75
-"""From this share on, ports refuse connections."""
+"""The share of the open-file limit at which a member's ports begin to refuse connections."""
 
 
 def _smallest_reserve(report: Report) -> tuple[int, str]:
-    """The reserve that counts for all members, also in words that say whose it is."""
+    """Return the smallest `reserve-data-size`, which limits all members, and a text that says which
+    members have it.
+    """
     reserves = {name: each["reserve_bytes"] for name, each in measures_of(report)}
     smallest = min(reserves.values(), default=0)
     names = [name for name, each in reserves.items() if each == smallest]
@@ -29,7 +33,9 @@ def _smallest_reserve(report: Report) -> tuple[int, str]:
 
 
 def room(report: Report) -> Iterator[Finding]:
-    """Disks that will be full before the reserve is, so before old files are purged."""
+    """Report disks that will be full before the log reaches `reserve-data-size`, and so before old
+    files are purged.
+    """
     reserve, described = _smallest_reserve(report)
     for name, measures in measures_of(report):
         free = measures["free_bytes"]
@@ -45,9 +51,11 @@ def room(report: Report) -> Iterator[Finding]:
 
 
 def reach(report: Report) -> Iterator[Finding]:
-    """A reserve that lasts for less time than replicas may be disconnected.
+    """Report a `reserve-data-size` that holds less history than the time for which replicas may be
+    disconnected.
 
-    While the relay catches up or receives nothing, the rate is not that of the source.
+    The check is skipped while the relay catches up or receives nothing, because the measured rate
+    is not the source's then.
     """
     archive = report["archive"]
     if archive is not None and archive["serving"]:
@@ -82,7 +90,7 @@ def reach(report: Report) -> Iterator[Finding]:
 
 
 def slow_disks(report: Report) -> Iterator[Finding]:
-    """Disks with slow syncs."""
+    """Report members whose disks sync slowly."""
     for name, measures in measures_of(report):
         seconds = measures["write_seconds"]
         if seconds is not None and seconds > SLOW_WRITE_SECONDS:
@@ -94,7 +102,9 @@ def slow_disks(report: Report) -> Iterator[Finding]:
 
 
 def open_files(report: Report) -> Iterator[Finding]:
-    """Members that are about to refuse connections."""
+    """Report members that are near their limit of open files, and so are about to refuse
+    connections.
+    """
     for name, measures in measures_of(report):
         count, most = measures["open_files"], measures["open_files_max"]
         if count is not None and count >= OPEN_FILES_SHARE * most:

@@ -18,21 +18,25 @@ from kingbus.texts import shell_arguments, shell_word
 CLUSTER: Final = "cluster"
 BEHIND_BYTES: Final = 64 << 20
 BEHIND_SECONDS: Final = 5
-"""A healthy member stays well below both, also at full load."""
+"""The lag at which a member counts as behind. A healthy member stays well below this and
+`BEHIND_BYTES`, even at full load.
+"""
 _RUNS: Final = frozenset({"led", "answers", "hangs"})
 _ANY_HOST: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104
 _NETWORK: Final = "repair the network between the members' peer-urls"
 
 
 def _led_elsewhere(report: Report) -> list[str]:
-    """If this node has no leader: the members that it does not reach, and that have one."""
+    """List the members that have a leader although this node has none and cannot reach them."""
     if Quorum(report["cluster"]).has_leader:
         return []
     return [name for name, port in report.get("admin_ports", {}).items() if port == "led"]
 
 
 def majority(report: Report) -> Iterator[Finding]:
-    """Whether there is a leader, and enough voters for one."""
+    """Report a cluster without a leader or without a majority of voters, or a node that is cut off
+    from the others.
+    """
     quorum, ports = Quorum(report["cluster"]), report.get("admin_ports", {})
     if quorum.has_leader:
         return
@@ -80,7 +84,7 @@ def majority(report: Report) -> Iterator[Finding]:
 
 
 def absent(report: Report) -> Iterator[Finding]:
-    """Members that are down, or run without an answer."""
+    """Report members that are down, or that run but do not answer."""
     if _led_elsewhere(report):
         return  # the fault is this node's
     rows = member_rows(report)
@@ -125,7 +129,7 @@ def _for_member_down(
         action = f"check the machine of {name}, and the network to it"
         start = "check its machine and the network to it. If it does not run"
     advice = f"{start}: `kingbus run --config FILE`"
-    if quorum.has_leader:  # otherwise the members cannot be changed
+    if quorum.has_leader:  # membership changes need a leader
         argument = shell_arguments(name)
         advice += (
             f". If its disk is lost: `kingbus member replace {argument}`, then start it with an "
@@ -135,7 +139,9 @@ def _for_member_down(
 
 
 def redundancy(report: Report) -> Iterator[Finding]:
-    """Two voters, of which neither may fail, or what a recovery has left."""
+    """Report a cluster that tolerates no failure, because it has only two voters or was recovered
+    from a single member.
+    """
     quorum, status = Quorum(report["cluster"]), report["cluster_status"]
     recovered = [pair for pair in of_members(report) if pair[1]["code"] == "no-redundancy"]
     if not recovered and (len(quorum.voters) != 2 or not quorum.has_leader):
@@ -164,7 +170,9 @@ def redundancy(report: Report) -> Iterator[Finding]:
 
 
 def _next_voter(report: Report, quorum: Quorum) -> str:
-    """What makes a voter of one of the learners; empty if none can become one."""
+    """Return the advice for turning one of the learners into a voter, or "" if no learner can
+    become a voter.
+    """
     coming = [each["name"] for each in member_rows(report) if each.get("awaits_promotion")]
     learners = [each["name"] for each in report["cluster"] if each["isLearner"]]
     ready = [name for name in learners if name not in quorum.lost]
@@ -178,9 +186,10 @@ def _next_voter(report: Report, quorum: Quorum) -> str:
 
 
 def behind(report: Report) -> Iterator[Finding]:
-    """Members that lack too much, or have lacked something for too long."""
+    """Report members that lag behind the leader by too many bytes or for too long."""
     status, quorum = report["cluster_status"], Quorum(report["cluster"])
-    # A node that copies may not know yet that it is a member.
+    # Include the queried node itself: while it copies a peer's files, it may not know yet that it
+    # is a member.
     members = [report["node"], *(status["members"] if status else ())]
     late = {each["name"]: problem for each in members if (problem := _lateness(each))}
     current = [name for name in quorum.voters if name not in late and name not in quorum.lost]
@@ -210,7 +219,9 @@ def _lateness(member: Mapping[str, Any]) -> str:
 
 
 def listeners(report: Report) -> Iterator[Finding]:
-    """Members to which replicas cannot attach, although others accept them or some are away."""
+    """Report members that do not listen for replicas, if other members do or if absent replicas
+    have no member to return to.
+    """
     status = report["cluster_status"]
     up = [each for each in status["members"] if each["isUp"]] if status else []
     is_needed = status is not None and lacks_listener(status)
@@ -238,7 +249,9 @@ def listeners(report: Report) -> Iterator[Finding]:
 
 
 def _like_others(report: Report, name: str, taken: Sequence[str]) -> str:
-    """Where a member would listen if it did as the others do; empty if they have no rule."""
+    """Suggest a listener address for a member that follows the pattern of the other members. Return
+    "" if they have no common pattern.
+    """
     try:
         hosts = {
             each["name"]: Url.parse(url).address.host
@@ -257,13 +270,13 @@ def _like_others(report: Report, name: str, taken: Sequence[str]) -> str:
 
 
 def _admin_url(report: Report, name: str) -> str:
-    """A member's admin URL, as far as it is known."""
+    """Return a member's admin URL quoted for a shell, or the placeholder "URL" if it is unknown."""
     urls = next((each["adminURLs"] for each in report["cluster"] if each["name"] == name), None)
     return shell_word(urls[0]) if urls else "URL"
 
 
 def versions(report: Report) -> Iterator[Finding]:
-    """Members of different versions."""
+    """Report members that run different versions of kingbus."""
     running: dict[str, list[str]] = {}
     for member in report["cluster"]:
         if version := member.get("version"):

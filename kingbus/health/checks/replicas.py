@@ -30,13 +30,13 @@ _REFUSALS: Final = {
         ),
     ),
 }
-"""Cause and advice."""
+"""The cause and the advice for each reason for which the relay refuses a replica."""
 _ANY: Final = ("its Last_IO_Error has the reason", TABLE["replica-does-not-fit"].advice)
 _SOON: Final = "will be cut off within the hour"
 
 
 def refused(report: Report) -> Iterator[Finding]:
-    """Replicas that got error 1236, after which they do not try again."""
+    """Report replicas that the relay refused with error 1236, after which they do not reconnect."""
     status, names = report["cluster_status"], replica_names(report)
     found = [each for each in status["away"] if each.get("refusal")] if status else []
     counts = Counter(_state(report, replica) for replica in found)
@@ -60,7 +60,7 @@ def refused(report: Report) -> Iterator[Finding]:
 
 
 def lost(report: Report) -> Iterator[Finding]:
-    """Absent replicas that were reading files which are purged, and not archived."""
+    """Report absent replicas whose last binlog file has been purged and is not in the archive."""
     names = replica_names(report)
     for replica in _away(report):
         if _state(report, replica) == "cut off":
@@ -71,7 +71,8 @@ def lost(report: Report) -> Iterator[Finding]:
                 plural="are cut off",
                 cause=f"it was last attached at {replica['last_seen']}, and the relay's files no "
                 "longer reach back that far",
-                # It may have read the file to its end.
+                # The replica may have read the file to its end, so advise restarting it before
+                # rebuilding it.
                 action=TABLE["replica-away"].action,
                 advice="on the replica: `START REPLICA`. If that fails with error 1236, it lacks "
                 f"purged transactions. Then rebuild it: `{seed_command()}`. " + _if_gone(replica),
@@ -79,7 +80,9 @@ def lost(report: Report) -> Iterator[Finding]:
 
 
 def away(report: Report) -> Iterator[Finding]:
-    """Other absent replicas. A few may be away on purpose, but not most of them."""
+    """Report absent replicas that are neither refused nor cut off. This is only a warning unless
+    most replicas are absent.
+    """
     names, most, unlisted = replica_names(report), _most_are_away(report), _if_unlisted(report)
     for replica in _away(report):
         if _state(report, replica) == "cut off":
@@ -104,7 +107,7 @@ def away(report: Report) -> Iterator[Finding]:
 
 
 def _with_move(found: Finding, report: Report, replica: SeenReplicaData) -> Finding:
-    """While a member is down, say how to move a replica that may know only that one."""
+    """Add advice on moving a replica that may know only the address of a member that is down."""
     down = " or ".join(row["name"] for row in member_rows(report) if row["state"] == "down")
     channel = replica["channel"]
     if not down or (source := sources_of(report).get(channel)) is None:
@@ -123,7 +126,11 @@ def _with_move(found: Finding, report: Report, replica: SeenReplicaData) -> Find
 
 
 def _most_are_away(report: Report) -> str:
-    """The count, if that is so. Members that do not list all their replicas may have the others."""
+    """Return a text such as "3 of 4 replicas are away" if most replicas are absent, and otherwise
+    "".
+
+    Members that do not list all their replicas may be serving some of those that seem absent.
+    """
     status = report["cluster_status"]
     if status is None or any(each["code"] == "version-old" for _, each in of_members(report)):
         return ""
@@ -131,13 +138,16 @@ def _most_are_away(report: Report) -> str:
     count = len(status["away"]) - sum(each["replicas_left_out"] for each in status["members"])
     if count < 2 or 2 * count <= known:
         return ""
-    # Those that are refused or cut off count for the majority, but are named by their own word.
+    # Refused and cut-off replicas count towards the majority, but the text counts only those in the
+    # state "away".
     count -= sum(_state(report, replica) != "away" for replica in status["away"])
     return f"{max(count, 1)} of {known} replicas {'are' if count > 1 else 'is'} away"
 
 
 def _if_unlisted(report: Report) -> str:
-    """Members that may have replicas which nobody has listed, as one more cause."""
+    """Return a further possible cause of a replica's absence: it may be attached to a member that
+    does not answer.
+    """
     silent = [row["name"] for row in member_rows(report) if row["state"] == "no answer"]
     return f". Or it is still at {', '.join(silent)}, which gives no answer" if silent else ""
 
@@ -151,19 +161,21 @@ def _if_gone(replica: SeenReplicaData) -> str:
 
 
 def _rebuild(replica: SeenReplicaData) -> str:
-    """A rebuilt server usually has a new uuid, and the old one would be missed for a day."""
+    """Return the advice to rebuild a replica and forget its old UUID, which would otherwise be
+    reported as absent for a day.
+    """
     return f"{TABLE['replica-cut-off'].action}; if its server_uuid changes: {_forget(replica)}"
 
 
 def _away(report: Report) -> list[SeenReplicaData]:
-    """The absent replicas that were not refused, those with the least time left first."""
+    """List the absent replicas that were not refused, those that will be cut off soonest first."""
     status = report["cluster_status"]
     found = status["away"] if status else ()
     return sorted((each for each in found if not each.get("refusal")), key=urgency)
 
 
 def slow(report: Report) -> Iterator[Finding]:
-    """Attached replicas that have not received everything available."""
+    """Report attached replicas that lag in receiving transactions from the relay."""
     names, kind = replica_names(report), TABLE["replica-slow"]
     for replica in sorted(attached_replicas(report), key=urgency):
         if replica_states.of_attached(replica) != "lagging":

@@ -8,12 +8,14 @@ from kingbus.texts import plain, shell_arguments
 
 
 def user_of(login: SourceLoginData) -> str:
-    """The subject of a finding."""
+    """Return the name of a relay user as it appears in the subject of a finding."""
     return plain(f"user {login['name']}@{login['host']}".removesuffix("@%"))
 
 
 def refused_logins(logins: Iterable[SourceLoginData]) -> Iterator[Finding]:
-    """A source that could not be asked has findings of its own."""
+    """Report the users whose account the source refuses. An unreachable source is reported by other
+    checks.
+    """
     for login in logins:
         if login["result"] != "refused":
             continue

@@ -19,7 +19,9 @@ from kingbus.mysql.versions import version_of
 from kingbus.problems import CLOCK_SECONDS_MAX
 
 PURGE_SECONDS: Final = 86400
-"""An operator needs time to react, also on a Sunday."""
+"""How long in advance to warn that the source will purge transactions that the relay lacks. An
+operator needs time to react, even on a Sunday.
+"""
 
 _AT_PROVIDERS: Final = (
     "On Azure it is a server parameter; on RDS and Aurora: "
@@ -34,7 +36,9 @@ _FAILURES: Final = {
 
 
 def servers(report: Report) -> Iterator[Finding]:
-    """What the leader has found at the sources, the candidates and the former sources."""
+    """Report the problems that the leader has found at the sources, the candidates and the former
+    sources.
+    """
     for channel, source in sources_of(report).items():
         for problem in source.get("problems") or ():
             what = "source" if problem["subject"] == source.get("current_addr") else "server"
@@ -48,7 +52,7 @@ def servers(report: Report) -> Iterator[Finding]:
 
 
 def pulling(report: Report) -> Iterator[Finding]:
-    """Sources that deliver nothing."""
+    """Report sources from which the relay receives nothing."""
     lacks_room = any(
         problem["code"] in {"disk-full", "reserve-full"} for _, problem in of_members(report)
     )
@@ -63,12 +67,14 @@ def pulling(report: Report) -> Iterator[Finding]:
             if problem["subject"] == source.get("current_addr")
         )
         if any(problem["code"] == error_code_of(source) for problem in of_source):
-            continue  # `servers` has it
+            continue  # `servers` reports this problem
         yield _not_pulled(source, _name(source, channel)).of_channel(channel)
 
 
 def waiting(report: Report) -> Iterator[Finding]:
-    """Sources whose commits wait because nothing is pulled. Other findings have the cause."""
+    """Report sources whose commits wait because the relay does not pull. Other findings give the
+    cause.
+    """
     status = report["cluster_status"]
     if not Quorum(report["cluster"]).has_leader:
         for channel, address in (status.get("awaited_by", {}) if status else {}).items():
@@ -110,11 +116,12 @@ def _with_outage(found: Finding, source: SyncerStatusData) -> Finding:
     if not waiting:
         return found
     advice = found.advice
-    # A source that may have to be replaced must not confirm what the relay lacks.
+    # Advise switching semi-sync off only if the source is healthy. A source that may have to be
+    # replaced must not confirm commits that the relay lacks.
     if found.code in {"source-stopped", "source-password", "source-privilege"}:
         address = source.get("current_addr") or source["mysql_addr"]
         advice = f"{advice.removesuffix('.')}. {release(address)}"
-    if holds_commits(source):  # `waiting` says so
+    if holds_commits(source):  # `waiting` reports the waiting commits
         return replace(found, is_broken=True, advice=advice)
     headline = f"{found.headline}; {COMMITS_WAIT}"
     if found.code == "source-unreachable":
@@ -167,7 +174,9 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
 
 
 def following(report: Report) -> Iterator[Finding]:
-    """Sources that deliver late, or less than configured."""
+    """Report problems of sources from which the relay is pulling: lag, a wrong role or setting, or
+    inactive semi-sync.
+    """
     for channel, source in sources_of(report).items():
         if source["status"] == "running":
             for late in _while_running(source, _name(source, channel)):
@@ -197,7 +206,9 @@ def _while_running(source: SyncerStatusData, name: str) -> Iterator[Finding]:
 
 
 def keeping(report: Report) -> Iterator[Finding]:
-    """Sources that will soon purge what the relay lacks. `report["now"]` is the time."""
+    """Report sources that will soon purge transactions that the relay lacks, as of
+    `report["now"]`.
+    """
     for channel, source in sources_of(report).items():
         keeps, received = source.get("source_keeps_seconds"), source.get("last_received")
         if source["status"] == "running":
@@ -224,7 +235,9 @@ def keeping(report: Report) -> Iterator[Finding]:
 
 
 def _keep_longer(source: SyncerStatusData, lacks: float) -> str:
-    """Advise a longer binlog retention: a month, or a week more than the relay lacks."""
+    """Advise a longer binlog retention: 30 days, or a week more than the relay's lag if that is
+    longer.
+    """
     if not source.get("source_keeps_seconds"):  # only a provider deletes files at once
         return "raise the binlog retention in the settings of the source's provider"
     days, version = max(30, int(lacks // 86400) + 8), source.get("source_version") or ""
@@ -234,7 +247,7 @@ def _keep_longer(source: SyncerStatusData, lacks: float) -> str:
 
 
 def clocks(report: Report) -> Iterator[Finding]:
-    """Sources whose clock differs from the leader's."""
+    """Report sources whose clock differs from the leader's."""
     for channel, source in sources_of(report).items():
         ahead = source.get("clock_difference_seconds") or 0
         if abs(ahead) >= CLOCK_SECONDS_MAX:

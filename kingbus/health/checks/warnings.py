@@ -1,4 +1,6 @@
-"""Findings about what the members have raised themselves. Pure."""
+"""Turns the problems that members report about themselves into findings. This module does no
+I/O.
+"""
 
 from collections.abc import Iterator
 from typing import Final
@@ -16,11 +18,13 @@ _HEADLINES: Final = {
     "reserve-full": "source error: reserve full",
     "replicas-login": "replicas cannot log in to {}",
 }
-"""For the verdict, with the names of the members."""
+"""The verdict's text for each problem code. The placeholder takes the names of the affected
+members.
+"""
 
 
 def of_members(report: Report) -> list[tuple[str, ProblemData]]:
-    """All that members have raised, with their names."""
+    """List all problems that members have reported, each with the member's name."""
     status = report["cluster_status"]
     if status is None:
         return [(report["node"]["name"], each) for each in problems_of(report["node"])]
@@ -28,18 +32,19 @@ def of_members(report: Report) -> list[tuple[str, ProblemData]]:
 
 
 def warned(report: Report) -> Iterator[Finding]:
-    """One finding for each problem of each member."""
+    """Yield one finding for each problem that a member reports."""
     status, found = report["cluster_status"], of_members(report)
-    # While all known replicas are attached, whoever is refused is a stranger.
+    # While all known replicas are attached, a refused login comes from an unknown client, which is
+    # only a warning.
     is_stranger = status is not None and bool(status["replicas"]) and not status["away"]
     sources = (report["source"], *report["named_sources"].values())
     is_source_away = any(each.get("status") in {"connecting", "error"} for each in sources)
     for name, problem in found:
         code = problem["code"]
         if code == "disk-small" and name in dict(measures_of(report)):
-            continue  # that was at its start; `machines.room` has the present state
+            continue  # raised at startup; `machines.room` checks the present state
         if code == "no-redundancy":
-            continue  # `members.redundancy` knows the way out
+            continue  # `members.redundancy` reports this with better advice
         if code == NO_TAKEOVER and is_source_away:
             continue  # every voter would repeat the receiver's problem
         names = ", ".join(dict.fromkeys(name for name, each in found if each["code"] == code))
