@@ -21,7 +21,6 @@
 | `purges`, `retention` | dropping files, and deciding which ones |
 | `records`, `start_lists`, `packed_sets` | the state as stored: checkpoints and starts of files |
 | `audit`, `journal`, `last_lines` | the newest lines of the audit log and the journal |
-| `authentication` | the credentials that the cluster requires |
 | `backups`, `backup_notes` | registered backups, and the command that changes them |
 | `join_tokens`, `recoveries` | join tokens and point-in-time recoveries |
 """

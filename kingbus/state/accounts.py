@@ -8,10 +8,13 @@ ANY_HOST: Final = "%"
 
 
 def account_key(name: str, host: str = ANY_HOST) -> str:
-    """The key of an account in the log and the relay state. Earlier versions used names only."""
+    """Return the key of an account in the log and the relay state.
+
+    The key of an account for any host is the name alone, as in earlier versions.
+    """
     return name if host in {"", ANY_HOST} else f"{name}\0{host}"
 
 
 def key_of(user: User) -> str:
-    """The key of a stored user."""
+    """Return the `account_key` of a stored user."""
     return account_key(user.name, user.host)

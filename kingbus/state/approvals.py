@@ -15,7 +15,7 @@ from kingbus.state.promotion import open_promotion
 from kingbus.texts import shell_word
 
 APPROVED_MAX: Final = 256
-"""Beyond this, the oldest addresses that are no longer recorded are dropped."""
+"""Beyond this many approved addresses, the oldest that belong to no recorded server are dropped."""
 
 
 def approve_command(address: str) -> str:
@@ -37,7 +37,10 @@ def change_approvals(
     drop: Collection[str] = (),
     stores_list: bool = False,
 ) -> None:
-    """Edit a copy of the choice. A list is begun only if it is needed, or with `stores_list`."""
+    """Add and drop approved addresses in `choice`, which must be a copy that may be modified.
+
+    The explicit list is stored only if it changes, or if `stores_list` is set.
+    """
     before = approved_addresses(choice, config)
     after = [each for each in dict.fromkeys([*before, *add]) if each not in drop]
     if after == before and not stores_list:

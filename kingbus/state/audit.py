@@ -9,14 +9,16 @@ if TYPE_CHECKING:
     from kingbus.state.contents import RelayContents
 
 AUDIT_VERSION: Final = 6
-"""The first version of commands and records with audit lines."""
+"""The first format version whose commands and stored records can contain audit lines."""
 LINES_MAX: Final = 1000
 LINE_BYTES_MAX: Final = 8 << 10
 BYTES_MAX: Final = 256 << 10
 
 
 def apply_audit(state: "RelayContents", added: AuditLines) -> str:
-    """Add lines and drop the oldest. Returns why the command is ignored, or ""."""
+    """Append lines to the audit log and drop the oldest. Returns why the command is ignored, or
+    "".
+    """
     limits = Limits(lines_max=LINES_MAX, line_bytes_max=LINE_BYTES_MAX, bytes_max=BYTES_MAX)
     if is_too_long(added.lines, limits):
         return f"an audit line is longer than {LINE_BYTES_MAX} bytes"

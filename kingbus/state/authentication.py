@@ -1,7 +1,8 @@
-"""Whether the cluster requires credentials, from what its members have announced. Pure.
+"""Decides whether the cluster requires credentials, from what its members have announced.
 
-It does while any member's configuration does. Removing a member never opens a cluster: what that
-member announced stands until a remaining one that requires credentials has replaced it.
+The cluster requires credentials while any member's configuration does. Removing a member never
+turns authentication off: its announcement stays in force until a remaining member that requires
+credentials has replaced it.
 """
 
 from collections.abc import Container, Mapping
@@ -14,7 +15,11 @@ AUTHENTICATION_VERSION: Final = 11
 
 
 def of_cluster(members: Mapping[int, MemberAttributes], present: Container[int]) -> Authentication:
-    """What a member without an `auth` section requires. `members` includes removed ones."""
+    """Return the cluster's authentication requirement, which applies to members without an `auth`
+    section.
+
+    `members` includes removed members; `present` holds the ids of the current members.
+    """
     replaced = {each for member in members.values() for each in member.authentication.replaces}
     requiring = [each for each in _requiring(members) if each not in replaced]
     deciding = [each for each in requiring if each in present] or requiring
@@ -30,7 +35,9 @@ def to_announce(
     members: Mapping[int, MemberAttributes],
     present: Container[int],
 ) -> Authentication | None:
-    """What a member with this configuration announces; None if it has nothing to say."""
+    """Return the authentication requirement that a member should announce, or None if none is
+    needed.
+    """
     replaces = set(members[member_id].authentication.replaces)
     if configured.required:
         replaces |= {each for each in _requiring(members) if each not in present} - {member_id}
@@ -42,9 +49,10 @@ def to_announce(
 
 
 def carry_over(announced: MemberAttributes, stored: MemberAttributes | None) -> None:
-    """Add to new attributes what their member could not know: after a snapshot it is far behind.
+    """Merge a member's stored authentication requirement into its newly announced attributes.
 
-    So a member ends its requirement only by saying so.
+    A member that is far behind after a snapshot may not know its own earlier announcement. A
+    requirement therefore ends only when the member explicitly says so.
     """
     if stored is None or not stored.HasField("authentication"):
         return

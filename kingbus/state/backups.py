@@ -1,7 +1,7 @@
-"""Registered backups: the archive keeps every file that one of them needs.
+"""Defines registered backups, their limits and how they are stored.
 
-Owns their limits and how they are stored. Only the state of channel 0 has them, because only that
-channel has an archive. `archive/keep_policy.py` decides what is kept for a backup.
+The archive keeps every file that a registered backup needs; `archive/keep_policy.py` decides which
+files those are. Only the state of channel 0 has backups, because only that channel has an archive.
 """
 
 import re
@@ -15,25 +15,27 @@ from kingbus.pb.command_pb2 import BackupNote
 BACKUP_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,63}")
 BACKUPS_MAX: Final = 1000
 BACKUPS_BYTES_MAX: Final = 4 << 20
-"""The limit for the GTID sets of all backups, because each checkpoint contains them."""
+"""The maximum total size of all backups' GTID sets, which every checkpoint contains."""
 
 
 class Backup(NamedTuple):
-    """What a backup contains, and when it was registered, in seconds since 1970."""
+    """A registered backup: the GTIDs that it contains, and its registration time in seconds since
+    1970.
+    """
 
     gtids: GtidSet
     time: int
 
     @classmethod
     def of(cls, note: BackupNote) -> Self:
-        """Raises MalformedGtidSetError."""
+        """Decode a backup from its record in the log. Raises MalformedGtidSetError."""
         return cls(GtidSet.decode(note.gtids), note.time)
 
     def note(self, name: str) -> BackupNote:
         return BackupNote(name=name, gtids=self.gtids.encode(), time=self.time)
 
     def contains(self, gtids: GtidSet) -> bool:
-        """Whether the backup has all of these transactions.
+        """Return whether the backup contains all the transactions in `gtids`.
 
         A MariaDB backup names only the last GTID of each domain.
         """
@@ -42,7 +44,7 @@ class Backup(NamedTuple):
 
 
 def limit_reached(backups: Mapping[str, Backup], note: BackupNote) -> str:
-    """Why no more backups can be registered, or ""."""
+    """Return the limit that registering this backup would exceed, as a message, or ""."""
     others = [each for name, each in backups.items() if name != note.name]
     if len(others) >= BACKUPS_MAX:
         return f"{BACKUPS_MAX} backups are noted already"

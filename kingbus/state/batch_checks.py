@@ -22,13 +22,13 @@ GTID_NUMBER_MAX: Final = (1 << 63) - 2
 PACKET_HEADER: Final = 4
 FEW: Final = 64
 Numbers: TypeAlias = "tuple[int, ...] | NDArray[np.uint32]"
-PACKETS_BYTES_MAX: Final = 1 << 30  # far above any entry, so that sums of offsets cannot overflow
+PACKETS_BYTES_MAX: Final = 1 << 30  # Far above any entry; keeps sums of offsets from overflowing.
 
 
 def fault_in_batch(
     state: RelayContents, meta: EventBatch, runs: Sequence[Run], packet_bytes: int
 ) -> str:
-    """The first reason to ignore the batch."""
+    """Return the first reason to ignore an event batch, or "" if the batch is valid."""
     return (
         _fault_in_session(state, meta)
         or _fault_in_packets(meta, packet_bytes)
@@ -39,7 +39,9 @@ def fault_in_batch(
 
 
 def fault_in_skip(state: RelayContents, skip: SourceSkip) -> str:
-    """The first reason to ignore what a source has left out."""
+    """Return the first reason to ignore a command that records a range which the source skipped, or
+    "".
+    """
     if reason := _fault_in_session(state, skip):
         return reason
     if not state.holds_epoch or state.files[-1].name != skip.file_name:
@@ -64,7 +66,7 @@ def _fault_in_session(state: RelayContents, meta: EventBatch | SourceSkip) -> st
 
 
 def _fault_in_packets(meta: EventBatch, packet_bytes: int) -> str:
-    """Whether the offsets and positions in the batch are possible."""
+    """Return what is inconsistent about the batch's packet offsets and binlog positions, or ""."""
     if len(meta.packet_offsets) % 4 or not meta.packet_offsets:
         return "a batch without whole packet offsets"
     offsets = _numbers(meta.packet_offsets)
@@ -90,13 +92,15 @@ def _fault_in_packets(meta: EventBatch, packet_bytes: int) -> str:
 
 
 def _numbers(encoded: bytes) -> Numbers:
-    """Numpy's calls pay only for many."""
+    """Decode little-endian u32 values, with numpy only if there are enough to outweigh its
+    overhead.
+    """
     count = len(encoded) // 4
     return np.frombuffer(encoded, "<u4") if count > FEW else unpack(f"<{count}I", encoded)
 
 
 def _rise(numbers: Numbers, more_than: int) -> bool:
-    """Whether each number is above the one before it by more than that."""
+    """Return whether each number exceeds its predecessor by more than `more_than`."""
     if isinstance(numbers, tuple):
         return all(low + more_than < high for low, high in pairwise(numbers))
     # Compared, not subtracted: the numbers are unsigned.
@@ -104,7 +108,9 @@ def _rise(numbers: Numbers, more_than: int) -> bool:
 
 
 def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
-    """Whether the batch continues the open file at its end, or begins a new file."""
+    """Return why the batch neither continues the open binlog file nor validly begins a new file, or
+    "".
+    """
     if meta.HasField("file_start"):
         if state.open_transaction is not None or state.ends_in_event:
             return "a file begins while a transaction is open"
@@ -134,17 +140,20 @@ def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
 
 
 def _was_held(state: RelayContents, name: str) -> bool:
-    """Whether a file of this name began in this epoch, even if it has been purged.
+    """Return whether a binlog file with this name began in the current epoch, even if it was
+    purged.
 
-    Does not use `files`, because nodes that started from different snapshots must give the same
-    answer.
+    `state.files` is not used, because nodes that started from different snapshots must give the
+    same answer.
     """
     names, epoch = state.names_used, state.epoch
     return epoch in {names.get(name), names.get(f"e{epoch}-{name}")}
 
 
 def _fault_in_transactions(state: RelayContents, meta: EventBatch) -> str:
-    """Whether what the batch says about its transactions fits the batch itself and the state."""
+    """Return how the batch's transaction boundaries contradict each other or the relay state, or
+    "".
+    """
     packets = len(meta.packet_offsets) // 4
     starts = len(meta.transaction_packets) // 4
     tail_is_open = meta.ends_in_transaction or meta.ends_in_event
@@ -171,7 +180,7 @@ def _fault_in_transactions(state: RelayContents, meta: EventBatch) -> str:
 
 
 def fault_in_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) -> str:
-    """Whether each transaction is new: one that was already counted must not be stored again."""
+    """Return why the batch's GTIDs are invalid, or "". No transaction may be stored twice."""
     count = 0
     named = 0
     reached: dict[tuple[bytes, str], int] = {}
@@ -191,7 +200,7 @@ def fault_in_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) 
         reached[uuid, tag] = last
     if count != len(meta.transaction_packets) // 4:
         return f"{count} GTIDs for {len(meta.transaction_packets) // 4} transactions"
-    # Numbers that only rise cannot repeat, so the set is rarely needed.
+    # Ascending GTID numbers cannot repeat, so the costly set is rarely built.
     if not rises and gtids_of(runs).count() != named:
         return "a transaction is in the batch twice"
     if state.open_transaction is not None and state.open_transaction.gtid.uuid:

@@ -1,6 +1,6 @@
-"""The row of the batch index that describes one event batch.
+"""Builds the database row that describes one event batch.
 
-Must not know the relay state: a row depends only on the batch and its file.
+This module must not depend on the relay state: a row depends only on the batch and its file.
 """
 
 from collections.abc import Iterable
@@ -11,11 +11,13 @@ from kingbus.pb.command_pb2 import EventBatch, GtidRun
 from kingbus.pb.record_pb2 import BatchRow
 
 Run: TypeAlias = tuple[bytes, str, int, int]
-"""uuid, tag, first and last number of consecutive transactions; no uuid if they are anonymous."""
+"""A range of consecutive GTIDs: server UUID, tag, first and last number. The UUID is empty for
+anonymous transactions.
+"""
 
 
 def row_of(meta: EventBatch, file: int, packet_bytes: int) -> BatchRow:
-    """The index row for a batch in the file with this ordinal."""
+    """Build the database row for a batch in the binlog file with the ordinal `file`."""
     runs = [(run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs]
     packets = len(meta.packet_offsets) // 4
     return BatchRow(
@@ -47,7 +49,9 @@ def _first_transaction(meta: EventBatch, packets: int) -> int:
 
 
 def describe_unread(row: BatchRow, meta: EventBatch) -> None:
-    """Add what a dump needs to send the batch from the file without reading it."""
+    """Add to `row` the fields that let a dump send the batch from its segment without reading
+    it.
+    """
     row.first_sequence = meta.first_sequence & 0xFF
     row.last_time = meta.last_time
     if meta.gtid_runs:
@@ -56,7 +60,9 @@ def describe_unread(row: BatchRow, meta: EventBatch) -> None:
 
 
 def forget_unread(row: BatchRow) -> None:
-    """For a row whose packets are only partly sent: the batch has to be read."""
+    """Remove the fields that `describe_unread` added, because a partly sent batch has to be
+    read.
+    """
     row.ClearField("first_sequence")
     row.ClearField("last_time")
     row.ClearField("last_gtid")

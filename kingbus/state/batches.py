@@ -1,6 +1,8 @@
-"""Event batches: each adds a row to the index, counts its transactions and moves the visible end.
+"""Applies event batches: each batch adds a database row, records its GTIDs and moves the visible
+end.
 
-`apply_batch` returns why a batch is ignored, or "". `steady_batches` has to reach the same state.
+`apply_batch` returns why a batch is ignored, or "". The fast path in `steady_batches` must produce
+the same state.
 """
 
 from collections.abc import Iterable
@@ -19,8 +21,9 @@ from kingbus.state.purges import drop_files
 from kingbus.state.records import start_before
 
 UNREAD_BYTES_MIN: Final = 64 << 10
-"""Rows of batches of at least this size say what a dump needs to send the batch without reading it.
-For smaller ones, reading costs no more, and their rows stay small."""
+"""For batches of at least this size, the row has the fields that let a dump send the batch without
+reading it. Smaller batches are just as cheap to read, and their rows stay small.
+"""
 
 
 def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet_bytes: int) -> str:
@@ -49,14 +52,17 @@ def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet
         changes.visible_moved = True
         move_visible_end(state, changes.index, meta)
     if meta.HasField("file_start"):
-        # The checkpoint may lack files that began after it, but must not name files that are gone.
+        # A checkpoint may lack files that began after it, but must not name deleted files.
         changes.checkpoint = bool(changes.deleted_files)
         changes.checkpoint_due = state.is_checkpoint_due
     return ""
 
 
 def apply_skip(state: RelayContents, changes: Changes, skip: SourceSkip) -> str:
-    """Move the visible end over a gap that no batch follows yet; returns like `apply_batch`."""
+    """Move the visible end over a range that the source skipped and that no batch follows yet.
+
+    Returns why the command is ignored, or "".
+    """
     if reason := fault_in_skip(state, skip):
         return reason
     state.next_sequence += 1
@@ -68,12 +74,12 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
     ordinal = state.names_used.count + 1
     if state.files:
         state.files[-1].closed = True
-        changes.file_rows.append(state.files[-1])  # no copy: the row of a closed file never changes
+        changes.file_rows.append(state.files[-1])  # A closed file's row needs no copy.
         assert ordinal == state.files[-1].ordinal + 1
     else:
         state.first_file = ordinal
-    # A ROTATE before the gap may have announced the source's name. A replica that stands there must
-    # not find the file after the gap under it.
+    # A ROTATE event before the gap may have announced the source's name for this file. A replica at
+    # that position must not find the file after the gap under that name.
     served_name = state.free_name(
         state.epoch, meta.file_name, after=ordinal - 1, prefixed=state.gap_keeps_files
     )
@@ -103,9 +109,9 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
 
 
 def pack_closed(state: RelayContents) -> None:
-    """Compress the GTID sets of the last closed file. The first file keeps its sets.
+    """Compress the GTID sets of the most recently closed binlog file, unless it is the oldest file.
 
-    This happens by the start of the next file, or earlier: see `Relays.do_postponed`.
+    This happens when the next file starts, or earlier: see `Relays.do_postponed`.
     """
     if len(state.files) > 2:
         state.files[-2] = state.packed_sets.pack(state.files[-2])
@@ -114,15 +120,20 @@ def pack_closed(state: RelayContents) -> None:
 def _drop_files_before_gap(state: RelayContents, changes: Changes) -> None:
     """Start serving at the first file after an accepted gap, and drop all files before it.
 
-    This is for a source with another history, whose GTIDs mean other rows than they do in these
-    files, and for the entries of versions that could not stop a dump at a gap.
+    This is needed for a source with a different history, whose GTIDs stand for other rows than the
+    same GTIDs in the dropped files. It also applies to entries from versions that could not stop a
+    dump at a gap.
     """
-    changes.file_rows.clear()  # the row of the previous file, which is gone too
+    changes.file_rows.clear()  # The previous file is dropped too, so write no row.
     drop_files(state, changes, len(state.files) - 1)
 
 
 def _note_gap(state: RelayContents, changes: Changes, end: int) -> None:
-    """Note that the source skips up to `end`, whatever happens to the transaction that follows."""
+    """Record that the source skipped the open file up to the position `end`, and move the visible
+    end there.
+
+    The gap stays recorded even if the transaction after it is abandoned.
+    """
     row = state.files[-1]
     if row.gaps and row.gaps[-1].end == row.end_position:
         row.gaps[-1].end = end
@@ -134,7 +145,9 @@ def _note_gap(state: RelayContents, changes: Changes, end: int) -> None:
 
 
 def _count(state: RelayContents, meta: EventBatch, runs: list[Run], row: BatchRow) -> None:
-    """Count the transactions that end in this batch, and remember the one that stays open."""
+    """Add the transactions that end in this batch to the executed GTID set, and track any open
+    transaction.
+    """
     still_open: Run | None = None
     if runs and len(meta.transaction_packets) // 4 > meta.visible_transactions:
         uuid, tag, first, last = runs.pop()
@@ -173,7 +186,7 @@ def _opened(
         gtid=GtidRun(uuid=uuid, tag=tag, first=first, last=last),
     )
     if meta.visible_packets:
-        # What the row becomes if this transaction is abandoned.
+        # Prepare the row that replaces this batch's row if the transaction is abandoned.
         begun.row.CopyFrom(row)
         forget_unread(begun.row)
         begun.row.packets = meta.visible_packets
@@ -184,7 +197,7 @@ def _opened(
 
 
 def move_visible_end(state: RelayContents, index: int, meta: EventBatch) -> None:
-    """Make visible what the batch of entry `index` has of whole transactions."""
+    """Move the visible end past the complete transactions of the batch in the entry `index`."""
     row = state.files[-1]
     row.end_position = meta.visible_position
     row.first_time = row.first_time or meta.first_time

@@ -1,11 +1,12 @@
-"""The part of a log that was received by position, before the relay changed to GTIDs.
+"""Tracks the part of a log that was received by binlog position, before the relay changed to GTIDs.
 
-That part may have transactions without GTIDs, and no GTID set shows whether a replica has those. It
-ends with a GTID in a file that has only such (see `mode_change`). So a replica that has all
-GTIDs of that part has passed it, and only such a replica is served by GTID set.
+That part may contain transactions without GTIDs, and no GTID set shows whether a replica has them.
+The part ends with a GTID in a file in which every transaction has a GTID (see `mode_change`). A
+replica that has all GTIDs of that part has therefore passed it, and only such a replica is served
+by GTID set.
 
 The set is stored among the source's settings, which also go into the archive. Each session passes
-it on to the next.
+it on to the next session.
 """
 
 from typing import Final
@@ -15,21 +16,27 @@ from kingbus.pb.command_pb2 import ReceiverSession
 
 BY_POSITION: Final = "gtids_by_position"
 MODE_CHANGE_VERSION: Final = 9
-"""Members of earlier versions would neither keep the set nor check it."""
+"""The first version that supports the change to GTIDs. Earlier members would neither keep nor check
+the set.
+"""
 
 
 def gtids_by_position(source: ReceiverSession | None) -> GtidSet:
-    """The GTIDs of that part; empty if the relay never changed its mode."""
+    """Return the GTIDs that were received by position, or an empty set if the relay never changed
+    its mode.
+    """
     return GtidSet.parse(passed_on(source).get(BY_POSITION, ""))
 
 
 def passed_on(source: ReceiverSession | None) -> dict[str, str]:
-    """What the next settings have to keep of this source's."""
+    """Return the source settings that the next session must inherit: the GTIDs received by
+    position.
+    """
     if source is None or BY_POSITION not in source.variables:
         return {}
     return {BY_POSITION: source.variables[BY_POSITION]}
 
 
 def has_only_gtids(source: ReceiverSession | None) -> bool:
-    """Whether every transaction up to this source's is known to have a GTID."""
+    """Return whether every transaction up to and including this session is known to have a GTID."""
     return source is None or (source.mode != "position" and not passed_on(source))

@@ -16,10 +16,10 @@ ALREADY_APPLIED: Final = "already applied"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VisibleEnd:
-    """Where readers must stop: after the first `packets` packets of entry `index`.
+    """The point where readers must stop: after the first `packets` packets of entry `index`.
 
-    `file` is the ordinal of the file, `position` the end of the last visible event in it. On an
-    empty relay all numbers are 0 and all names are empty.
+    `file` is the ordinal of the binlog file, and `position` the end of the last visible event in
+    it. On an empty relay all numbers are 0 and all names are empty.
     """
 
     index: int = 0
@@ -32,13 +32,14 @@ class VisibleEnd:
 
 @dataclass(slots=True, kw_only=True)
 class Changes:
-    """What applying one command changed, as rows to write. Rows are never modified later, so the
-    caller may keep them.
+    """The database changes that result from applying one command.
 
-    A file gets its row when it closes; until then it is in the checkpoints.
-    `truncated_batch` is a row that replaces the stored one. `deleted_batches` are the indexes to
-    delete; some may never have had a row. `checkpoint` says that a checkpoint has to be in the same
-    write; `checkpoint_due` that one is due, there or soon after.
+    Rows are never modified later, so the caller may keep them. A binlog file gets its row when it
+    closes; until then only the checkpoints describe it.
+
+    `truncated_batch` is a row that replaces the stored row. `deleted_batches` are the indexes to
+    delete, some of which may never have had a row. `checkpoint` requires a checkpoint in the same
+    write; `checkpoint_due` asks for a checkpoint in that write or soon after.
     """
 
     index: int
@@ -55,5 +56,6 @@ class Changes:
     removed_channel: Channel | None = None
     """The channel whose stored data must all be deleted."""
     start: tuple[int, StateRecord] | None = None
-    """Set when a file began: its ordinal, and the start to keep for it; see `RelayState.at_start`.
+    """If a binlog file began: its ordinal and the relay state to store for its start. See
+    `RelayState.at_start`.
     """

@@ -1,8 +1,8 @@
-"""Who the source is: the chosen server, why it was chosen, and the servers that it has replaced.
+"""Records which server is the source, why it was chosen, and which servers it has replaced.
 
-The choice is an entry of the log, so every leader pulls from the same server, and a session with
-any other is ignored. `source/choice/decision.py` decides when it changes. The list of addresses in
-the source's configuration only says where candidates are found.
+This record, the choice, is an entry of the log, so every leader pulls from the same server, and a
+session with any other server is ignored. `source/choice/decision.py` decides when the choice
+changes. The list of addresses in the source's configuration only says where candidates are found.
 """
 
 import re
@@ -21,21 +21,27 @@ from kingbus.pb.command_pb2 import (
 from kingbus.state.promotion import DONE, SWITCHED, after_change
 
 NAMED: Final = "named"
-"""An operator has stored it as the first address."""
+"""The server became the source because an operator stored it as the first address."""
 FAILOVER: Final = "failover"
-"""An operator has failed over to it."""
+"""The server became the source because an operator failed over to it."""
 PROMOTED: Final = "promoted"
-"""It was promoted while the source was lost or read-only."""
+"""The server became the source because it was promoted while the previous source was lost or
+read-only.
+"""
 MOVED: Final = "moved"
-"""The source's address leads to it now."""
+"""The server became the source because the source's address now leads to it."""
 PEER: Final = "peer"
-"""It stands in for an equal server: a member of the same group, or another replica."""
+"""The server replaced an equivalent source: a member of the same group, or another replica."""
 
 ABANDONED_MAX: Final = 12
-"""Each may cost a dump at a candidate."""
+"""The maximum number of remembered transactions that a source has lost and whose GTIDs it has used
+again. Checking each may cost a dump from a candidate.
+"""
 RESTORED_MAX: Final = 32
 RETIRED_MAX: Final = 32
-"""Older ones are forgotten; they lack so much that no rule would take them."""
+"""The maximum number of former sources that are remembered. Older ones lack so many transactions
+that they could never be chosen again.
+"""
 
 _OF_THE_SOURCE: Final = (
     "is_replica",
@@ -46,12 +52,14 @@ _OF_THE_SOURCE: Final = (
     "retired",
     "promotion",
 )
-"""The fields that a change of the source resets or builds anew. All others are carried over."""
+"""The fields of a choice that are reset or rebuilt when the source changes. All other fields are
+carried over.
+"""
 _MARIADB_UUID: Final = re.compile(r"mariadb-server-(\d+)")
 
 
 def written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
-    """The transactions of a set that a server wrote itself, by their GTIDs."""
+    """Return the GTIDs in `gtids` that originate from the server `source_uuid`."""
     if found := _MARIADB_UUID.match(source_uuid):
         server_id = int(found[1])
         return gtids.only({k for k in gtids.uuids() if is_key(k) and split_key(k)[1] == server_id})
@@ -62,15 +70,16 @@ def written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
 
 
 def written_by_others(source_uuid: str, gtids: GtidSet) -> int:
-    """How many transactions of a set another server wrote."""
+    """Count the GTIDs in `gtids` that originate from other servers than `source_uuid`."""
     return gtids.count() - written_by(source_uuid, gtids).count()
 
 
 def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
-    """Say what shows that the source is meant to take writes; see `GuardViewData`.
+    """Return the evidence that the source is meant to accept writes; see `GuardViewData`.
 
-    A primary that somebody has turned into a replica applies another server's transactions, so the
-    writer of the relay's last transaction tells it from one that has a leftover channel.
+    A primary that somebody has turned into a replica applies another server's transactions. The
+    origin of the relay's last transaction therefore distinguishes it from a primary with a leftover
+    replication channel.
     """
     if choice.is_replica:
         return "standby"
@@ -84,7 +93,9 @@ def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
 def implied_choice(
     config: SourceConfig, source: ReceiverSession | None, *, has_session: bool
 ) -> SourceChoice:
-    """The choice of a log that has none, because it is new or was written by version 0.2.0."""
+    """Derive the source choice for a log that has none, because it is new or was written by version
+    0.2.0.
+    """
     first = config.addresses[0] if config.addresses else ""
     choice = SourceChoice(channel=config.channel, address=first, reason=NAMED, is_new=True)
     if source is not None and (has_session or source.source_address == first):
@@ -94,7 +105,7 @@ def implied_choice(
 
 
 def amended(choice: SourceChoice) -> SourceChoice:
-    """A copy that can be changed, and then proposed to follow this choice."""
+    """Return a copy of the choice with the next number, to be modified and then proposed."""
     following = SourceChoice()
     following.CopyFrom(choice)
     following.number += 1
@@ -104,9 +115,10 @@ def amended(choice: SourceChoice) -> SourceChoice:
 def replaced(
     choice: SourceChoice, executed: GtidSet, *, address: str, server_uuid: str, reason: str
 ) -> SourceChoice:
-    """The choice of another server, which retires the present one unless it is only a peer.
+    """Build the choice that makes another server the source.
 
-    `executed` is what the relay has.
+    The current source is listed as retired, unless `reason` is PEER. `executed` is the relay's GTID
+    set.
     """
     retired = [each for each in choice.retired if each.server_uuid != server_uuid]
     promotion = after_change(choice.promotion, address) if choice.HasField("promotion") else None
@@ -129,7 +141,7 @@ def replaced(
     found.retired.extend(retired[:RETIRED_MAX])
     if promotion is not None:
         found.promotion.CopyFrom(promotion)
-    found.is_safe = choice.is_safe and is_promoted  # it is opened only once semi-sync is active
+    found.is_safe = choice.is_safe and is_promoted  # It is made writable only with semi-sync.
     found.is_new = True
     return found
 
@@ -141,9 +153,10 @@ def under_config(
     now: SourceConfig,
     source: ReceiverSession | None = None,
 ) -> SourceChoice:
-    """The choice once `now` is stored. `source` is that of the log's last session.
+    """Return the source choice that applies once the configuration `now` replaces `before`.
 
-    An operator names a server by putting it first, or by leaving the chosen one out.
+    An operator selects a server by putting its address first, or by removing the current source's
+    address. `source` is the log's last session.
     """
     if choice.is_safe and not now.semi_sync:
         choice = amended(choice)
@@ -153,7 +166,7 @@ def under_config(
         return choice
     if (
         not choice.address
-    ):  # it only carries the filtered replicas and approvals of a log without a source
+    ):  # Without a source, the choice only carries filtered replicas and approvals.
         first = amended(choice)
         first.MergeFrom(implied_choice(now, source, has_session=False))
         return first
@@ -163,13 +176,15 @@ def under_config(
 
 
 def left_out_at(choice: SourceChoice, server_uuid: str) -> GtidSet:
-    """What the recovery of this server has left out."""
+    """Return the GTIDs that a point-in-time recovery of this server has left out."""
     found = (each.left_out for each in choice.restored if each.server_uuid == server_uuid.lower())
     return decoded(next(found, b""))
 
 
 def with_restored(choice: SourceChoice, server_uuid: str, left_out: GtidSet) -> SourceChoice:
-    """The next choice, in which this server has left out exactly these transactions."""
+    """Return the next choice, which records that this server's recovery left out exactly
+    `left_out`.
+    """
     found, uuid = amended(choice), server_uuid.lower()
     own = [RestoredServer(server_uuid=uuid, left_out=left_out.encode())] if left_out else []
     others = [each for each in choice.restored if each.server_uuid != uuid]
@@ -185,7 +200,7 @@ def drop_entries(entries: Any, name: str, value: str) -> None:
 
 
 def decoded(gtids: bytes) -> GtidSet:
-    """One of a choice's sets, which is empty if it is absent."""
+    """Decode a GTID set from a field of a choice. Empty bytes give an empty set."""
     return GtidSet.decode(gtids) if gtids else GtidSet()
 
 
@@ -195,12 +210,13 @@ def encoded(gtids: GtidSet) -> bytes:
 
 
 def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
-    """Why a proposed choice is ignored; "" if it is valid."""
+    """Return why a proposed source choice is ignored, or "" if it is valid."""
     number = 1 if present is None else present.number + 1
     if choice.number != number:
-        # It was decided before another one was applied.
+        # The proposal was based on an older choice than the current one.
         return f"choice {choice.number} is not the next one, {number}"
-    # A restored log records filtered replicas before it has a source, and any log approvals.
+    # A choice may lack an address before the log has a source: a restored log records filtered
+    # replicas that early, and any log may record approvals.
     has_notes = bool(choice.filtered) or choice.HasField("approved")
     is_early = has_notes if present is None else not present.address
     if not (choice.address or is_early) or len(choice.retired) > RETIRED_MAX:

@@ -4,7 +4,7 @@
 
 The packets stay outside protobuf so that they are never copied through it: `decode` returns them as
 a view of the entry. The empty entry of a new leader is not a command, and callers filter it out.
-Must not know Raft, storage, or what a command does.
+This module must not depend on Raft, storage, or what a command does.
 """
 
 from collections.abc import Iterable
@@ -27,32 +27,41 @@ from kingbus.state.authentication import AUTHENTICATION_VERSION
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
 COMMAND_VERSION: Final = 16
-"""The highest version that this program understands. Version 2 added users of all listeners,
-accepted gaps, sources by position, MariaDB sources, compressed connections and the source's
-settings in a session; version 3 named channels; versions 4 to 16 what `version_needed` lists.
+"""The highest command version that this program understands. Version 2 added users of all
+listeners, accepted gaps, sources by position, MariaDB sources, compressed connections and the
+source's settings in a session. Version 3 added named channels. `version_needed` lists the additions
+of versions 4 to 16.
 """
 WILDCARDS_VERSION: Final = 16
-"""The first version whose table patterns have exclusions, and other wildcards than `DB.*`."""
+"""The first command version whose table patterns support exclusions, and wildcards other than
+`DB.*`.
+"""
 CANDIDATES_VERSION: Final = 16
-"""The first version with approved addresses, and with priorities and `awaits_opening`."""
+"""The first command version with approved addresses, candidate priorities and `awaits_opening`."""
 SUSPECTS_VERSION: Final = 16
 """The first version that records why a server's rows may differ from the source's."""
 NAME_RUNS_VERSION: Final = 16
-"""The first version that stores the names of all files ever held as runs."""
+"""The first command version that stores the names of all past binlog files as runs of consecutive
+numbers.
+"""
 INSTANCES_VERSION: Final = 15
-"""The first version that records the database servers, and maintenance."""
+"""The first command version that records the database servers and maintenance periods."""
 COPY_VERSION: Final = 15
 """The first version that reads segments copied from another member. No command needs it."""
 SKIP_VERSION: Final = 14
-"""The first version that notes what a source has left out before anything follows it."""
+"""The first command version that records a range which the source skipped, before any event follows
+it.
+"""
 PROMOTION_VERSION: Final = 13
-"""The first version that keeps promotions in the log, and whether commits are safe."""
+"""The first command version that records promotions, and whether semi-sync protects commits."""
 EMPTIES_VERSION: Final = 13
-"""The first version that sends a recovery empty transactions for those that it leaves out."""
+"""The first command version that replaces the transactions which a recovery leaves out with empty
+transactions.
+"""
 PACKED_VERSION: Final = 12
 """The first version that reads packed segments. No command needs it."""
 IDENTITY_VERSION: Final = 11
-"""The first version that draws the identity of a new cluster at random."""
+"""The first command version that gives a new cluster a random identity."""
 ADVERTISED_VERSION: Final = 7
 """The first version that knows the addresses at which replicas reach members."""
 FOLLOW_VERSION: Final = 10
@@ -62,18 +71,23 @@ JOURNAL_VERSION: Final = 9
 CODES_VERSION: Final = 11
 """The first version whose journal lines have the codes of problems."""
 CHOICE_VERSION: Final = 11
-"""The first version that keeps in the log who the source is."""
+"""The first command version that records in the log which server is the source."""
 KEPT_FILES_VERSION: Final = 11
-"""The first version that keeps the files before an accepted gap."""
+"""The first command version that keeps the binlog files before an accepted GTID gap."""
 FALLING_VERSION: Final = 11
-"""The first version that serves a MariaDB domain whose numbers do not rise."""
+"""The first command version that serves a MariaDB domain whose sequence numbers do not always
+increase.
+"""
 TRIAL_VERSION: Final = 11
-"""The first version that knows a restore that is only tried."""
+"""The first command version that supports a trial restore."""
 CAPTURE_VERSION: Final = 11
-"""The first version that knows a user's tables, and its account at the source."""
+"""The first command version that stores a user's table filter and the user's account at the
+source.
+"""
 LENGTH_BYTES: Final = 4
-# The meta of a 16 MiB batch of the smallest events (about 30 bytes) is a little over 2 MiB of
-# packet offsets; a GTID run is at most about 80 bytes. Anything larger is damage, not a command.
+# The metadata of a 16 MiB batch of the smallest events (about 30 bytes each) is a little over 2 MiB
+# of packet offsets, and a GTID run takes at most about 80 bytes. A command above this limit must be
+# damage.
 COMMAND_BYTES_MAX: Final = 16 << 20
 
 
@@ -90,14 +104,14 @@ class UnknownCommandVersionError(KingbusError):
 
 
 def version_of_lines(lines: Iterable[JournalLine]) -> int:
-    """The lowest version that understands all of these lines of the journal."""
+    """Return the lowest command version that understands all of these journal lines."""
     return CODES_VERSION if any(each.code for each in lines) else JOURNAL_VERSION
 
 
 def version_needed(command: Command) -> int:
-    """The lowest version that understands all of the command.
+    """Return the lowest command version that understands every part of the command.
 
-    Where possible, commands are written in an older form, so that a cluster with members of two
+    Commands are written with the oldest possible version, so that a cluster whose members run two
     versions keeps working.
     """
     if command.event_batch.falls:
@@ -148,7 +162,8 @@ def _version_of_kind(command: Command) -> int:
         case "server_certificate" | "history_differs" | "source_settings":
             return 4
         case "server_config":
-            # The first version knows these users, except the end of a recovery.
+            # Version 1 can store these users, unless they have features of version 5 or later, such
+            # as a recovery's end.
             needed = max(map(version_of_user, command.server_config.users), default=1)
             return needed if needed >= 5 else 1
         case "channel":
@@ -180,7 +195,9 @@ def _version_of_kind(command: Command) -> int:
 
 
 def version_of_part(part: Message) -> int:
-    """The lowest version that understands a user, or the content of a command."""
+    """Return the lowest command version that understands a user, or the message inside a
+    command.
+    """
     if isinstance(part, User):
         return version_of_user(part)
     [kind] = (each for each in Command.DESCRIPTOR.fields if each.message_type is part.DESCRIPTOR)
@@ -190,7 +207,9 @@ def version_of_part(part: Message) -> int:
 
 
 def version_of_choice(choice: SourceChoice) -> int:
-    """The lowest version that understands a choice; an older one would drop parts of it."""
+    """Return the lowest command version that understands a source choice. Older versions would drop
+    fields.
+    """
     if any(has_wildcards_or_exclusions(server.tables) for server in choice.filtered):
         return WILDCARDS_VERSION
     if choice.servers:
@@ -207,7 +226,10 @@ def version_of_choice(choice: SourceChoice) -> int:
 
 
 def version_of_user(user: User) -> int:
-    """The lowest version that understands a user; an older one would give the user more rights."""
+    """Return the lowest command version that understands a user.
+
+    An older version would ignore the user's restrictions, and so grant more rights.
+    """
     if has_wildcards_or_exclusions(user.tables):
         return WILDCARDS_VERSION
     if user.empties:
@@ -222,7 +244,7 @@ def version_of_user(user: User) -> int:
 
 
 def in_older_words(session: ReceiverSession) -> None:
-    """Remove from a session what members of version 1 neither know nor need."""
+    """Clear the fields of a session that members of version 1 neither know nor need."""
     session.ClearField("variables")
     session.ClearField("gtid_mode")
     if session.mode == "gtid":
@@ -230,7 +252,9 @@ def in_older_words(session: ReceiverSession) -> None:
 
 
 def encode(command: Command, packets: BytesLike = b"") -> bytes:
-    """The data of the entry. Sets the command's version if it has none."""
+    """Encode a command and its packets as the data of a log entry. Sets the command's version if it
+    has none.
+    """
     assert command.WhichOneof("kind") is not None, "the command has no kind"
     if not command.version:
         command.version = version_needed(command)
@@ -241,7 +265,9 @@ def encode(command: Command, packets: BytesLike = b"") -> bytes:
 
 
 def channel_of(command: Command) -> int:
-    """The number of the channel that a command is for; 0 for the default channel or the cluster."""
+    """Return the number of a command's channel, which is 0 for the default channel or the whole
+    cluster.
+    """
     match command.WhichOneof("kind"):
         case "event_batch":
             return command.event_batch.channel
@@ -270,9 +296,10 @@ def channel_of(command: Command) -> int:
 
 
 def split(data: BytesLike) -> tuple[memoryview, int]:
-    """The encoded Command, and the offset of the packets. Parses and copies nothing.
+    """Split an entry's data into the encoded Command and the offset of the packets, without parsing
+    or copying.
 
-    Raises MalformedCommandError if the data is shorter than the length that it begins with.
+    Raises MalformedCommandError if the data is shorter than its length prefix says.
     """
     view = memoryview(data)
     if len(view) < LENGTH_BYTES:
@@ -287,13 +314,18 @@ def split(data: BytesLike) -> tuple[memoryview, int]:
 
 
 def head_bytes(data: bytes) -> int:
-    """The offset of the packets that the data names, for storing them apart. Checks nothing."""
+    """Return the offset of the packets in an entry's data, unchecked, so that packing can store
+    them apart.
+    """
     return LENGTH_BYTES + int.from_bytes(data[:LENGTH_BYTES], "little")
 
 
 def decode_steady(data: BytesLike) -> tuple[EventBatch, memoryview] | None:
-    """The event batch and the packets that `decode` finds; None if there are no packets, or it
-    would raise. For a command of another kind the batch is empty, and so of no session.
+    """Decode an event batch and its packets for the steady path, or return None to fall back to
+    `decode`.
+
+    The result is None if there are no packets, or if `decode` would raise. A command of another
+    kind gives an empty batch, which matches no session.
     """
     view = memoryview(data)
     end = LENGTH_BYTES + int.from_bytes(view[:LENGTH_BYTES], "little")
@@ -307,10 +339,10 @@ def decode_steady(data: BytesLike) -> tuple[EventBatch, memoryview] | None:
 
 
 def decode(data: BytesLike) -> tuple[Command, memoryview]:
-    """The command, and a view of the packets after it.
+    """Decode an entry's data into its command and a view of the packets that follow it.
 
-    Raises MalformedCommandError if the data is not a command, and UnknownCommandVersionError if it
-    is one of a later version, which must not be skipped.
+    Raises MalformedCommandError if the data is not a command, and UnknownCommandVersionError for a
+    command of a later version, which must not be skipped.
     """
     body, packets_offset = split(data)
     command = Command()

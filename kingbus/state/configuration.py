@@ -25,14 +25,20 @@ from kingbus.state.records import leave_out_removed
 from kingbus.state.start_lists import Listed
 
 CHANNELS_MAX: Final = 32
-"""The limit for named channels: each has a receiver, a listener on each member and a checkpoint."""
+"""The maximum number of named channels. Each channel costs a receiver, a checkpoint, and a listener
+on every member.
+"""
 CHANNEL_NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 CHANNEL_NAME_IN_WORDS: Final = (
     "1 to 32 of a to z, 0 to 9, - and _, beginning with a letter or digit"
 )
-"""Names that are the same in SQL, which ignores case, and in a URL without quoting."""
+"""The rule for channel names, for messages. Such names work in SQL, which ignores case, and in a
+URL without quoting.
+"""
 REMOVED_NAMES_MAX: Final = 100
-"""The limit for remembered names; each start of a file contains them."""
+"""The maximum number of removed channels' names that are remembered. The state stored for each
+binlog file contains them.
+"""
 
 
 def apply_server(state: RelayContents, server: ServerConfig) -> None:
@@ -49,7 +55,7 @@ def apply_users(state: RelayContents, changes: UserChanges) -> None:
     users = dict(state.users)
     for user in changes.users:
         if state.is_removed(user.channel):
-            _drop(state, users, key_of(user))  # the channel is already gone, and its users with it
+            _drop(state, users, key_of(user))  # Users of a removed channel are dropped too.
             continue
         _note_before(state, user, users.get(key_of(user)))
         users[key_of(user)] = copy_of(user)
@@ -87,7 +93,8 @@ def apply_channel(state: RelayContents, added: Channel) -> str:
 
 
 def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel) -> str:
-    """Remove a channel with the users that are bound to it.
+    """Remove a channel and the users that are bound to it. Returns why the command is ignored, or
+    "".
 
     A node whose log begins later may not know the channel, but must reach the same state. So
     nothing here depends on whether the channel exists.
@@ -104,7 +111,8 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
         name: number for name, number in state.channels.items() if number != gone.number
     }
     if state.mark is not None:
-        # A member that joins meanwhile gets a snapshot without the channel, and makes its mark so.
+        # Remove the channel from the state saved for a later cut too. A member that joins meanwhile
+        # gets a snapshot without the channel, and so saves a state without it.
         state.mark = copy_of(state.mark)
         leave_out_removed(state.mark, state)
     users = dict(state.users)
@@ -125,7 +133,8 @@ def apply_identity(state: RelayContents, drawn: DrawnIdentity) -> str:
 def apply_cluster_key(state: RelayContents, key: ClusterKey) -> str:
     stored = state.cluster_key
     if stored is not None and stored.key_id != key.key_id:
-        # One change at a time, because a member that is down has only the former key.
+        # Allow only one key rotation at a time, because a member that is down has only the former
+        # key.
         is_next = key.former_id == stored.key_id and not stored.former_id
         if not is_next:
             return "the cluster already has another key"

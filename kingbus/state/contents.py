@@ -40,14 +40,16 @@ from kingbus.state.rising_names import RisingNames
 from kingbus.state.start_lists import ListChanges
 from kingbus.state.used_names import EpochFiles, UsedNames
 
-FIRST_POSITION: Final = 4  # after the magic number of a binlog file
+FIRST_POSITION: Final = 4  # A binlog file's first event follows its magic number.
 LISTED_FREE: Final = 256
 """Up to this total of file names, users and GTID intervals, a checkpoint is written for each new
-file and each change of users. With more, checkpoints are written less often in proportion, because
-each contains all of them."""
+binlog file and each change of users. Above it, checkpoints become proportionally rarer, because
+each checkpoint contains all those items.
+"""
 PLAIN_NAMES_MAX: Final = 1000
-"""Up to this many files, the state lists each name, which older versions can read. Beyond that it
-lists runs of names, as soon as every member understands them."""
+"""Up to this many binlog files, the stored state lists each name, which older versions can read.
+Beyond that it lists runs of consecutive names, as soon as every member understands runs.
+"""
 
 
 class RelayContents:
@@ -58,10 +60,13 @@ class RelayContents:
         self.index = 0
         self.executed = GtidSet()
         self.fallen = ""
-        """What `executed` does not show of a MariaDB log's position; see `mariadb_order`."""
+        """The part of a MariaDB log's GTID position that `executed` cannot show, because a domain's
+        sequence numbers fell; see `mariadb_order`.
+        """
         self.purged = GtidSet()
         self.files: list[FileRow] = []
-        """Rows between the first and the open file may lack their GTID sets: see `previous_gtids`.
+        """The stored binlog files, oldest first. Rows between the first and the open file may lack
+        their GTID sets: see `previous_gtids`.
         """
         self.visible = VisibleEnd()
         self.session = 0
@@ -70,41 +75,57 @@ class RelayContents:
         self.source: ReceiverSession | None = None
         self.source_config: SourceConfig | None = None
         self.choice: SourceChoice | None = None
-        """Who the source is; replaced by another object at each change."""
+        """The record of which server is the source. Each change replaces it with a new object."""
         self.restored_given_up = GtidSet()
-        """Given up before the log was restored from an archive, which has no choice."""
+        """The GTIDs that were given up before the log was restored from an archive. An archive has
+        no source choice that could hold them.
+        """
         self.source_uuids: list[str] = []
         self.servers: dict[int, ServerConfig] = {}
         self.members: dict[int, MemberAttributes] = {}
         self.users: Mapping[str, User] = {}
-        """By name; replaced by another object at each change."""
+        """The users by account key. Each change replaces the mapping with a new object."""
         self.drawn_identity = 0
-        """What server ids and uuids are derived from; 0: the cluster id. Only for channel 0."""
+        """The random number from which server ids and UUIDs are derived, or 0 to use the cluster
+        id. Only channel 0 has it.
+        """
         self.cluster_key: ClusterKey | None = None
         self.server_certificate: ServerCertificate | None = None
         self.peer_tls: PeerTls | None = None
         self.backups: Mapping[str, Backup] = {}
-        """By name; replaced by another object at each change. Only in the state of channel 0."""
+        """The registered backups by name, only in channel 0. Each change replaces the mapping with
+        a new object.
+        """
         self.join_tokens: Mapping[str, JoinToken] = {}
-        """By id; replaced by another object at each change. Only in the state of channel 0."""
+        """The join tokens by id, only in channel 0. Each change replaces the mapping with a new
+        object.
+        """
         self.audit: Sequence[AuditLine] = ()
-        """The newest audit lines; only in the state of channel 0. Not part of the state's hash,
-        because a node whose log begins later may have fewer of them for a while."""
+        """The newest audit lines, only in channel 0. They are not part of the state's hash, because
+        a node whose log begins later may have fewer lines for a while.
+        """
         self.journal: Sequence[JournalLine] = ()
-        """The newest journal lines, with the same limits as `audit`."""
+        """The newest journal lines. Like `audit`, they are only in channel 0 and are not hashed."""
         self.channels: Mapping[str, int] = {}
-        """Numbers of the named channels by name, in order; replaced by another object at each
-        change. Only in the state of channel 0."""
+        """The numbers of the named channels by name, in order of creation, only in channel 0. Each
+        change replaces the mapping with a new object.
+        """
         self.removed_channels: RemovedChannels | None = None
-        """None if there never was a removal; only in the state of channel 0."""
+        """The record of removed channels, or None if no channel was ever removed. Only channel 0
+        has it.
+        """
         self.last_transaction: LastTransaction | None = None
         self.last_event_time = 0
         self.accepted_gap = GtidSet()
-        """Counts as executed but is not stored; the next file follows it, in a new epoch."""
+        """The GTIDs of an accepted gap, which count as executed but are not stored. The next binlog
+        file follows the gap, in a new epoch.
+        """
         self.gap_keeps_files = False
-        """Whether the files before `accepted_gap` stay; see `gaps.py`."""
+        """Whether the binlog files before `accepted_gap` are kept; see `gaps.py`."""
         self.differing = DifferingSources()
-        """Sources from which nothing is pulled."""
+        """The sources whose history differs from the stored log. The receiver does not pull from
+        them.
+        """
         self.last_gtid_run: GtidRun | None = None
         self.open_transaction: OpenTransaction | None = None
         self.mark: StateRecord | None = None
@@ -115,22 +136,22 @@ class RelayContents:
         self.names_used = UsedNames()
         self.packs_names = False
         """Whether records of the state list `names_used` as runs, instead of name by name."""
-        self.ordinals: dict[str, int] = {}  # of the files that are held, by served name
+        self.ordinals: dict[str, int] = {}  # The stored files' ordinals, by served name.
         self._rising_names = RisingNames(self.names_used)
 
     # -- questions --------------------------------------------------------------------------
 
     @property
     def is_empty(self) -> bool:
-        """Whether there has never been a file. There may still be a start set."""
+        """Whether the relay has never had a binlog file. It may still have an initial GTID set."""
         return not self.names_used.count
 
     @property
     def has_identity(self) -> bool:
-        """Whether server ids and uuids are final; only for channel 0.
+        """Whether the cluster's server ids and UUIDs are final. Only meaningful for channel 0.
 
-        Without a drawn number they are once there is a key, without which no source is stored, or
-        a file, as in a restored log.
+        Without a random identity, they are final once there is a cluster key, which every stored
+        source needs, or a binlog file, as in a restored log.
         """
         return bool(self.drawn_identity) or self.cluster_key is not None or not self.is_empty
 
@@ -143,7 +164,9 @@ class RelayContents:
 
     @property
     def given_up(self) -> GtidSet:
-        """Transactions that are held, but that the source lacks and an operator has given up."""
+        """The GTIDs that the relay stores, but that the source lacks and an operator has given
+        up.
+        """
         given_up = GtidSet() if self.choice is None else decoded(self.choice.given_up)
         given_up.update(self.restored_given_up)
         given_up.update(self.left_out)
@@ -156,7 +179,9 @@ class RelayContents:
 
     @property
     def maybe_left_out(self) -> GtidSet:
-        """`left_out`, and what may belong to it: an archive does not say why a set was given up."""
+        """The GTIDs of `left_out` and any that may belong to it, since an archive does not say why
+        GTIDs were given up.
+        """
         return self.left_out.union(self.restored_given_up)
 
     @property
@@ -166,12 +191,16 @@ class RelayContents:
 
     @property
     def before_start(self) -> GtidSet:
-        """What MariaDB had before the newest file, also from before the relay began."""
+        """The GTIDs that a MariaDB source had before the newest file, including those from before
+        the relay began.
+        """
         return decoded(self.files[-1].start.previous_gtids if self.flavor == MARIADB else b"")
 
     @property
     def position_to_ask(self) -> Position:
-        """What a MariaDB source continues after: the position before what was given up."""
+        """The GTID position after which to ask a MariaDB source to continue, excluding given-up
+        transactions.
+        """
         return without(self.mariadb_position, self.executed, self.given_up.subtract(self.left_out))
 
     @property
@@ -181,7 +210,7 @@ class RelayContents:
         return len(self.channels) if removed is None else removed.last_number
 
     def is_removed(self, channel: int) -> bool:
-        """Whether this number belonged to a channel that was removed."""
+        """Return whether this number belonged to a channel that was removed."""
         return 0 < channel <= self.last_channel and channel not in self.channels.values()
 
     @property
@@ -202,33 +231,41 @@ class RelayContents:
 
     @property
     def mark_index(self) -> int:
-        """The last entry that a cut at the mark would drop; 0 if there is no mark."""
+        """The last entry that a cut at `mark` would drop, or 0 if no position is marked for a later
+        cut.
+        """
         return 0 if self.mark is None else self.mark.index
 
     @property
     def last_gtid(self) -> str:
-        """The last visible transaction; "" if there is none or it is anonymous."""
+        """The GTID of the last visible transaction, or "" if there is none or it is anonymous."""
         run = self.last_gtid_run
         return "" if run is None else format_gtid(run.uuid, run.tag, run.last)
 
     def file(self, ordinal: int) -> FileRow | None:
-        """The file with that ordinal, if it is still held."""
+        """Return the row of the binlog file with this ordinal, or None if the file is not
+        stored.
+        """
         place = ordinal - self.first_file
         return self.files[place] if 0 <= place < len(self.files) else None
 
     def previous_gtids(self, row: FileRow) -> bytes:
-        """The encoded set of all that was executed when a file of `files` began.
+        """Return the encoded GTID set that was executed when the binlog file `row` began.
 
-        May be empty for a row that was taken from `files` before the file was purged.
+        The result may be empty if the file has been purged since `row` was taken from `files`.
         """
         return self.packed_sets.previous_gtids(self._as_held(row))
 
     def whole_row(self, row: FileRow) -> FileRow:
-        """A row of `files` with its GTID sets, except where `previous_gtids` may be empty."""
+        """Return a file's row with its GTID sets decompressed. They may be empty as for
+        `previous_gtids`.
+        """
         return self.packed_sets.whole(self._as_held(row))
 
     def _as_held(self, row: FileRow) -> FileRow:
-        """The row as it is held now: its sets may have been restored since it was taken."""
+        """Return the current row of a file whose `row` lacks its GTID sets, which may have been
+        restored since.
+        """
         return row if row.previous_gtids else self.file(row.ordinal) or row
 
     @property
@@ -238,14 +275,16 @@ class RelayContents:
         return self._rising_names
 
     def file_named(self, served_name: str) -> FileRow | None:
-        """The file with this served name, or else with this rising name."""
+        """Return the stored binlog file with this served name or, failing that, this rising name,
+        or None.
+        """
         return self.file(self.ordinals.get(served_name) or self.rising_names.ordinal(served_name))
 
     def served_name_after(self, file: FileRow, name: str) -> str:
-        """The served name of the next file, for the ROTATE at the end of `file`.
+        """Return the served name of the next file, for the ROTATE event at the end of `file`.
 
-        It never changes, even if the next file never arrives: a ROTATE with a longer name would
-        move all later positions for anyone who reads the file again.
+        The result never changes, even if the next file never arrives: a ROTATE with a longer name
+        would move all later positions for anyone who reads the file again.
         """
         following = self.file(file.ordinal + 1)
         if following is not None and (following.epoch, following.name) == (file.epoch, name):
@@ -253,9 +292,10 @@ class RelayContents:
         return self.free_name(file.epoch, name, after=file.ordinal)
 
     def free_name(self, epoch: int, name: str, *, after: int, prefixed: bool = False) -> str:
-        """The served name of the source's file in `epoch`, if it follows file number `after`.
+        """Choose an unused served name for the source's file `name`, which follows the file with
+        the ordinal `after`.
 
-        If it is to be `prefixed`, the source's own name counts as taken.
+        The name gets the epoch's prefix if the source's own name is taken, or if `prefixed` is set.
         """
         served, number = (f"e{epoch}-{name}", 2) if prefixed else (name, 1)
         while 0 < self.names_used.ordinal(served) <= after:
@@ -264,11 +304,11 @@ class RelayContents:
         return served
 
     def file_before(self, gtids: GtidsHad) -> FileRow | None:
-        """The newest file that began with nothing executed outside `gtids`.
+        """Find the newest binlog file whose previous GTIDs are all contained in `gtids`.
 
-        All transactions that are not in `gtids` lie in this file or later ones. None if even the
-        oldest file began too late, or if there is no file. The executed set only grows from file to
-        file, so this is a binary search.
+        All transactions that are not in `gtids` are in this file or later files. Returns None if
+        even the oldest file began too late, or if there is no file. The executed set only grows
+        from file to file, so this is a binary search.
         """
         low, high = 0, len(self.files)
         while low < high:
@@ -280,20 +320,21 @@ class RelayContents:
         return self.files[low - 1] if low else None
 
     def lowest_version(self, members: Iterable[int]) -> int:
-        """The highest Command.version that all of these members have announced.
+        """Return the highest command version that all of these members have announced support for.
 
-        A member that has announced nothing has hardly run yet. If it is too old, it stops at the
-        first unknown command, with an error.
+        A member without an announcement has only just started, and is ignored. If that member is
+        too old, it stops with an error at the first unknown command.
         """
         versions = [self.members[each].command_version for each in members if each in self.members]
         return min((each for each in versions if each), default=COMMAND_VERSION)
 
     def resume_point(self) -> ResumePoint:
-        """Where the valid session continues; ask after its entry has been applied here.
+        """Return where the current session resumes at the source. Call this once its entry is
+        applied here.
 
-        By file and position where possible, so that nothing in the file is missed. Not possible in
-        a file from which the source skips, or may still skip, transactions that are already held,
-        because by position it would send them.
+        The session resumes by file and position where possible, so that nothing in the file is
+        missed. That is not possible in a file where the source skips, or may still skip,
+        transactions that are already stored, because a dump by position would send them again.
         """
         row = self.files[-1] if self.files and self.files[-1].epoch == self.epoch else None
         gtid_mode = self.source_config is None or self.source_config.mode != "position"
@@ -316,7 +357,7 @@ class RelayContents:
             gtid_mode=gtid_mode,
             may_repeat=not by_position,
             mariadb_position=self.position_to_ask,
-            # With a choice in the log, a member that is too old can only be a removed one.
+            # A source choice needs this version too, so any older member must be a removed member.
             may_fall=self.choice is not None
             or self.lowest_version(self.members) >= FALLING_VERSION,
             held_files=EpochFiles(self.names_used, self.epoch, created),
@@ -336,7 +377,9 @@ class RelayContents:
     # -- invariants ------------------------------------------------------------------------
 
     def skip(self, index: int) -> None:
-        """Advance the index over an entry without a command, such as a membership change."""
+        """Advance the applied index past an entry without a command, such as a membership
+        change.
+        """
         self.index = max(self.index, index)
 
     def forget_files(self, files: Iterable[FileRow]) -> None:
@@ -345,7 +388,7 @@ class RelayContents:
             self.ordinals.pop(row.served_name, None)
 
     def check(self) -> None:
-        """The invariants that hold between any two commands."""
+        """Assert the invariants that hold between any two commands."""
         assert self.visible.index <= self.index
         assert bool(self.files) == bool(self.visible.index)
         if self.files:
@@ -369,14 +412,18 @@ _M = TypeVar("_M", bound=Message)
 
 
 def copy_of(message: _M) -> _M:
-    """A copy: the state never shares messages with its callers."""
+    """Return a copy of a protobuf message, so that the state never shares messages with its
+    callers.
+    """
     copied = type(message)()
     copied.CopyFrom(message)
     return copied
 
 
 def may_repeat(row: FileRow) -> bool:
-    """Whether the source's file contains a transaction that was held before the file began."""
+    """Return whether the source's binlog file may contain a transaction that the relay had before
+    that file.
+    """
     if row.gaps:
         return True
     if row.cut_position:

@@ -1,6 +1,8 @@
-"""Sources whose history differs from what was stored from them, until an operator decides.
+"""Records the sources whose history differs from the transactions stored from them, until an
+operator decides.
 
-Part of the relay state, so all nodes agree on it. `source.choice` finds the differences.
+The record is part of the relay state, so all nodes agree on it. `source.choice` finds the
+differences.
 """
 
 from collections.abc import Iterable
@@ -15,7 +17,9 @@ REASON_CHARS_MAX: Final = 1000
 
 
 class DifferingSources:
-    """The differences, by the source's server uuid. Values are never modified."""
+    """The recorded differences in history, by the source's server UUID. Records are never
+    modified.
+    """
 
     def __init__(self, records: Iterable[HistoryDiffers] = ()) -> None:
         self._records = {each.source_uuid: each for each in records}
@@ -24,7 +28,7 @@ class DifferingSources:
         return bool(self._records)
 
     def against(self, source_uuid: str) -> HistoryDiffers | None:
-        """The difference recorded for this source, or None."""
+        """Return the difference recorded for this source, or None."""
         return self._records.get(source_uuid.lower())
 
     def records(self) -> list[HistoryDiffers]:
@@ -38,7 +42,7 @@ class DifferingSources:
         if record.settled:
             return "" if self._records.pop(uuid, None) is not None else "no difference is known"
         if uuid in self._records:
-            return "already known"  # the first report names what was lost
+            return "already known"  # Keep the first report, which names the lost GTIDs.
         if len(self._records) >= DIFFERING_MAX:
             return f"{DIFFERING_MAX} sources already differ"
         if len(record.reason) > REASON_CHARS_MAX:
@@ -54,5 +58,5 @@ class DifferingSources:
         return ""
 
     def forget(self, source_uuid: str) -> None:
-        """Accept the source's history as that of the log."""
+        """Drop the difference recorded for this source, which accepts its history as the log's."""
         self._records.pop(source_uuid, None)

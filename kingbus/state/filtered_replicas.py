@@ -1,7 +1,7 @@
-"""Servers that have replicated only some tables.
+"""Records the servers that have replicated only some tables.
 
-Their GTID sets are complete, so nothing at the server shows that it lacks data. The record is part
-of the choice of the source, and stays until an operator removes it.
+Such a server's GTID set is complete, so nothing on the server shows that it lacks data. The record
+is part of the source choice, and stays until an operator removes it.
 """
 
 from collections.abc import Sequence
@@ -11,11 +11,15 @@ from kingbus.pb.command_pb2 import FilteredReplica, SourceChoice
 from kingbus.state.choice import amended
 
 FILTERED_MAX: Final = 1000
-"""More are refused, because one that was forgotten could become the source."""
+"""The maximum number of recorded filtered replicas. More are refused, because a forgotten replica
+could become the source.
+"""
 
 
 def filtered_as(choice: SourceChoice | None, key: str) -> str:
-    """The user as which this server has read with a filter; "" if it has not."""
+    """Return the user as which the server `key` has replicated with a table filter, or "" if it has
+    not.
+    """
     found = choice.filtered if choice is not None else ()
     return next((each.user for each in found if each.server_uuid == key), "")
 
@@ -23,7 +27,9 @@ def filtered_as(choice: SourceChoice | None, key: str) -> str:
 def with_filtered(
     choice: SourceChoice, key: str, user: str, tables: Sequence[str] = (), since: bytes = b""
 ) -> SourceChoice:
-    """The next choice, with this server on record; without a user, with it removed."""
+    """Return the next choice, which records the server `key` as filtered, or drops that record if
+    `user` is empty.
+    """
     found = amended(choice)
     del found.filtered[:]
     found.filtered.extend(each for each in choice.filtered if each.server_uuid != key)

@@ -1,8 +1,9 @@
-"""Accepted gaps: transactions that count as executed and purged, and lie between two files.
+"""Queries about accepted gaps: transactions between two binlog files that count as executed and
+purged.
 
-The file after a gap has the set as `missing_before`, and also in its `previous_gtids`. Until that
-file begins, the set is the state's `accepted_gap`. So `purged` is what came before the first file,
-and the gaps after it.
+The file after a gap has the gap's GTIDs in `missing_before`, and also in its `previous_gtids`.
+Until that file begins, they are the state's `accepted_gap`. So `purged` consists of the GTIDs
+before the first file and the gaps after it.
 """
 
 from collections.abc import Sequence
@@ -14,7 +15,7 @@ from kingbus.state.contents import RelayContents
 
 
 class Files(Protocol):
-    """The part of a relay state that is used."""
+    """The part of the relay state that `before_files` needs."""
 
     @property
     def files(self) -> Sequence[FileRow]: ...
@@ -24,12 +25,14 @@ class Files(Protocol):
 
 
 def missing_before(row: FileRow) -> GtidSet:
-    """The gap between the previous file and this one; empty if there is none."""
+    """Return the GTIDs of the accepted gap before this binlog file, or an empty set."""
     return GtidSet.decode(row.missing_before) if row.missing_before else GtidSet()
 
 
 def before_files(state: Files) -> GtidSet:
-    """The purged transactions that came before the first file: those that are in no later gap."""
+    """Return the purged GTIDs that precede the first stored file, leaving out those of later
+    gaps.
+    """
     files = state.files
     if not files or not state.purged:
         return state.purged
@@ -37,7 +40,9 @@ def before_files(state: Files) -> GtidSet:
 
 
 def executed_after(state: RelayContents, row: FileRow) -> GtidSet:
-    """What was executed at the end of a file that is held, without a gap that follows it."""
+    """Return the executed GTID set at the end of a stored binlog file, without any gap that follows
+    it.
+    """
     following = state.file(row.ordinal + 1)
     if following is None:
         return state.executed.subtract(state.accepted_gap)

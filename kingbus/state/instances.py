@@ -1,8 +1,8 @@
-"""The record of the database servers: what each one is meant to be.
+"""Records the database servers (instances) and the role that each is meant to have.
 
-It is part of the choice of the source, so the source and the roles change in one log entry. That a
-server is suspect, or was once replaced, is stored under its identity: that must outlive its
-address and its removal from the list.
+The record is part of the source choice, so the source and the roles change in one log entry. That a
+server is suspect, or was once replaced, is stored under the server's identity, because this must
+outlive its address and its removal from the list.
 """
 
 from collections.abc import Mapping
@@ -27,12 +27,14 @@ _STORED: Final = tuple(InstanceEntry.DESCRIPTOR.fields_by_name)
 
 
 class IllegalEditError(KingbusError):
-    """The record does not allow this change."""
+    """The requested change to the recorded instances is not allowed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Instance:
-    """One server. `InstanceEntry` and `RetiredServer` in `pb/command.proto` explain the fields."""
+    """One recorded database server. `InstanceEntry` and `RetiredServer` in `pb/command.proto`
+    explain the fields.
+    """
 
     address: str
     identity: str = ""
@@ -47,27 +49,29 @@ class Instance:
     awaits_rejoin: bool = False
     lost_at: int = 0
     suspect: str = ""
-    """Why its rows may differ from the source's, whatever its GTID set says."""
+    """Why the server's rows may differ from the source's, whatever its GTID set says, or ""."""
     is_unexamined: bool = False
-    """It has restarted, and somebody has yet to examine whether that makes it suspect."""
+    """Whether the server has restarted and nobody has yet checked whether it may have lost rows."""
 
     @property
     def doubt(self) -> str:
-        """Why it is suspect, or that its restart is yet to be examined; otherwise ""."""
+        """Why the server is suspect, or a note that its restart has not been examined yet, or
+        "".
+        """
         return self.suspect or (suspects.UNEXAMINED if self.is_unexamined else "")
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> Self:
-        """The entry in a row of `GET /instances`."""
+        """Build an instance from a row of `GET /instances`."""
         known = {each.name: row[each.name] for each in fields(cls) if each.name in row}
         return cls(**known | {"suspect": row.get("suspect") or ""})
 
 
 def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Instance]:
-    """All entries, in the order of preference.
+    """List all recorded instances, in the order of preference.
 
-    This also converts the state of older versions, which has no entries: the source, the configured
-    addresses and the lost sources get one here, and it is stored when it is first edited.
+    The state of older versions has no instances. So the source, the configured addresses and the
+    lost sources get an entry here, which is stored when it is first edited.
     """
     found = {each.address: _loaded(each) for each in choice.instances}
     former = {old.address: old for old in reversed(choice.retired)}
@@ -116,23 +120,25 @@ def _with_evidence(entry: Instance, choice: SourceChoice) -> Instance:
 
 
 def _identified(entry: Instance, identity: str) -> Instance:
-    """Set the identity, and drop what was found out about another server."""
+    """Return the entry with this identity, resetting its observed state if that was another
+    server's.
+    """
     if entry.identity not in {"", identity}:
         entry = replace(entry, started=0, is_wiped=False, held="")
     return replace(entry, identity=identity)
 
 
 def to_rejoin(choice: SourceChoice) -> list[str]:
-    """The addresses of the lost sources that a guard may rewind and rejoin."""
+    """List the addresses of the lost sources that a guard may rewind and rejoin."""
     left_alone = {each.address for each in choice.instances if each.held or each.is_wiped}
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
     return [address for address in lost if address not in left_alone]
 
 
 def stays_closed(choice: SourceChoice | None) -> bool:
-    """Tell whether the source is suspect, and no guard has seen it in use since its restart.
+    """Return whether the source is suspect, and no guard has seen it in use since its restart.
 
-    Guards do not make such a source writable. While it is read-only, they replace it.
+    Guards do not make such a source writable, and replace it while it is read-only.
     """
     if choice is None or not choice.is_guarded or choice.is_replica:
         return False
@@ -142,11 +148,13 @@ def stays_closed(choice: SourceChoice | None) -> bool:
 
 
 def in_maintenance(choice: SourceChoice, now: float) -> bool:
-    """Whether guards must leave all servers alone at this Unix time."""
+    """Return whether maintenance is on at the Unix time `now`, so that guards must leave all
+    servers alone.
+    """
     return now < choice.maintenance_until
 
 
-# Edits, each of a copy of the choice that is then proposed ---------------------------------------
+# Edits. Each modifies a copy of the choice, which the caller then proposes.
 
 
 def note_roles(before: SourceChoice, choice: SourceChoice) -> None:
@@ -192,7 +200,9 @@ def mark_wipes(choice: SourceChoice) -> None:
 
 
 def remove(choice: SourceChoice, address: str) -> None:
-    """Forget an entry. A server that is suspect or was replaced stays known as that."""
+    """Remove the instance at this address. Records that the server is suspect or was replaced are
+    kept.
+    """
     drop_entries(choice.instances, "address", address)
     for old in choice.retired:
         if old.address == address:
@@ -200,7 +210,9 @@ def remove(choice: SourceChoice, address: str) -> None:
 
 
 def note_rejoined(choice: SourceChoice, identity: str) -> None:
-    """Make a former source a replica. This adds no entry, so members of any version accept it."""
+    """Record that a former source is now a replica. No entry is added, so members of any version
+    accept this.
+    """
     _stop_awaiting(choice, identity)
     for each in choice.instances:
         if each.identity == identity != choice.server_uuid and each.role != SEEDING:
@@ -208,9 +220,10 @@ def note_rejoined(choice: SourceChoice, identity: str) -> None:
 
 
 def note_writable(choice: SourceChoice) -> None:
-    """Record that the source takes writes, so that a later read-only counts as an operator's.
+    """Record that the source accepts writes, so that a later `read_only` is taken as an operator's
+    decision.
 
-    During a promotion that says nothing, because the fence may be yet to come.
+    Nothing is recorded during a promotion, because the promotion may still fence the source.
     """
     if open_promotion(choice) is None:
         for each in choice.instances:
@@ -218,7 +231,7 @@ def note_writable(choice: SourceChoice) -> None:
 
 
 def _stop_awaiting(choice: SourceChoice, identity: str) -> None:
-    """End a guard's right to take back the transactions of a lost source."""
+    """Clear `awaits_rejoin`, which allows a guard to undo a lost source's extra transactions."""
     for old in choice.retired:
         if old.server_uuid == identity:
             old.awaits_rejoin = False

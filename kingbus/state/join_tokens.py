@@ -1,8 +1,8 @@
-"""Join tokens in the replicated state: each lets one node join the cluster.
+"""Stores join tokens in the replicated state. Each token lets one node join the cluster.
 
 The log has only a hash of a token's secret. The leader decides by its clock whether a token is
-still valid; here times only determine how long it is remembered. Only the state of channel 0 has
-tokens.
+still valid; in this module, times only determine how long a token is remembered. Only the state of
+channel 0 has tokens.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -13,9 +13,13 @@ if TYPE_CHECKING:
     from kingbus.state.contents import RelayContents
 
 TOKENS_MAX: Final = 64
-"""As many as a cluster can have members. Each stored relay state contains them."""
+"""The maximum number of stored join tokens, which equals the maximum number of members. Every
+stored relay state contains the tokens.
+"""
 REMEMBERED_SECONDS: Final = 86400
-"""After its use or expiry, so that errors can say what happened to the token."""
+"""How long a join token is remembered after it expires, so that errors can say whether it was used
+or has expired.
+"""
 
 
 def apply_join_token(state: "RelayContents", token: JoinToken) -> str:
@@ -43,7 +47,7 @@ def apply_join_token(state: "RelayContents", token: JoinToken) -> str:
 
 
 def limit_reached(state: "RelayContents", token: JoinToken) -> str:
-    """Why no more tokens can be stored, or ""."""
+    """Return the limit that storing this join token would exceed, as a message, or ""."""
     others = [each for each in state.join_tokens.values() if each.id != token.id]
     if sum(not _has_ended(each, token.created) for each in others) >= TOKENS_MAX:
         return f"there are {TOKENS_MAX} unused join tokens"

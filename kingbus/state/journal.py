@@ -13,7 +13,9 @@ LIMITS: Final = Limits(lines_max=LINES_MAX, line_bytes_max=2 << 10, bytes_max=12
 
 
 def apply_journal(state: "RelayContents", added: JournalLines) -> str:
-    """Add lines and drop the oldest. Returns why the command is ignored, or ""."""
+    """Append lines to the journal and drop the oldest. Returns why the command is ignored, or
+    "".
+    """
     if is_too_long(added.lines, LIMITS):
         return f"a journal line is longer than {LIMITS.line_bytes_max} bytes"
     state.journal = with_added(state.journal, added.lines, state.index, LIMITS)

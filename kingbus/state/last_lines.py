@@ -1,7 +1,7 @@
-"""Lists of which only the newest lines are kept: the audit log and the journal.
+"""Keeps only the newest lines of the audit log and of the journal.
 
-They are the longest run of newest lines within the limits. So a node that begins with a later start
-of the log, and the earlier lines still held then, ends up with the same lines as the others.
+Each list is the longest run of newest lines that fits its limits. So a node whose log starts later,
+and which got the earlier lines from a snapshot, ends up with the same lines as the other nodes.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,7 +15,9 @@ L = TypeVar("L", AuditLine, JournalLine)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Limits of a list. `bytes_max` is for all its lines, which each checkpoint contains."""
+    """The size limits of the audit log or the journal. `bytes_max` is for all lines, which every
+    checkpoint contains.
+    """
 
     lines_max: int
     line_bytes_max: int
@@ -23,12 +25,14 @@ class Limits:
 
 
 def is_too_long(lines: Iterable[L], limits: Limits) -> bool:
-    """Whether one of the lines exceeds the limit."""
+    """Return whether any line is longer than `limits.line_bytes_max`."""
     return any(line.ByteSize() > limits.line_bytes_max for line in lines)
 
 
 def with_added(held: Sequence[L], added: Iterable[L], index: int, limits: Limits) -> Sequence[L]:
-    """The newest lines after entry `index` of the log has added some."""
+    """Append the lines of the log entry `index` to `held`, and return the newest lines that fit the
+    limits.
+    """
     lines = list(held)
     for line in added:
         kept = type(line)()
@@ -46,5 +50,5 @@ def with_added(held: Sequence[L], added: Iterable[L], index: int, limits: Limits
 
 
 def until(lines: Iterable[L], index: int) -> list[L]:
-    """The lines up to an entry of the log."""
+    """Return the lines that were added by log entries up to and including `index`."""
     return [line for line in lines if line.index <= index]

@@ -1,9 +1,11 @@
-"""GTID sets of closed files, compressed while unused, and the hashes of the files' rows.
+"""Keeps the large GTID sets of closed binlog files compressed in memory, and caches the hashes of
+their rows.
 
-A set of 100,000 intervals takes 1.6 MB, and a row has two: what was executed here when the file
-began, and the source's own set. Large sets are kept here in compressed form and restored byte for
-byte; small ones stay in the row. A row is hashed once, while it is complete, because the row of a
-closed file never changes. Must not know what a set means, or which files are held.
+A set of 100,000 intervals takes 1.6 MB, and a file's row has two sets: the relay's executed set
+when the file began, and the source's own set. Large sets are compressed here and restored byte for
+byte; small sets stay in the row. A row is hashed once, while it is complete, because the row of a
+closed file never changes. This module must not depend on what a set means, or on which files are
+stored.
 """
 
 from hashlib import sha256
@@ -13,21 +15,26 @@ from kingbus import zstd
 from kingbus.pb.record_pb2 import FileRow
 
 PACKED_FROM_BYTES: Final = 64 << 10
-"""About 4,000 intervals. A thousand files with smaller sets take less than 128 MB."""
-_LEVEL: Final = 1  # the start of a file waits for it, and similar intervals compress well
+"""GTID sets of at least this size, about 4,000 intervals, are compressed. A thousand files with
+smaller sets take less than 128 MB.
+"""
+_LEVEL: Final = 1  # Fast, because a new file waits for it; GTID intervals compress well.
 
 
 class PackedSets:
-    """The sets and hashes, by the ordinal of the file. Any thread may read the sets."""
+    """The compressed GTID sets and row hashes of closed files, by file ordinal. Any thread may read
+    the sets.
+    """
 
     def __init__(self) -> None:
         self._sets: dict[int, tuple[bytes, bytes | None]] = {}
         self._digests: dict[int, bytes] = {}
 
     def pack(self, row: FileRow) -> FileRow:
-        """The row without its sets, which are kept here; the same row if they are small.
+        """Compress and keep a row's GTID sets, and return a copy of the row without them.
 
-        The row itself is not changed, because it may be in use.
+        A row with small sets is returned as it is. `row` is never modified, because it may be in
+        use.
         """
         if row.ordinal in self._sets:
             return row
@@ -45,7 +52,9 @@ class PackedSets:
         return FileRow.FromString(bare.SerializeToString())  # clearing alone frees no memory
 
     def whole(self, row: FileRow) -> FileRow:
-        """The row with its sets; the same row if none is compressed."""
+        """Return the row with its GTID sets decompressed, or the same row if they are not
+        compressed.
+        """
         packed = self._sets.get(row.ordinal)
         if packed is None or row.previous_gtids:
             return row
@@ -59,25 +68,29 @@ class PackedSets:
         return whole
 
     def previous_gtids(self, row: FileRow) -> bytes:
-        """The encoded set of what was executed when the file began."""
+        """Return the encoded GTID set that was executed when the file began, decompressing it if
+        necessary.
+        """
         packed = self._sets.get(row.ordinal)
         if packed is None or row.previous_gtids:
             return row.previous_gtids
         return zstd.decompress(packed[0])
 
     def digest(self, row: FileRow) -> bytes:
-        """The SHA-256 of a closed file's whole row."""
+        """Return the SHA-256 hash of a closed file's complete row."""
         known = self._digests.get(row.ordinal)
         if known is None:
             known = self._digests[row.ordinal] = sha256(row_bytes(self.whole(row))).digest()
         return known
 
     def forget(self, ordinal: int) -> None:
-        """Drop what is kept for a file that is gone, or whose row has its sets again."""
+        """Drop the compressed sets and the hash of a file that was purged, or whose row has its
+        sets again.
+        """
         self._sets.pop(ordinal, None)
         self._digests.pop(ordinal, None)
 
 
 def row_bytes(row: FileRow) -> bytes:
-    """The row encoded in the same way on every node."""
+    """Serialize a file's row deterministically, so that every node gets the same bytes."""
     return row.SerializeToString(deterministic=True)

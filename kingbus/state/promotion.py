@@ -17,7 +17,7 @@ from kingbus.pb.command_pb2 import Promotion, SourceChoice
 
 BEGUN: Final = "begun"
 SWITCHED: Final = "switched"
-"""Past the point of no return."""
+"""The candidate has become the relay's source, so the promotion can no longer be called off."""
 DONE: Final = "done"
 CALLING_OFF: Final = "calling-off"
 CALLED_OFF: Final = "called-off"
@@ -27,34 +27,43 @@ _NEXT: Final = {BEGUN: (SWITCHED, CALLING_OFF), SWITCHED: (DONE,), CALLING_OFF: 
 
 
 def open_promotion(choice: SourceChoice | None) -> Promotion | None:
-    """The promotion that is neither done nor called off."""
+    """Return the promotion in progress, or None if the last promotion is done or called off."""
     return choice.promotion if choice is not None and choice.promotion.state in OPEN else None
 
 
 def last_failover(choice: SourceChoice) -> int:
-    """The Unix time at which a guard last completed a promotion; 0 if none has."""
+    """Return the Unix time at which a guard last completed a promotion, or 0 if no guard has."""
     last = choice.promotion
     return last.time if last.by_guard and last.state == DONE else last.failed_over_at
 
 
 def cool_down_text(seconds: float) -> str:
-    """The obstacle that a guard reports during its cool-down. Guards of 0.3.0 send it too."""
+    """Return the text with which a guard reports its cool-down after a failover. Guards of 0.3.0
+    send it too.
+    """
     return f"the guard pauses for {seconds:.0f} s after a failover (--cool-down)"
 
 
 def cool_down_in(obstacle: str) -> int | None:
-    """The seconds in a `cool_down_text`; None for any other obstacle."""
+    """Parse the seconds from a `cool_down_text`, or return None for any other text."""
     found = re.search(r"[0-9]{1,10}", obstacle)
     return int(found[0]) if found and obstacle == cool_down_text(int(found[0])) else None
 
 
 def may_follow(state: str, wanted: str) -> bool:
-    """Whether a promotion may go from one state to the other. Staying allows a repeated request."""
+    """Return whether a promotion may move from `state` to `wanted`. Staying is allowed, for
+    repeated requests.
+    """
     return wanted == state or wanted in _NEXT.get(state, ())
 
 
 def after_change(promotion: Promotion, address: str) -> Promotion:
-    """The record once the server at this address is the source, for whatever reason."""
+    """Return the promotion's record after the server at `address` has become the source, for
+    whatever reason.
+
+    A promotion in progress becomes `switched` if that server is its candidate and it was not being
+    called off, and otherwise `called-off`.
+    """
     found = Promotion()
     found.CopyFrom(promotion)
     if promotion.state in OPEN:

@@ -17,7 +17,9 @@ DESCRIPTION_BYTES_MAX: Final = 64 << 10  # a FORMAT_DESCRIPTION event has a few 
 
 
 def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
-    """Drop whole files, but never the open one, or cut the open file if the command says so."""
+    """Drop the oldest closed binlog files or, if the command asks for it, the beginning of the open
+    file.
+    """
     if purge.channel != state.channel:
         return f"channel {purge.channel} is not served"
     if purge.description:
@@ -26,16 +28,18 @@ def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
     while count < len(state.files) - 1 and state.files[count].last_index < purge.first_index:
         count += 1
     if not count:
-        # Also happens, harmlessly, on a node whose log begins later than that of the others.
+        # This also happens, harmlessly, on a node whose log begins later than the other nodes'
+        # logs.
         return f"no complete file ends before index {purge.first_index}"
     drop_files(state, changes, count)
     return ""
 
 
 def _apply_cut(state: RelayContents, changes: Changes, purge: Purge) -> str:
-    """Drop everything up to this entry or up to the mark, or set a mark.
+    """Drop the open file's content up to this entry or up to the mark, or set the mark for a later
+    cut.
 
-    The open file is then held from that position on.
+    After a cut, the open file is stored only from that position on.
     """
     if not state.files:
         return "there is no file to cut"
@@ -62,7 +66,9 @@ def _apply_cut(state: RelayContents, changes: Changes, purge: Purge) -> str:
 
 
 def _cut_here(state: RelayContents, description: bytes) -> StateRecord:
-    """The state as it would be after a cut at the visible end: the start to keep for the file."""
+    """Return the state as it would be after a cut at the visible end, to be stored as the file's
+    start.
+    """
     record = record_of(state)
     record.version = max(record.version, CHANNELS_VERSION)
     record.ClearField("mark")
@@ -87,7 +93,7 @@ def _cut_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
     state.forget_files(state.files[:-1])
     del state.files[:-1]
     state.first_file = row.ordinal
-    state.purged = state.purged.union(GtidSet.decode(cut.purged))  # a gap may follow the mark
+    state.purged = state.purged.union(GtidSet.decode(cut.purged))  # Keep gaps after the mark.
     row.first_index, row.cut_position = cut.file.first_index, cut.file.cut_position
     row.description, row.repeats = cut.file.description, cut.file.repeats
     row.previous_gtids, row.fallen = cut.file.previous_gtids, cut.file.fallen
@@ -102,8 +108,9 @@ def _cut_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
 
 
 def drop_files(state: RelayContents, changes: Changes, count: int) -> None:
-    """Drop the oldest files, never the last one. `gtid_purged` gains the set that the first
-    remaining file began with, and keeps the gaps after it.
+    """Drop the `count` oldest binlog files, which must not include the open file.
+
+    `gtid_purged` gains the previous GTIDs of the first remaining file, and keeps any later gaps.
     """
     changes.deleted_files = [row.ordinal for row in state.files[:count]]
     changes.deleted_batches = range(state.files[0].first_index, state.files[count].first_index)

@@ -1,7 +1,8 @@
-"""The relay state as records: checkpoints, the starts kept for files, and the hash of the state.
+"""Converts the relay state to and from stored records, and computes its hash.
 
-All nodes must make the same record of the same state, and must read the records of earlier
-versions. Must not know where records are stored.
+A record is a checkpoint, or the state at the start of a binlog file. All nodes must make the same
+record from the same state, and must read the records of earlier versions. This module must not
+depend on where records are stored.
 """
 
 from collections.abc import Iterable
@@ -46,18 +47,21 @@ STATE_VERSION: Final = 16
 content, so that older programs can read what they know.
 """
 CHANNELS_VERSION: Final = 3
-"""Needed by a record with named channels, of a named channel, or with a cut or marked file."""
+"""The version of a state record that has named channels, belongs to a named channel, or has a cut
+or marked file.
+"""
 BACKUPS_VERSION: Final = 5
-"""Needed by a record with registered backups."""
+"""The version of a state record that has registered backups."""
 TOKENS_VERSION: Final = 6
-"""Needed by a record with join tokens."""
+"""The version of a state record that has join tokens."""
 REMOVED_VERSION: Final = 8
-"""Needed by a record with removed channels."""
+"""The version of a state record that has removed channels."""
 RECEIVED_VERSION: Final = 4
-"""Needed by a record with the times at which files were received."""
+"""The version of a state record that has the times at which binlog files were received."""
 DIGEST_BY_FILE_VERSION: Final = 4
-"""Once all members have this version, the hash of the state is made from one hash for each closed
-file. Older members hash all rows each time, and the results must agree."""
+"""Once all members have this version, the state's hash is built from one cached hash for each
+closed file. Older members hash all rows each time, and every member must get the same result.
+"""
 
 
 class UnknownStateVersionError(KingbusError):
@@ -67,7 +71,7 @@ class UnknownStateVersionError(KingbusError):
 
 
 def record_of(state: RelayContents) -> StateRecord:
-    """Everything except the closed files, which have rows of their own."""
+    """Build a record of the relay state, without the closed files, which have their own rows."""
     is_cut = state.mark is not None or (bool(state.files) and state.files[0].cut_position > 0)
     record = _record_of_start(state)
     if is_cut:
@@ -92,10 +96,10 @@ def record_of(state: RelayContents) -> StateRecord:
 
 
 def _list_names(record: StateRecord, state: RelayContents, *, before: int) -> None:
-    """Add the names of the files before an ordinal to a record.
+    """Add the names of the binlog files before the ordinal `before` to a record.
 
-    A record of an earlier index gets runs too once the state packs its names, because every member
-    can read runs by then.
+    Once the state stores names as runs, a record of an earlier index gets runs too, because every
+    member can read runs by then.
     """
     runs = state.names_used.runs_before(before)
     if state.packs_names:
@@ -117,7 +121,9 @@ def _names_in(record: StateRecord) -> UsedNames:
 
 
 def _record_of_start(state: RelayContents) -> StateRecord:
-    """What is kept as the start of a file: no GTID sets, and nothing about files."""
+    """Build the part of a state record that is stored for each file's start: no GTID sets and no
+    files.
+    """
     return StateRecord(
         version=_version_needed(state),
         channel=state.channel,
@@ -157,7 +163,9 @@ def _notes(state: RelayContents) -> list[BackupNote]:
 
 
 def _source_to_store(state: RelayContents) -> ReceiverSession | None:
-    """The session with the differing sources; without a session there are none."""
+    """Return the last session's record with the differing sources added, which are stored inside
+    it.
+    """
     if state.source is None or not state.differing:
         return state.source
     stored = copy_of(state.source)
@@ -166,7 +174,7 @@ def _source_to_store(state: RelayContents) -> ReceiverSession | None:
 
 
 def _version_needed(state: RelayContents) -> int:
-    """The version that a record needs, apart from its mark and files."""
+    """Return the lowest version that can describe the state, apart from its mark and files."""
     commands = [
         Command(source_config=state.source_config),
         Command(receiver_session=state.source),
@@ -205,7 +213,7 @@ def _version_needed(state: RelayContents) -> int:
 def with_lines(
     record: StateRecord, audit: Iterable[AuditLine], journal: Iterable[JournalLine]
 ) -> StateRecord:
-    """The record with these audit and journal lines."""
+    """Add audit and journal lines to a state record, raise its version as needed, and return it."""
     record.audit.extend(audit)
     record.journal.extend(journal)
     if record.audit:
@@ -216,9 +224,10 @@ def with_lines(
 
 
 def start_before(state: RelayContents, index: int) -> tuple[int, StateRecord]:
-    """The ordinal of the file that is about to begin, and the start to keep for it.
+    """Return the ordinal of the binlog file that is about to begin, and the state to store for its
+    start.
 
-    The last transaction and the mark are left out: they are forgotten when the file begins.
+    The last transaction and the mark are left out, because they are reset when the file begins.
     """
     assert state.open_transaction is None
     assert not state.ends_in_event
@@ -231,19 +240,20 @@ def start_before(state: RelayContents, index: int) -> tuple[int, StateRecord]:
 
 
 def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
-    """The whole state just before the first file held began, made from the start kept for it.
+    """Rebuild the complete state just before the oldest stored file began, from its stored `start`.
 
-    It knows nothing before that file: what was executed then counts as purged.
+    The result knows nothing before that file: all GTIDs executed until then count as purged.
     """
     first = state.files[0]
     assert start.first_file == first.ordinal, (start.first_file, first.ordinal)
     whole = copy_of(start)
     if state.cluster_key is not None:
-        # The key of that time is not needed: a node that begins here may never have had it.
+        # Use the current cluster key, because a node that starts from this state may never have had
+        # the old key.
         whole.cluster_key.CopyFrom(state.cluster_key)
     leave_out_removed(whole, state)
     if first.cut_position:
-        return whole  # it was kept for the cut and is complete
+        return whole  # A start that was stored for a cut is already complete.
     state.list_changes.put_back(
         whole,
         users=state.users,
@@ -257,7 +267,9 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
 
 
 def leave_out_removed(start: StateRecord, state: RelayContents) -> None:
-    """Leave out channels that were removed later: the log has only part of their entries."""
+    """Drop from `start` the channels that were removed later, because the log has only part of
+    their entries.
+    """
     left = [each for each in start.channels if each.number in state.channels.values()]
     if len(left) == len(start.channels):
         return
@@ -352,9 +364,9 @@ def _restore_files(state: RelayContents, record: StateRecord, files: Iterable[Fi
 
 
 def digest_of(state: RelayContents) -> str:
-    """A hash that is equal on all nodes at the same index, and differs for different states."""
+    """Hash the relay state. All nodes must get the same hash at the same log index."""
     record = record_of(state)
-    record.ClearField("list_changes")  # the time of noting differs from node to node
+    record.ClearField("list_changes")  # Nodes may record these at different times.
     whole = sha256(record.SerializeToString(deterministic=True))
     versions = [each.command_version for each in state.members.values()]
     is_by_file = min(versions, default=0) >= DIGEST_BY_FILE_VERSION

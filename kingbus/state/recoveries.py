@@ -8,16 +8,16 @@ from kingbus.state.retention import Need
 
 
 def recoveries(users: Mapping[str, User]) -> Iterator[User]:
-    """The users that are recoveries, by name."""
+    """Yield the users that are point-in-time recoveries, ordered by name."""
     return (users[name] for name in sorted(users) if users[name].HasField("end"))
 
 
 def needs_of_recoveries(
     users: Mapping[str, User], files: Sequence[FileRow], channel: int
 ) -> Iterator[Need]:
-    """What recoveries need of a channel's files: all of them up to the end.
+    """Yield a `Need` for each recovery of this channel, which keeps all files from the oldest on.
 
-    Where the restored server begins is unknown until it connects.
+    The position at which the restored server begins is unknown until it connects.
     """
     for user in recoveries(users):
         if user.channel == channel and files and files[0].ordinal <= user.end.file:

@@ -2,7 +2,8 @@
 
 The state is the executed and purged GTID sets, the files, the open transaction, the valid receiver
 session and the replicated configuration. `contents.py` has its fields; each kind of command has a
-module of its own, which `RelayState.apply` calls. Must not know Raft, storage, sockets or clocks.
+module of its own, which `RelayState.apply` calls.
+This module must not depend on Raft, storage, sockets or clocks.
 
 Every node applies the same commands in the same order and must reach the same state. So a command
 that does not fit is *ignored with a reason*. It never raises an exception, which might occur on one
@@ -61,7 +62,7 @@ from kingbus.state.sessions import (
 
 
 class RelayState(RelayContents):
-    """The relay state, which commands are applied to."""
+    """The replicated state of one channel, which changes by applying the log's commands."""
 
     def apply(self, index: int, command: Command, *, packet_bytes: int = 0) -> Changes:
         """Apply the command of entry `index`, which is followed by `packet_bytes` bytes of packets.
@@ -134,7 +135,7 @@ class RelayState(RelayContents):
         if changes.accepted:
             match command.WhichOneof("kind"):
                 case "event_batch":
-                    pass  # see `apply_batch`
+                    pass  # `apply_batch` decides about the checkpoint.
                 case "user_changes" | "audit" | "journal":
                     changes.checkpoint = self.is_checkpoint_due
                 case _:
@@ -145,7 +146,7 @@ class RelayState(RelayContents):
     # -- records ----------------------------------------------------------------------------
 
     def to_record(self) -> StateRecord:
-        """Everything except the closed files, which have rows of their own."""
+        """Build a checkpoint of this state, without the closed files, which have their own rows."""
         record = record_of(self)
         if any(row.missing_before for row in self.files):
             record.version = max(record.version, KEPT_FILES_VERSION)
@@ -153,9 +154,9 @@ class RelayState(RelayContents):
 
     @classmethod
     def from_record(cls, record: StateRecord, files: Iterable[FileRow] = ()) -> "RelayState":
-        """The state as of `record.index`.
+        """Restore the state as of `record.index` from a stored record.
 
-        `files` are the stored file rows in any order. Those of files that began after the record,
+        `files` are the stored file rows, in any order. Rows of files that began after the record,
         or had been purged by then, are ignored. Raises UnknownStateVersionError.
         """
         state = cls(channel=record.channel)
@@ -163,13 +164,14 @@ class RelayState(RelayContents):
         return state
 
     def at_start(self, start: StateRecord) -> StateRecord:
-        """The whole state just before the first file held began, made from the start kept for it.
+        """Rebuild the complete state just before the oldest stored file began, from its stored
+        `start`.
 
-        It knows nothing before that file: what was executed then counts as purged.
+        The result knows nothing before that file: all GTIDs executed until then count as purged.
         """
         audit, journal = until(self.audit, start.index), until(self.journal, start.index)
         return with_lines(at_start(self, start), audit, journal)
 
     def digest(self) -> str:
-        """A hash that is equal on all nodes at the same index, and differs for different states."""
+        """Hash this state. All nodes must get the same hash at the same log index."""
         return digest_of(self)

@@ -1,8 +1,8 @@
 """Decides which binlog files are kept.
 
-Owns how much of the log fits a reserve, which file is the first to keep and why, and how far a
-replica is from being cut off. Must not know clocks, disks and replicas: everything is passed in, so
-that decisions are easy to test.
+This module computes how much of the log fits a reserve, which file is the first to keep and why,
+and how far a replica is from being cut off. It must not depend on clocks, disks or replicas:
+everything is passed in, so that decisions are easy to test.
 
 * The log is removed from disk by whole segments, the binlog by whole files. A segment goes once the
   first file that is kept begins in a later segment.
@@ -28,37 +28,50 @@ from kingbus.pb.record_pb2 import FileRow
 
 INDEX_BYTES: Final = 64 << 20
 INDEX_SHARE: Final = 0.02
-"""The share of a reserve that is set aside for the index, but at most a quarter of the reserve."""
+"""The fraction of the reserve that is set aside for the state database, on top of INDEX_BYTES. The
+total is at most a quarter of the reserve.
+"""
 MEASURED_BYTES_MIN: Final = 256 << 20
-"""With a smaller log, the size of the index is mostly that of its buffers."""
+"""The database's growth is only extrapolated from a log of at least this size. With a smaller log,
+the database consists mostly of its buffers.
+"""
 SEGMENTS_MIN: Final = 4
-"""At least this many segments must fit what is left for the log; otherwise segments are smaller.
-Two of them cannot be purged.
+"""Segments are made smaller if necessary, so that this many fit into the log's part of the reserve.
+Two of these segments cannot be purged.
 """
 SEGMENT_BYTES_MIN: Final = 1 << 20
 DRIFT_SECONDS_MAX: Final = 1.0
-"""Clocks may differ by this much between two checks; anything more is a jump."""
+"""The wall clock may gain this much on the monotonic clock between two checks. A larger gain is a
+jump.
+"""
 JUMP_SECONDS_MIN: Final = 3600.0
-"""A clock must stay ahead for this long before it is believed."""
+"""A forward jump of the wall clock must last this long before it counts for the age of files."""
 FILES_MIN: Final = 3
-"""How many files of the source should fit a reserve: one open, one being read, one to purge."""
+"""The number of the source's binlog files that should fit into the reserve: one open, one being
+read, and one to purge.
+"""
 
 
 def index_share(reserve_bytes: int) -> int:
-    """The part of a reserve that is set aside for the index even while it needs less."""
+    """Return the bytes of a reserve that are set aside for the state database, even while it needs
+    less.
+    """
     return min(INDEX_BYTES + int(reserve_bytes * INDEX_SHARE), reserve_bytes // 4)
 
 
 def segment_bytes_within(reserve_bytes: int, configured: int) -> int:
-    """The segment size, reduced if necessary so that several segments fit the reserve."""
+    """Return the configured segment size, reduced if necessary so that several segments fit the
+    reserve.
+    """
     room = reserve_bytes - index_share(reserve_bytes)
     return max(min(configured, room // SEGMENTS_MIN), min(configured, SEGMENT_BYTES_MIN))
 
 
 def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
-    """Why a reserve is too small for the source's files, in one sentence; "" if it is not.
+    """Return a warning if the smallest reserve is too small for the source's binlog files, or "".
 
-    `reserves` are by member, 0 if unknown. All members keep what fits the smallest one.
+    `reserves` are by member name, with 0 for unknown. All members keep only what fits the smallest
+    reserve.
     """
     smallest = min(filter(None, reserves.values()), default=0)
     if not 0 < smallest < FILES_MIN * max_binlog_size:
@@ -76,12 +89,14 @@ def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class Usage:
-    """The disk usage of one node: its log's segments, oldest first, and its index.
+    """The disk usage of one node: its log's segments, oldest first, and its state database (the
+    index).
 
-    `starts` are the first indexes of the segments. `sizes` are their bytes, for the last one only
-    the part in use. `index_bytes` is what the index takes or has set aside for it, `index_used`
-    what it takes. `saved` says by how much packing has shrunk segments, by their first indexes.
-    `passing_bytes` are taken only because the node catches up, and are no reason to purge.
+    `starts` are the first log indexes of the segments. `sizes` are their bytes, counting only the
+    used part of the last segment. `index_bytes` is the space that the database uses or has set
+    aside, and `index_used` the space that it uses. `saved` holds the bytes that packing saved, by
+    each segment's first index. `passing_bytes` are used only temporarily while the node catches up,
+    and are no reason to purge.
     """
 
     starts: Sequence[int]
@@ -100,7 +115,9 @@ class Usage:
 
     @property
     def final_target(self) -> int:
-        """The `target` once the log fills the reserve: the index has a row for each entry."""
+        """The `target` that is expected once the log fills the reserve, since the database grows
+        with the log.
+        """
         held = sum(self.sizes)
         if held < MEASURED_BYTES_MIN:
             return self.target
@@ -109,47 +126,61 @@ class Usage:
 
     @property
     def packed_share(self) -> float:
-        """What packing leaves of the bytes that are being written, judging by the last two closed
-        segments: the newer one may not be packed yet.
+        """The fraction of newly written bytes that remains after packing.
+
+        It is estimated from the last two closed segments, because the newer segment may not be
+        packed yet.
         """
         last = zip(self.starts[-3:-1], self.sizes[-3:-1], strict=True)
         shares = [size / (size + self.saved[start]) for start, size in last if start in self.saved]
         return shares[-1] if shares else 1.0
 
     def written_from(self, index: int) -> int:
-        """Like `held_from`, before packing."""
+        """Return the bytes that `held_from` counts, as they were before packing."""
         at = max(0, bisect_right(self.starts, index) - 1)
         return self.held_from(index) + sum(self.saved.get(each, 0) for each in self.starts[at:])
 
     @property
     def footprint(self) -> int:
-        """Bytes taken from the disk, including the two segments that may not be full."""
+        """The disk space of the log, counting the active and the preallocated segment at full
+        size.
+        """
         closed = sum(self.sizes[:-1])
         return closed + max(self.sizes[-1], self.segment_bytes) + self.segment_bytes
 
     def held_from(self, index: int) -> int:
-        """Bytes that must stay while entry `index` is kept: from its segment on."""
+        """Return the bytes that must stay while entry `index` is kept: its segment and all later
+        segments.
+        """
         at = max(0, bisect_right(self.starts, index) - 1)
         return self._newest[-1 - at] if self._newest else 0
 
     def first_needed(self) -> int:
-        """The first index that may be kept so that the rest fits: the first one of a segment."""
+        """Return the first index of the oldest segment that can be kept while the log fits the
+        reserve.
+        """
         fitting = max(1, bisect_right(self._newest, self.target + self.passing_bytes))
         return self.starts[-fitting]
 
     @cached_property
     def _newest(self) -> Sequence[int]:
-        """The bytes of the last segment, the last two, and so on. Needed for each replica."""
+        """The cumulative sizes of the newest one, two, three and more segments, cached for use with
+        each replica.
+        """
         return list(accumulate(reversed(self.sizes)))
 
     def until_purged(self, index: int) -> int:
-        """Bytes that can still be written before the file that begins at `index` is purged."""
+        """Return the bytes that can still be written before the file that begins at entry `index`
+        is purged.
+        """
         return max(0, self.target - self.held_from(index))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Policy:
-    """What an operator wants to keep. `keep_seconds` is None to keep files while there is room."""
+    """The operator's retention settings. `keep_seconds` is None to keep files as long as there is
+    space.
+    """
 
     keep_seconds: float | None = None
     files_min: int = 1
@@ -158,11 +189,12 @@ class Policy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Need:
-    """A replica, and the first log index of the file that it is reading.
+    """A replica's need for the log: `index` is the first entry of the binlog file that it is
+    reading.
 
-    `channel` is the number of the channel that it reads, `host` its address for messages. One that
-    `is_forgotten` was attached once, and needs nothing any more. `refusal` says why its last dump
-    ended with error 1236, if it did.
+    `channel` is the number of the channel that the replica reads, and `host` its address for
+    messages. A replica with `is_forgotten` was attached once and no longer needs anything.
+    `refusal` says why its last dump ended with error 1236, if it did.
     """
 
     replica: str
@@ -176,7 +208,8 @@ class Need:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """The first file to keep. Nothing is purged without a `reason`.
+    """A purge decision: `first` is the oldest binlog file to keep. Nothing is purged without a
+    `reason`.
 
     `reason` is `reserve`, `age` or `by hand`. `cut_off` names the replicas that lose data that they
     have not read. `is_too_large` says that the open file alone exceeds the reserve.
@@ -189,11 +222,11 @@ class Decision:
 
 
 def received_by(files: Sequence[FileRow], now: float) -> list[float]:
-    """The time by which each file had been received, in seconds since 1970. It may be too early.
+    """Estimate when each binlog file was completely received, in seconds since 1970.
 
-    Earlier versions did not note the time, and a clock may have been ahead: such a file was
-    received before the next one, and before `now`. If a clock was behind, the file would seem older
-    than the one before it, so it gets that one's time.
+    An estimate may be too early. A file without a recorded time (from an earlier version) or with a
+    time in the future counts as received before the next file, and before `now`. A file that seems
+    older than its predecessor, because a clock was behind, gets the predecessor's time.
     """
     times: list[float] = []
     following = now
@@ -204,18 +237,21 @@ def received_by(files: Sequence[FileRow], now: float) -> list[float]:
 
 
 class Calendar:
-    """The time of day for computing ages. It ignores a jump ahead until the jump has lasted.
+    """A wall clock for computing the age of files, which ignores a forward jump until the jump has
+    lasted.
 
-    Purged data does not come back, so a clock that is wrong for a while must not purge anything. A
-    clock that goes back is followed at once.
+    Purged data cannot be brought back, so a clock that is wrong for a while must not cause a purge.
+    A backward jump is followed at once.
     """
 
     def __init__(self) -> None:
-        self._ahead = -inf  # of the wall clock over the steady clock
+        self._ahead = -inf  # The wall clock minus the monotonic clock.
         self._jumped_at: float | None = None
 
     def now(self, clock: float, steady: float) -> float:
-        """`clock` is the wall clock, `steady` a monotonic one; both in seconds."""
+        """Return the time to use for ages, given the wall clock `clock` and the monotonic clock
+        `steady`.
+        """
         ahead = clock - steady
         if self._ahead == -inf or ahead <= self._ahead + DRIFT_SECONDS_MAX:
             self._jumped_at = None
@@ -271,7 +307,8 @@ def _by_age(files: Sequence[FileRow], policy: Policy, now: float) -> int:
 def purge_to(
     files: Sequence[FileRow], target: FileRow, needs: Iterable[Need], attached_seconds: float
 ) -> Decision:
-    """Purge all files before this one by hand. As in MySQL, files that are being read stay.
+    """Decide a manual purge of all files before `target`. As in MySQL, files that are being read
+    stay.
 
     Replicas that have not been seen for `attached_seconds` do not count.
     """
@@ -286,7 +323,7 @@ def purge_before(
     *,
     now: float,
 ) -> Decision:
-    """Purge files by hand, up to the first one of which something was received after `time`."""
+    """Decide a manual purge of the files that were completely received before `time`."""
     count = bisect_left(received_by(files, now), time, 0, max(len(files) - 1, 0))
     return _by_hand(files, count, needs, attached_seconds)
 
@@ -303,7 +340,9 @@ def _by_hand(
 
 
 def _held(starts: Sequence[int], needs: Iterable[Need]) -> int:
-    """How many of the oldest files no replica needs; all if no replica needs a remaining file."""
+    """Count the oldest files that no replica needs. The result is all files if no replica needs any
+    of them.
+    """
     counts = [bisect_right(starts, each.index) - 1 for each in needs if each.index >= starts[0]]
     return min(counts, default=len(starts))
 

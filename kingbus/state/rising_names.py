@@ -17,14 +17,20 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.used_names import UsedNames
 
 BLOCK: Final = 1_000_000
-"""The numbers that are set aside for an epoch. A source with higher ones takes several blocks."""
+"""The size of the range of file numbers that is set aside for one epoch. A source with higher
+numbers takes several blocks.
+"""
 FIRST_BLOCK: Final = 100
-"""Makes nine digits: far above a source's own numbers, and still a 32-bit integer."""
+"""The first block of renumbered files. It gives numbers of nine digits, which are far above a
+source's own numbers and still fit a 32-bit integer.
+"""
 _DIGITS_MAX: Final = 18
 
 
 class _Run(NamedTuple):
-    """Consecutive files with `offset` added to their numbers; with 0 they keep their names."""
+    """Consecutive files whose rising names add `offset` to their numbers. With 0 they keep their
+    served names.
+    """
 
     epoch: int
     offset: int
@@ -35,7 +41,9 @@ _NO_RUN: Final = _Run(0, 0, "")
 
 
 class RisingNames:
-    """The rising names of the files in `used`, to which more files may be added."""
+    """Maps the served file names in `used` to names that always sort upwards. `used` may keep
+    growing.
+    """
 
     def __init__(self, used: UsedNames) -> None:
         self.used = used
@@ -43,22 +51,28 @@ class RisingNames:
         """For each run of served names: the run and the rising number of its first file."""
 
     def of(self, file: FileRow) -> str:
-        """The name of a file that is or was held."""
+        """Return the rising name of a stored or purged binlog file."""
         return _name_in(self._at(file.ordinal)[0], file.served_name)
 
     def after(self, file: FileRow, served_name: str) -> str:
-        """The name of the file that the ROTATE at the end of `file` announces."""
+        """Return the rising name of the file that the ROTATE event at the end of `file`
+        announces.
+        """
         return _name_in(self._run_after(file.ordinal, file.epoch, served_name), served_name)
 
     def at_source(self, epoch: int, name: str) -> str:
-        """The name that a file of the present source has, or gets when it arrives in `epoch`."""
+        """Return the rising name that the current source's file `name` has, or will get in
+        `epoch`.
+        """
         run, last = self._at(self.used.count)
         if run.epoch != epoch or _split(name)[1] + run.offset > last:
             run = self._run_after(self.used.count, epoch, name)
         return _name_in(run, name)
 
     def ordinal(self, name: str) -> int:
-        """The file with this rising name; 0 if there is none, or if it has kept its served name."""
+        """Return the ordinal of the file with this rising name, or 0 if there is none or it was not
+        renamed.
+        """
         stem, number = _split(name)
         if number < FIRST_BLOCK * BLOCK:
             return 0
@@ -67,12 +81,16 @@ class RisingNames:
         return at if run.offset and (run.stem, found) == (stem, number) else 0
 
     def served_name(self, name: str) -> str:
-        """The served name of the file that a client with rising names calls `name`."""
+        """Translate a rising name to the file's served name. Any other name is returned
+        unchanged.
+        """
         ordinal = self.ordinal(name)
         return self.used.name(ordinal) if ordinal else name
 
     def is_ambiguous(self, file: FileRow) -> bool:
-        """Whether its served name is also that of a first source's file that never arrived."""
+        """Return whether the file's served name could also mean a file of the first source that
+        never arrived.
+        """
         run, (stem, number) = self._at(file.ordinal)[0], _split(file.served_name)
         if not run.offset or stem != run.stem:
             return False
@@ -94,7 +112,7 @@ class RisingNames:
         """Compute the run and the rising number of the first file in a run of served names."""
         name, _, epoch = self.used.runs[index]
         before = self.used.first_ordinals[index] - 1
-        if not epoch:  # a restore has guessed these names
+        if not epoch:  # A restore has guessed these names.
             return self._at(before)
         run = self._run_after(before, epoch, name)
         return run, run.offset + _split(name)[1]
@@ -106,7 +124,8 @@ class RisingNames:
             return _Run(epoch, 0, stem)
         if epoch == run.epoch and run.offset + number > last and (run.offset or stem == run.stem):
             return run
-        # An epoch without files takes a block too: a snapshot may have been given a name in it.
+        # An epoch without files takes a block too, because a client's snapshot may have been given
+        # a file name in it.
         if run.offset:
             block = last // BLOCK + max(1, epoch - run.epoch)
         else:

@@ -33,7 +33,9 @@ def apply_source_config(state: RelayContents, changes: Changes, config: SourceCo
 
 
 def apply_source_choice(state: RelayContents, changes: Changes, choice: SourceChoice) -> str:
-    """Choose the source. That ends a session with another server, or at another address."""
+    """Store the choice of the source, and end any session with another server or at another
+    address.
+    """
     if choice.channel != state.channel:
         return f"channel {choice.channel} is not served"
     if reason := fault_in_choice(state.choice, choice):
@@ -52,7 +54,9 @@ def _is_chosen(state: RelayContents, session: ReceiverSession) -> bool:
 
 
 def _source_of(config: SourceConfig | None) -> bytes:
-    """What identifies a source: everything except the password and whether it is started."""
+    """Serialize the settings that identify a source: all except the password and whether it is
+    started.
+    """
     if config is None:
         return b""
     bare = copy_of(config)
@@ -77,7 +81,7 @@ def apply_session(state: RelayContents, changes: Changes, session: ReceiverSessi
     if holds_epoch and state.source and state.source.source_uuid != session.source_uuid:
         return f"another source uuid needs an epoch above {state.epoch}"
     if state.accepted_gap and session.epoch == state.epoch:
-        # The session was planned before the gap was applied here: it would continue the old file.
+        # This session was planned before the gap was applied, and would continue the old file.
         return f"a session after an accepted gap needs an epoch above {state.epoch}"
     if state.is_empty:
         try:
@@ -94,8 +98,9 @@ def apply_session(state: RelayContents, changes: Changes, session: ReceiverSessi
         state.choice = copy_of(state.choice)
         state.choice.is_new = False
     if session.mode:
-        # The start set has had its effect and may be large, so it is not kept in every record. A
-        # session without a mode comes from a cluster with older members, whose state keeps it.
+        # The initial GTID set has been applied and may be large, so it is not kept in every record.
+        # A session without a mode comes from a cluster with older members, whose state does keep
+        # the set.
         state.source.ClearField("start_set")
     if session.source_uuid not in state.source_uuids:
         state.source_uuids.append(session.source_uuid)
@@ -116,7 +121,9 @@ def apply_source_settings(state: RelayContents, settings: SourceSettings) -> str
 
 
 def end_session(state: RelayContents, changes: Changes) -> None:
-    """End the session. Its later batches are ignored, so its open transaction is abandoned."""
+    """End the receiver's session and abandon its open transaction. Its later batches will be
+    ignored.
+    """
     state.session = 0
     state.next_sequence = 0
     state.ends_in_event = False
@@ -136,7 +143,9 @@ def end_session(state: RelayContents, changes: Changes) -> None:
 
 
 def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> str:
-    """Accept missing transactions. This ends the session, whose stream does not contain the gap."""
+    """Record missing transactions as an accepted gap, and end the session, whose stream lacks the
+    gap.
+    """
     if gap.channel != state.channel:
         return f"channel {gap.channel} is not served"
     if state.is_empty:
@@ -149,10 +158,11 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
         return "none of these transactions is missing"
     end_session(state, changes)
     state.executed = state.executed.union(gtids)
-    if gap.keeps_files or state.fallen:  # other entries may be of versions that take the highest
+    if gap.keeps_files or state.fallen:  # Older versions' gaps just take the highest number.
         last = {**Position.parse(state.fallen).last, **Position.of(gtids).last}
         state.fallen = fallen_of(state.executed, Position(last))
-    # Of several gaps in one place, one that drops the files decides.
+    # If several gaps are accepted at one position, the earlier files are kept only if all gaps keep
+    # them.
     state.gap_keeps_files = gap.keeps_files and (state.gap_keeps_files or not state.accepted_gap)
     state.accepted_gap = state.accepted_gap.union(gtids)
     if state.gap_keeps_files:
@@ -163,14 +173,18 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
         del state.choice.abandoned[:]
         state.choice.abandoned.extend(abandoned)
     if state.source is not None:
-        # Replicas that have what the source lost are cut off by the gap, which was accepted with
-        # it.
+        # Accepting the gap also accepts the source's differing history. The gap cuts off the
+        # replicas that have transactions which the source lost.
         state.differing.forget(state.source.source_uuid)
     return ""
 
 
 def apply_history_differs(state: RelayContents, changes: Changes, record: HistoryDiffers) -> str:
-    """Stop pulling from a source with a different history. What is held is still served."""
+    """Record that a source's history differs, or that this is settled, and end any session with
+    that source.
+
+    The stored transactions are still served.
+    """
     if record.channel != state.channel:
         return f"channel {record.channel} is not served"
     if state.source is None:
@@ -179,5 +193,5 @@ def apply_history_differs(state: RelayContents, changes: Changes, record: Histor
     if not reason and state.source.source_uuid == record.source_uuid:
         end_session(state, changes)
         if record.settled:
-            state.epoch += 1  # the source has the transactions, but probably not the same files
+            state.epoch += 1  # The source has the transactions, but probably in other files.
     return reason

@@ -1,9 +1,10 @@
-"""Lists (users, servers, members, backups) as they were when a file began, without copies.
+"""Reconstructs the lists of users, servers, members and backups as they were when a binlog file
+began.
 
-A start is kept for every file (see `relay_state.py`), and these lists may be long but rarely
-change. So a start is stored without them, and the old value is noted at each change: with the
-current lists this gives the lists at the beginning of any file. Must not know files: times are
-given as log indexes.
+The state at the start of every file is stored (see `relay_state.py`), and these lists may be long
+but rarely change. So that state is stored without the lists, and the old value is recorded at each
+change. Undoing these changes on the current lists gives the lists at the start of any file. This
+module must not depend on files: times are given as log indexes.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -14,14 +15,18 @@ from kingbus.pb.record_pb2 import ListChange, RelayState
 from kingbus.state.accounts import key_of
 
 LEFT_OUT_VERSION: Final = 4
-"""Needed by a start without its lists, so that a program that cannot restore them refuses it."""
+"""The version of a file's start state that is stored without its lists. An older program, which
+cannot restore the lists, refuses it.
+"""
 
 _Key: TypeAlias = str | int | tuple[str, str]
 Listed: TypeAlias = User | ServerConfig | MemberAttributes | BackupNote
 
 
 def leave_out_lists(start: RelayState) -> None:
-    """Remove the lists from a start, which then records that, and its former version."""
+    """Remove the lists from a file's start state, and save its original version in
+    `whole_version`.
+    """
     if not (start.users or start.servers or start.members or start.backups):
         return
     start.whole_version, start.version = start.version, LEFT_OUT_VERSION
@@ -32,7 +37,9 @@ def leave_out_lists(start: RelayState) -> None:
 
 
 class ListChanges:
-    """The earlier values of these lists, in the order of the log."""
+    """The previous values of changed users, servers, members and backups, in the order of the
+    log.
+    """
 
     def __init__(self, known: Iterable[ListChange] = ()) -> None:
         self._changes = list(known)
@@ -42,11 +49,15 @@ class ListChanges:
         return iter(self._changes)
 
     def begin_file(self) -> None:
-        """A start has been stored, so the next change of each value must be noted."""
+        """Note that a new file began, so that the next change of each value is recorded again."""
         self._noted.clear()
 
     def note(self, index: int, changed: Listed, before: Listed | None) -> None:
-        """`changed` is the new value, or the old one, `before`, if it is removed."""
+        """Record an item's previous value, unless it was already recorded since the current file
+        began.
+
+        `changed` identifies the item. `before` is its old value, or None if the item is new.
+        """
         key = _key_of(changed)
         if key in self._noted:
             return
@@ -64,7 +75,9 @@ class ListChanges:
         self._changes.append(change)
 
     def forget(self, index: int) -> None:
-        """Drop the changes before this entry: nothing needs the lists of that time any more."""
+        """Drop the changes before the log entry `index`, because no stored file's start needs them
+        any more.
+        """
         self._changes = [each for each in self._changes if each.index >= index]
 
     def put_back(
@@ -76,7 +89,9 @@ class ListChanges:
         members: Mapping[int, MemberAttributes],
         backups: Mapping[str, BackupNote],
     ) -> None:
-        """Complete a start, using the current lists."""
+        """Fill in the lists of a file's start state, by undoing the later changes on the current
+        lists.
+        """
         if not start.whole_version:
             return
         users, servers, members = dict(users), dict(servers), dict(members)

@@ -1,8 +1,8 @@
 """Applies the usual event batch in one pass: whole transactions that continue the open file.
 
-Takes only batches that `batch_checks` accepts, and leaves the state and the row that `batches`
-would. Everything else is left to those two, which also say what is wrong with it. Members choose a
-path independently of each other, so a check that is added there has to be added here.
+This fast path accepts only batches that `batch_checks` accepts, and produces the same state and row
+as `batches`. Any other batch is left to those two modules, which also report what is wrong with it.
+Members choose their path independently, so a check that is added there must also be added here.
 """
 
 from collections.abc import Sequence
@@ -21,12 +21,16 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.contents import RelayContents
 
 ONE_INTERVAL: Final = Struct("<Q16sQQQ")
-"""`GtidSet.encode` of one uuid without a tag: 1, the uuid, 1, and the half-open interval."""
+"""The layout of `GtidSet.encode` for one interval of one untagged UUID: 1, the UUID, 1, and the
+half-open interval.
+"""
 
 
 @dataclass(slots=True)
 class SteadyBatch:
-    """A batch that was applied. Its packets are everything between `before` and `end`."""
+    """A batch applied on the steady path. Its packets lie between the visible ends `before` and
+    `end`.
+    """
 
     row: BatchRow
     before: VisibleEnd
@@ -40,7 +44,9 @@ class SteadyBatch:
 def apply_batch_steady(
     state: RelayContents, index: int, meta: EventBatch, packets: memoryview
 ) -> SteadyBatch | None:
-    """Apply the batch of entry `index`; None, and nothing has changed, if anything is unusual."""
+    """Apply the event batch of entry `index`, or return None, with nothing changed, if it needs the
+    general path.
+    """
     if index <= state.index or not _continues_file(state, meta):
         return None
     size, count, transactions = packets.nbytes, meta.visible_packets, meta.visible_transactions
@@ -51,14 +57,15 @@ def apply_batch_steady(
         return None
     offsets = unpack(f"<{count}I", encoded_offsets)
     starts = unpack(f"<{transactions}I", encoded_starts)
-    # The shortest packet and the shortest transaction; the last of each ends with the batch.
+    # Check the shortest packet and the shortest transaction. The last of each ends where the batch
+    # ends.
     if offsets[0] or min(map(sub, (*offsets[1:], size), offsets)) < PACKET_HEADER:
         return None
     if min(map(sub, (*starts[1:], count), starts)) < 1:
         return None
     runs = [
         (run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs[:]
-    ]  # a slice is faster
+    ]  # Iterating over a slice is faster.
     gtids = _add_gtids(state, meta, runs)
     if gtids is None:
         return None
@@ -85,7 +92,9 @@ def apply_batch_steady(
 
 
 def _continues_file(state: RelayContents, meta: EventBatch) -> bool:
-    """Whether it is the session's next batch, at the end of the open file, and wholly visible."""
+    """Return whether the batch is the session's next, continues the open file, and has only whole
+    transactions.
+    """
     if not state.session or not state.files:
         return False
     file = state.files[-1]
@@ -107,9 +116,10 @@ def _continues_file(state: RelayContents, meta: EventBatch) -> bool:
 
 
 def _add_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) -> bytes | None:
-    """Count the transactions as executed, and return their encoded set.
+    """Add the batch's transactions to the executed GTID set, and return their encoded GTIDs.
 
-    None, and nothing has changed, unless all of them are new. No check may follow this one.
+    Returns None, with nothing changed, unless all of them are new. This function changes the state,
+    so no other check may follow it.
     """
     if not runs:
         return None

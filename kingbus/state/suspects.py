@@ -17,29 +17,38 @@ RECORDS_MAX: Final = 256
 REASON_CHARS_MAX: Final = 300
 WIPED: Final = "it was wiped, or was found to lack tables"
 COMPARED: Final = "a comparison found"
-"""How the reason begins if the rows are known to differ."""
+"""The first words of a suspect's reason if a comparison has shown that its rows differ."""
 LEFT_OUT: Final = "its recovery has left transactions out"
-"""The only reason that does not stop a promotion by hand, which may be the recovery's purpose."""
+"""The only reason for suspicion that does not block a manual promotion, which may be the recovery's
+purpose.
+"""
 
 UNEXAMINED: Final = (
     "it has restarted without durable flushing, and nobody could see yet whether it crashed"
 )
-"""Not a mark, because a sighting with more privileges ends it. It still prevents a promotion."""
+"""The warning about a restart that nobody has examined yet. It prevents a promotion, but does not
+mark the server as suspect, because an observation with more privileges can clear it.
+"""
 
 Shutdown: TypeAlias = Literal["orderly", "last-orderly", "crash", "unproven"]
-"""How a server's runs ended. `last-orderly` says nothing about the runs before the last one."""
+"""How a server was shut down since it was last recorded. `last-orderly` says nothing about earlier
+shutdowns than the last.
+"""
 
 
 class TooManySuspectsError(KingbusError):
-    """No further server can be marked, because a forgotten one could become the source."""
+    """No more servers can be marked as suspect. Dropping a record could let a suspect server become
+    the source.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sighting:
-    """What somebody has seen at a server; `ServerRecord` in `pb/command.proto` has the fields.
+    """One observation of a server's start time and settings; see `ServerRecord` in
+    `pb/command.proto`.
 
-    `omissions` is None if no replication channel was seen. `shutdown` tells how the server's runs
-    since the recorded one have ended, if that was examined.
+    `omissions` is None if no replication channel was seen. `shutdown` says how the server was shut
+    down since its recorded start, if that was examined.
     """
 
     identity: str
@@ -52,7 +61,9 @@ class Sighting:
 
 
 def record_of(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
-    """Find a server's record by its identity, or else by its address; a blank one if none."""
+    """Find a server's record by its identity, or else by its address. Returns a blank record if
+    there is none.
+    """
     name, value = ("identity", identity) if identity else ("address", address)
     found = (each for each in choice.servers if value and getattr(each, name) == value)
     return next(found, ServerRecord(identity=identity))
@@ -85,7 +96,9 @@ def doubt_of(choice: SourceChoice, identity: str) -> str:
 
 
 def _has_left_out(choice: SourceChoice, identity: str) -> bool:
-    """Tell whether a recovery of this server has left out transactions that the source applied."""
+    """Return whether a recovery of this server has left out transactions that the source
+    applied.
+    """
     found = [each.left_out for each in choice.restored if each.server_uuid == identity]
     return bool(found) and not decoded(choice.left_out).union(decoded(choice.accepted)).contains(
         decoded(found[0])
@@ -93,14 +106,14 @@ def _has_left_out(choice: SourceChoice, identity: str) -> bool:
 
 
 def mark(choice: SourceChoice, identity: str, reason: str, address: str = "") -> None:
-    """Make a server suspect. An earlier reason stays. Raises TooManySuspectsError."""
+    """Mark a server as suspect, keeping any earlier reason. Raises TooManySuspectsError."""
     record = _stored(choice, identity, address)
     record.suspect = record.suspect or reason
     record.suspect_number += 1
 
 
 def clear(choice: SourceChoice, identity: str) -> None:
-    """Record that a server has all rows again."""
+    """Clear a server's suspect mark, because the server is known to have all rows again."""
     for record in choice.servers:
         if record.identity == identity:
             record.suspect = record.omissions = ""
@@ -121,25 +134,29 @@ def forget(choice: SourceChoice, identity: str) -> None:
     clear(choice, identity)
     drop_entries(choice.restored, "server_uuid", identity)
     for record in choice.servers:
-        if record.identity == identity:  # the number keeps an older comparison from counting
+        if record.identity == identity:  # The new number invalidates older comparisons.
             record.CopyFrom(ServerRecord(identity=identity, suspect_number=number + 1))
 
 
 def needs_shutdown(record: ServerRecord, sighting: Sighting) -> bool:
-    """Tell whether the server has restarted with settings under which a crash loses rows."""
+    """Return whether the server's last shutdown must be examined.
+
+    That is the case if it has restarted with flush settings under which a crash can lose rows.
+    """
     has_restarted = record.started not in {0, sighting.started}
     return has_restarted and bool(record.lax_flushing or sighting.lax_flushing)
 
 
 def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
-    """Store a sighting, and mark the server if it shows that rows may be missing.
+    """Store an observation of a server, and mark the server as suspect if rows may be missing.
 
-    A restart whose shutdown matters stays `unexamined` until somebody has examined that shutdown.
+    A restart with unsafe flush settings stays `unexamined` until somebody has examined the shutdown
+    before it.
     """
     identity, known = sighting.identity, record_of(choice, sighting.identity)
     omissions = known.omissions if sighting.omissions is None else sighting.omissions
     if identity == choice.server_uuid:
-        omissions = ""  # the source defines which rows are right
+        omissions = ""  # The source's rows are right by definition.
     elif omissions != known.omissions:
         # The end of a filter counts too, since the filter may have acted during a comparison.
         reason = f"it has replicated with {omissions or known.omissions}"
@@ -194,11 +211,12 @@ def note_verification(choice: SourceChoice, result: Verification, now: int) -> s
         return "nothing is recorded, because the other server is neither the source nor a candidate"
     was_suspect = bool(doubt_of(choice, result.identity))
     if result.difference:
-        # Replicas are measured by the source, unless there is a reason to doubt the source.
+        # A difference counts against the replica, not the source, unless the source is already
+        # suspect.
         is_source = result.identity == choice.server_uuid and not was_suspect
         differing = result.against if is_source else result.identity
         mark(choice, differing, result.difference)
-        record = record_of(choice, differing)  # a proof replaces an earlier suspicion
+        record = record_of(choice, differing)  # A proven difference replaces an earlier reason.
         record.suspect, record.verified_at = result.difference, 0
         return f"the {'other ' if is_source else ''}server is recorded as suspect"
     if not result.is_complete:

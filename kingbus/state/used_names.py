@@ -42,15 +42,17 @@ class UsedNames(Mapping[str, int]):
         self.first_ordinals: list[int] = []
         """The ordinal of the first file of each run."""
         self._by_pattern: dict[tuple[str, int], list[tuple[int, int]]] = {}
-        """For each stem and number of digits: each run's first number and index, sorted."""
+        """For each name stem and number of digits: the first file number and the index of each run,
+        sorted.
+        """
         self._next_in_run: tuple[tuple[str, int], int] | None = None
-        """The parts of the name that would continue the last run."""
+        """The stem, digit count and number of the file name that would continue the last run."""
         for name, epoch in names:
             self.add(name, epoch)
 
     @classmethod
     def from_runs(cls, runs: Iterable[NameRun]) -> Self:
-        """Return the names that the `runs` of another instance describe."""
+        """Rebuild the set of used names from the `runs` of another `UsedNames`."""
         names = cls()
         for run in runs:
             names._begin_run(run)
