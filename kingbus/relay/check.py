@@ -1,8 +1,8 @@
 """Checks that the database of a stopped node agrees with its log.
 
-The log is applied again in memory, from the start kept for the first file. Every resulting row and
-the final relay state are compared with the stored ones. For tools; changes nothing. Must not know
-how the stores are opened.
+The log is applied again in memory, from the state stored for the first file's start. Every
+resulting row and the final relay state are compared with the stored versions. This check is for
+offline tools and changes nothing. This module must not depend on how the stores are opened.
 """
 
 from collections.abc import Iterator
@@ -31,9 +31,11 @@ class StateDiffersError(StorageError):
 
 
 def check_state(database: StateStore, log: LogStore) -> Iterator[tuple[int, int]]:
-    """Compare the channels one after the other. Yields the index reached and the last one. Blocks.
+    """Compare the database with the log for each channel, yielding the index reached and the last
+    index.
 
-    Raises StateDiffersError for the first difference, and the errors of the stores.
+    This call blocks. Raises StateDiffersError at the first difference, and the errors of the
+    stores.
     """
     applied = database.applied()
     if applied > log.last_index() or applied + 1 < log.first_index():
@@ -59,13 +61,15 @@ def _check_channel(
             raise StateDiffersError(f"the stored relay state contradicts itself: {error}") from None
     if stored.index > applied:
         if record is not None and record.version >= CHANNELS_VERSION:
-            return  # from a snapshot that was of a later index for this channel
+            return  # A snapshot brought this channel ahead of the applied index.
         raise StateDiffersError(f"the checkpoint is of {stored.index}, applied was {applied}")
     yield from _compare(database, log, stored, _begin(database, log, stored), applied)
 
 
 def _begin(database: StateStore, log: LogStore, stored: RelayState) -> RelayState | None:
-    """The state from which the log can be applied again, or None if none was kept."""
+    """Return the state from which the log can be applied again, or None if no such state is
+    stored.
+    """
     if log.first_index() == 1:
         return RelayState(channel=stored.channel)
     if not stored.files:
@@ -100,7 +104,9 @@ def _compare(
 
 
 def apply_entry(state: RelayState, entry: Entry) -> Changes | None:
-    """Apply an entry as every node does; None if it holds no command."""
+    """Apply an entry to `state` as every node does. Returns the changes, or None if it holds no
+    command.
+    """
     if entry.type is not EntryType.NORMAL or not entry.data:
         state.skip(entry.index)
         return None
@@ -113,7 +119,9 @@ def apply_entry(state: RelayState, entry: Entry) -> Changes | None:
 
 
 class _Rows:
-    """Rows made from the log. They are compared once they can no longer change."""
+    """Collects the batch rows rebuilt from the log, and compares them with the database once they
+    are final.
+    """
 
     def __init__(self, database: StateStore, first: int, channel: int) -> None:
         self._database = database
@@ -149,7 +157,7 @@ class _Rows:
             self._next = end
 
     def end(self) -> None:
-        """Raise an error if the database has more rows."""
+        """Raise StateDiffersError if the database has rows beyond those that were compared."""
         beyond = self._database.batch_rows(self._channel, self._next, 1)
         if beyond:
             raise StateDiffersError(f"the database has a row of index {beyond[0][0]}")

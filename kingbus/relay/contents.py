@@ -1,7 +1,8 @@
-"""What a part of the log contains, in brief, so that a search can pass over it unread. Pure.
+"""Summarizes the tables and statements in a part of the log, so that a search can skip it without
+reading it.
 
-Also finds the events that this is made of, for all packets of a batch at once. Must not know what
-is searched for.
+The module also finds the events for such a summary, in all packets of a batch at once. It does no
+I/O, and must not depend on what is searched for.
 """
 
 from collections.abc import Iterator, Sequence
@@ -32,61 +33,64 @@ from kingbus.pb import record_pb2
 from kingbus.relay.served_batch import ServedBatch
 
 NAMES_BYTES_MAX: Final = 32 << 10
-"""The most that is kept of the names of tables."""
+"""The maximum total size of the table names in one summary."""
 TEXT_BYTES_MAX: Final = 64 << 10
-"""A batch with more text in its statements would set most bits of their filter."""
+"""No Bloom filter is built for a batch with more statement text than this, because most bits would
+be set.
+"""
 _FILTER_BITS: Final = 14
 
 Types = npt.NDArray[np.uint8]
 TableEvent = tuple[bytes, bytes, int]
-"""Schema and table, `folded`, and the type of an event about it."""
+"""A schema and a table name, both case-folded, and the type of an event about that table."""
 
 
 def type_table(*types: int) -> npt.NDArray[np.bool_]:
-    """Says for each type of event whether it is one of these."""
+    """Build a lookup table that is True for these binlog event types."""
     table = np.zeros(256, dtype=np.bool_)
     table[list(types)] = True
     return table
 
 
 COMPRESSED: Final = type_table(EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED)
-"""These must be decompressed to see their tables."""
+"""The event types that must be decompressed to find their tables."""
 ANNOTATIONS: Final = type_table(EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS)
 ROWS: Final = type_table(*ALL_ROWS_TYPES)
 _STATEMENTS: Final = type_table(EventType.QUERY, EventType.EXECUTE_LOAD_QUERY)
 _HEAD_BYTES: Final = len("ROLLBACK")
-"""Statements up to this length change nothing."""
+"""Statements up to this length, such as BEGIN and COMMIT, change no data."""
 _SAVEPOINTS: Final = [int.from_bytes(each, "little") for each in (b"SAVEPOINT"[:7], b"ROLLBAC")]
-"""The first bytes with which a server logs setting a savepoint, and going back to one."""
+"""The first seven bytes of the statements that set a savepoint or roll back to it, as integers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
     """A summary of the tables and statements in a part of the log.
 
-    None stands for "too many to list".
-
-    `tables` has a TABLE_MAP for each table, and its row events. Empty names stand for a table whose
-    TABLE_MAP is in an earlier batch. `statements` is a Bloom filter with a bit for every two and
-    three neighbouring bytes of the statements that may change something, and of their current
-    schemas, in lower case. The texts are not kept: they may have rows and passwords.
+    `tables` has an item for each table's TABLE_MAP, and for each type of its row events. Empty
+    names stand for a table whose TABLE_MAP is in an earlier batch. `statements` is a Bloom filter
+    of all two- and three-byte sequences in the statements that may change data and in their default
+    schemas, in lower case. The statements themselves are not kept, because they may contain rows
+    and passwords. Either field is None if there was too much to summarize.
     """
 
     tables: frozenset[TableEvent] | None = frozenset()
     statements: int | None = 0
     has_annotations: bool = False
-    """Row events come with the text of their statement."""
+    """Whether some row events are annotated with the text of their statement."""
     has_compressed: bool = False
 
     def may_say(self, word: bytes) -> bool:
-        """Whether a statement may contain this text, which is in lower case."""
+        """Return whether any summarized statement may contain `word`, which must be in lower
+        case.
+        """
         if self.statements is None:
             return True
         bits = _filter_of_word(word)
         return self.statements != 0 and self.statements & bits == bits
 
     def union(self, other: "Contents") -> "Contents":
-        """The contents of both parts together."""
+        """Return a summary that covers both this part of the log and `other`."""
         tables = statements = None
         if self.tables is not None and other.tables is not None:
             tables = (
@@ -102,7 +106,7 @@ class Contents:
         )
 
     def encode(self) -> bytes:
-        """Equal contents have equal bytes."""
+        """Serialize the summary deterministically, so that equal summaries give equal bytes."""
         bits = self.statements or 0
         stored = record_pb2.Contents(
             statements=bits.to_bytes((bits.bit_length() + 7) // 8, "little"),
@@ -120,7 +124,7 @@ class Contents:
 
     @classmethod
     def decode(cls, data: bytes) -> Self | None:
-        """None if it is damaged."""
+        """Decode a stored summary, or return None if it is damaged."""
         try:
             stored = record_pb2.Contents.FromString(data)
         except DecodeError:
@@ -136,7 +140,9 @@ class Contents:
 
 
 def may_have_statement(gtids: GtidSet, contents: Contents | None, words: Sequence[bytes]) -> bool:
-    """Whether `statements_with` may find something in a part of the log."""
+    """Return whether a part of the log with this summary may contain a statement that
+    `statements_with` finds.
+    """
     if contents is None:
         return True
     if contents.has_compressed and (not gtids or any(map(is_key, gtids.uuids()))):
@@ -147,9 +153,10 @@ def may_have_statement(gtids: GtidSet, contents: Contents | None, words: Sequenc
 def statements_with(
     words: Sequence[bytes], batch: ServedBatch, packets: Numbers, *, crc_bytes: int
 ) -> Iterator[tuple[int, bytes]]:
-    """Those of these statements that are compressed or have one of the words, with their events.
+    """Yield the packet number and event of each statement in `packets` that is compressed or
+    contains a word.
 
-    The words are in lower case. An event of 16 MiB or more is cut off.
+    `words` must be in lower case. An event of 16 MiB or more is truncated.
     """
     for packet in packets.tolist():
         start, end = batch.offsets[packet : packet + 2].tolist()
@@ -160,7 +167,7 @@ def statements_with(
 
 
 def contents_of(batch: ServedBatch, count: int, *, has_checksums: bool) -> Contents:
-    """The contents of the first `count` packets."""
+    """Summarize the tables and statements in the first `count` packets of a batch."""
     types = types_of(batch, count)
     _, schemas, _, ends = statements_in(batch, types, crc_bytes=CRC_BYTES * has_checksums)
     statements = None
@@ -180,7 +187,7 @@ def _few(tables: frozenset[TableEvent]) -> frozenset[TableEvent] | None:
 
 
 def _filter_of(text: bytes) -> int:
-    """The Bloom filter of a text. Its bits are stored, so this hash must never change."""
+    """Compute the Bloom filter of a text. Filters are stored, so this hash must never change."""
     if len(text) < 2:
         return 0
     letters = np.frombuffer(text, np.uint8).astype(np.uint32)
@@ -195,17 +202,19 @@ _filter_of_word: Final = lru_cache(maxsize=256)(_filter_of)
 
 
 def types_of(batch: ServedBatch, count: int) -> Types:
-    """The type of the event that begins with each of the first packets; 0 if none does."""
+    """Return the event type of each of the first `count` packets, or 0 for a packet that continues
+    an event.
+    """
     return np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
 
 
 def statements_in(
     batch: ServedBatch, types: Types, *, crc_bytes: int
 ) -> tuple[Numbers, Numbers, Numbers, Numbers]:
-    """The statements that may change something.
+    """Locate the statements in a batch that may change data.
 
-    Returns their packets, and the offsets at which their current schemas begin, their texts
-    begin, and their texts end.
+    Returns four arrays: their packet numbers, and the offsets at which their default schemas begin,
+    their texts begin, and their texts end.
     """
     packets = np.flatnonzero(_STATEMENTS[types])
     places = batch.offsets[packets] + EVENT_AT
@@ -220,17 +229,19 @@ def statements_in(
 
 
 def table_ids(batch: ServedBatch, packets: Numbers) -> Numbers:
-    """The number of the table in each of these TABLE_MAP or row events."""
+    """Return the table id in each of these TABLE_MAP or row events."""
     return batch.numbers_at(batch.offsets[packets] + EVENT_AT + HEADER_BYTES, TABLE_ID_BYTES)
 
 
 def folded(name: bytes) -> bytes:
-    """The name of a schema or table without regard to case, in any alphabet."""
+    """Case-fold a schema or table name, so that names in any alphabet compare without regard to
+    case.
+    """
     return name.decode(errors="replace").casefold().encode()
 
 
 def mapped_tables(batch: ServedBatch, maps: Numbers) -> dict[int, set[tuple[bytes, bytes]]]:
-    """The `folded` schemas and tables of these TABLE_MAP events, by their numbers."""
+    """Map the table ids of these TABLE_MAP events to their case-folded schema and table names."""
     events = batch.offsets[maps] + EVENT_AT
     names = events + BODY_AT + 2 + batch.numbers_at(events + BODY_AT, 1)
     ends = names + 1 + batch.numbers_at(names, 1)
@@ -250,13 +261,14 @@ def _tables(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
     numbers = table_ids(batch, rows)
     starts = batch.transaction_packets
     numbers[rows < (starts[0] if len(starts) else len(types))] = -1
-    # The first call of `np.unique` imports `numpy.ma`, which holds the interpreter for 15 ms.
+    # `np.unique` is avoided: its first call imports `numpy.ma`, which blocks the interpreter for 15
+    # ms.
     for pair in set((numbers << 8 | types[rows]).tolist()):
         found.update((*table, pair & 0xFF) for table in named.get(pair >> 8, [(b"", b"")]))
     return frozenset(found)
 
 
 def _parts(batch: ServedBatch, starts: Numbers, ends: Numbers) -> set[bytes]:
-    """The different bytes between these pairs of offsets."""
+    """Return the distinct byte strings between these pairs of offsets in the batch's packets."""
     views = map(batch.packets.__getitem__, map(slice, starts.tolist(), ends.tolist()))
     return set(map(memoryview.tobytes, views))

@@ -1,10 +1,11 @@
-"""The log as it was right after a transaction; nothing added later can be read.
+"""Presents the log as it was right after a chosen transaction, hiding everything that was added
+later.
 
-Wraps any `Readable`, so that whatever depends on the end of the log behaves as if that transaction
-were the newest. Must not know who chose the end, or who reads.
+`EndedLog` wraps any `Readable`, so that readers behave as if that transaction were the newest. This
+module must not depend on who chose the end, or on who reads.
 
-A row that reaches past the end is shortened to the packets before it. So it is always read, never
-sent from the log's file.
+A row that reaches past the end is shortened to the packets before the end. Such a row is always
+read, and never sent directly from the segment.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -25,13 +26,17 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.rising_names import RisingNames
 
 NEVER_LAST: Final = (1 << 63) - 1
-"""Used as a file's last index, because the ROTATE after its last row is not part of this log."""
+"""The `last_index` of the file with the chosen end. No row reaches it, because that file's ROTATE
+is not part of the ended log.
+"""
 
 _T = TypeVar("_T")
 
 
 def files_until(files: Iterable[FileRow], end: LogEnd) -> list[FileRow]:
-    """The files as they were at the end; none if the one with the end is missing."""
+    """Return the binlog files as they were at `end`, or an empty list if that position is not
+    stored.
+    """
     found = [row for row in files if row.ordinal <= end.ordinal]
     if not found or found[-1].ordinal != end.ordinal or found[-1].cut_position >= end.position:
         return []
@@ -50,7 +55,9 @@ def _ended(file: FileRow, end: LogEnd) -> FileRow:
 
 
 class EndedState:
-    """Implements `served_rows.ServedState`; `live` gives the present state."""
+    """The relay state as it was at a chosen end, as a `ServedState`. `live` returns the current
+    state.
+    """
 
     def __init__(self, live: Callable[[], ServedState], end: LogEnd) -> None:
         self._live = live
@@ -67,7 +74,9 @@ class EndedState:
 
     @property
     def mariadb_position(self) -> Position:
-        """No log ends where a number has fallen: see `recovery.ends`."""
+        """The MariaDB GTID position at the end. `recovery.ends` never chooses an end where a
+        sequence number has fallen.
+        """
         return Position.of(self._end.executed)
 
     @property
@@ -78,7 +87,9 @@ class EndedState:
 
     @property
     def given_up(self) -> GtidSet:
-        """Only those of earlier sources: at the end, its own source had not lost anything yet."""
+        """The given-up GTIDs of earlier sources only. At the chosen end, the source of that time
+        had lost nothing yet.
+        """
         live, last = self._live(), self.file(self._end.ordinal)
         given_up = live.given_up
         if not given_up or last is None:
@@ -88,7 +99,7 @@ class EndedState:
 
     @property
     def visible(self) -> VisibleEnd:
-        """The end. The entry that contains it is not known here."""
+        """The chosen end as a visible end, without a log index, which is not known here."""
         file = self.file(self._end.ordinal)
         return VisibleEnd(
             file=self._end.ordinal,
@@ -121,7 +132,8 @@ class EndedState:
             return row
         if row.cut_position >= self._end.position:
             return None
-        # A file only loses its beginning; what is added after the end changes nothing here.
+        # The cached row only becomes stale if the file's beginning is cut off. Data added after the
+        # end does not affect it.
         if self._file is None or self._file[:2] != (row.first_index, row.cut_position):
             self._file = row.first_index, row.cut_position, _ended(row, self._end)
         return self._file[2]
@@ -142,12 +154,16 @@ class EndedState:
 
 
 class EndedLog:
-    """Implements `served_rows.Readable` for one reader."""
+    """A view of a log that stops at a chosen end, for one reader. Implements
+    `served_rows.Readable`.
+    """
 
     def __init__(
         self, log: Readable, end: LogEnd, *, reached: Callable[[], None] = lambda: None
     ) -> None:
-        """Calls `reached` when the reader waits for more, having read everything."""
+        """Wrap `log`. `reached` is called when the reader has read everything and waits for
+        more.
+        """
         self._log = log
         self._end = end
         self._reached = reached
@@ -182,7 +198,7 @@ class EndedLog:
         if row is None:
             return None
         if (file.ordinal, position) >= (self._end.ordinal, self._end.position):
-            position = self._end.position - 1  # a row that begins at the end is excluded
+            position = self._end.position - 1  # Exclude a row that begins exactly at the end.
         found = await self._log.find_row(row, position, joined=joined)
         return None if found is None else (await self._until_end([found]))[0]
 

@@ -1,8 +1,8 @@
-"""The bytes of a held file as the source has them on disk: the magic number, then all events.
+"""Reads a stored binlog file as the source has it on disk: the magic number, then all events.
 
-Owns where in these bytes the log's batches lie, and how the packet headers are removed. If only
-parts of a file are held, they are joined; `position_at` gives the position in the source's file.
-Must not know who reads.
+This module finds the batches that hold a range of bytes, and removes their packet headers. If only
+parts of a file are stored, the parts are concatenated; `position_at` converts an offset to the
+position in the source's file. This module must not depend on who reads.
 """
 
 from collections.abc import Iterator
@@ -31,7 +31,7 @@ class FileChunk:
 
 
 def gaps_of(file: FileRow) -> Iterator[tuple[int, int]]:
-    """The parts of a file that are not held, as (begin, end), in order."""
+    """Yield the ranges of a binlog file that are not stored, as (begin, end) positions in order."""
     if file.cut_position:
         yield FIRST_POSITION, file.cut_position
     for gap in file.gaps:
@@ -40,12 +40,12 @@ def gaps_of(file: FileRow) -> Iterator[tuple[int, int]]:
 
 
 def content_bytes(file: FileRow) -> int:
-    """How many bytes of a file are held and visible."""
+    """Return the number of stored and visible bytes of a binlog file."""
     return file.end_position - sum(end - start for start, end in gaps_of(file))
 
 
 def position_at(file: FileRow, offset: int) -> int:
-    """The position in the source's file of the held byte at `offset`."""
+    """Convert an offset among a file's stored bytes to the position in the source's binlog file."""
     for start, end in gaps_of(file):
         if offset < start:
             break
@@ -54,20 +54,21 @@ def position_at(file: FileRow, offset: int) -> int:
 
 
 def _offset_of(file: FileRow, position: int) -> int:
-    """The offset among the held bytes of a position that is held."""
+    """Convert a stored position in the source's binlog file to an offset among the stored bytes."""
     return position - sum(end - start for start, end in gaps_of(file) if end <= position)
 
 
 async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> FileChunk | None:
-    """Up to `size_max` bytes of a file from `offset` on; None if the file is not held.
+    """Read up to `size_max` bytes of a binlog file from `offset`, or return None if the file is not
+    stored.
 
-    Raises PastEndError, PurgedWhileReadingError and InstallingError.
+    Raises PastEndError, PurgedWhileReadingError or InstallingError.
     """
     found = log.state.file_named(name)
     if found is None:
         return None
     file = FileRow()
-    file.CopyFrom(found)  # the file is still growing
+    file.CopyFrom(found)  # Copy the row, because the file may grow during the read.
     total = content_bytes(file)
     if offset > total:
         raise PastEndError(f"{name} has {total} bytes, and byte {offset} was asked for")
@@ -86,7 +87,7 @@ class _Reading:
         self._file = file
         self._parts: list[
             tuple[ServedBatch, slice, slice]
-        ] = []  # packets, and bytes of their events
+        ] = []  # Each batch with its wanted packets, and the wanted bytes of their events.
 
     async def read(self, start: int, stop: int) -> bytes:
         row = await self._find(position_at(self._file, start))
@@ -106,7 +107,7 @@ class _Reading:
         return PurgedWhileReadingError(f"{self._file.served_name} has been purged")
 
     async def _find(self, position: int) -> Row:
-        """The row in which the event with the byte at `position` begins."""
+        """Find the row in which the event that contains `position` begins."""
         row = await self._log.find_row(self._file, position, joined=True)
         if row is not None and row.row.begins_in_event:
             row = await self._log.find_row(self._file, row.row.start_position)
@@ -115,14 +116,18 @@ class _Reading:
         return row
 
     async def _begin_of(self, row: Row) -> int:
-        """The offset of a row's first byte; an event begins in the row."""
+        """Return the file offset of a row's first byte. At least one event must begin in the
+        row.
+        """
         position = row.row.start_position
         if row.row.begins_in_event:
             position = (await self._log.read_batch(row)).first_byte
         return _offset_of(self._file, position)
 
     async def _take(self, walk: FileWalk, row: Row, at: int, start: int, stop: int) -> int:
-        """Keep the requested part of the row at offset `at`; returns where the row ends."""
+        """Collect the requested part of the row that begins at the offset `at`, and return the
+        row's end offset.
+        """
         inside = row.row.begins_in_event and row.row.start_position == row.row.end_position
         if inside:
             # The row has only the middle of one event, which may have begun gigabytes earlier.
@@ -130,7 +135,7 @@ class _Reading:
             if end <= start:
                 return end
         batch = await walk.batch(row)
-        # Only the packets with the bytes that are wanted: a span may reach far beyond them.
+        # Keep only the packets with the requested bytes, because a span may reach far beyond them.
         ends = at + event_ends(batch, row.row.packets)
         first, last = ends.searchsorted((start + 1, stop)).tolist()
         packets = slice(first, min(last + 1, row.row.packets))

@@ -14,13 +14,16 @@ from kingbus.relay.served_rows import Row, gtids_of
 from kingbus.relay.walk import FileWalk
 
 ENTRIES: Final = 512
-"""The entries before the position that are looked at first; then eight times as many, and so on."""
+"""The number of entries before the position that are searched first. Each further round searches
+eight times as many.
+"""
 
 
 async def position_before(log: ChannelLog, file: FileRow, position: int) -> Position | None:
-    """The last GTID of each domain whose transaction begins before this position.
+    """Return the last GTID of each MariaDB domain among the transactions that begin before
+    `position`.
 
-    None if no event begins there. Raises PurgedWhileReadingError.
+    Returns None if no event begins at that position. Raises PurgedWhileReadingError.
     """
     state = log.state
     if position < file.cut_position:
@@ -36,7 +39,7 @@ async def position_before(log: ChannelLog, file: FileRow, position: int) -> Posi
     ended = state.executed
     if following is not None:
         ended = GtidSet.decode(state.previous_gtids(following))
-    # Only these have transactions in the file.
+    # Only these domains have transactions in the file.
     domains = {split_key(key)[0] for key in server_ends(ended.subtract(before))}
     first, entries, found = row.index + 1, ENTRIES, dict[int, tuple[int, int]]()
     while domains - found.keys() and first > file.first_index:
@@ -46,7 +49,11 @@ async def position_before(log: ChannelLog, file: FileRow, position: int) -> Posi
 
 
 async def _last_of_each(walk: FileWalk) -> dict[int, tuple[int, int]]:
-    """The last GTID of each domain in these rows. Only a batch has the order of several servers."""
+    """Return the last GTID of each domain in the walked rows.
+
+    The batches are read, because a row's GTID set does not show the order of different servers'
+    transactions.
+    """
     newest: dict[int, Row] = {}
     while (row := await walk.next_row()) is not None:
         newest |= dict.fromkeys(Position.of(gtids_of(row.row.gtids)).last, row)

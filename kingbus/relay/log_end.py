@@ -1,4 +1,6 @@
-"""A place between two transactions that a recovery treats as the end of the log."""
+"""A position between two transactions that a point-in-time recovery treats as the end of the
+log.
+"""
 
 from dataclasses import dataclass
 
@@ -9,9 +11,11 @@ from kingbus.relay.served_rows import gtids_of
 
 
 def last_commit_second(file: FileRow) -> int:
-    """The time of a file's last transaction, as far as its row tells; 0 if it has none.
+    """Return the time of a binlog file's last transaction according to its row, or 0 if it has
+    none.
 
-    As in `recovery.commit_times`, nothing was committed after it was received.
+    As in `recovery.commit_times`, a commit time is capped at the time at which the transaction was
+    received.
     """
     return min(file.last_time, file.last_received or file.last_time)
 
@@ -34,7 +38,7 @@ class LogEnd:
     fallen: str = ""
 
     def to_record(self) -> command_pb2.LogEnd:
-        """The record for the log."""
+        """Convert this end to the protobuf message that is stored in the log."""
         return command_pb2.LogEnd(
             file=self.ordinal,
             file_name=self.file,

@@ -8,7 +8,10 @@ from kingbus.relay.served_rows import Readable
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Newest:
-    """It begins at `position`, and no other begins before `end`. `gtid` is "" if it has none."""
+    """The newest transaction: it begins at `position` of `file`, and no other begins before `end`.
+
+    `gtid` is "" for an anonymous transaction.
+    """
 
     file: str
     position: int
@@ -17,7 +20,9 @@ class Newest:
 
 
 async def newest_transaction(log: Readable) -> Newest | None:
-    """None if the log holds no transaction. Raises PurgedWhileReadingError."""
+    """Find the newest visible transaction, or return None if the log has none. Raises
+    PurgedWhileReadingError.
+    """
     for file in log.state.files[::-1]:
         row = await log.find_row(file, file.end_position)
         end = 0 if row is None else row.row.end_position

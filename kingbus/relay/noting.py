@@ -1,8 +1,10 @@
-"""Makes the notes of spans in the background, oldest first, on every node for itself.
+"""Builds the notes of spans in the background, oldest first, separately on every node.
 
-Each row before the visible end gets into one note. The newest span is noted again as it grows, so
-only a few hundred entries are ever without a note. Notes are derived data: a crash may lose the
-newest, and a rebuilt database has none, so they are simply made again.
+A span is a run of entries that readers take as one batch, and its note describes it in the
+database. Each row before the visible end is covered by one note. The newest span's note is
+rewritten as the span grows, so only a few hundred entries are ever without a note. Notes are
+derived data: if a crash loses the newest notes, or the database is rebuilt, they are simply built
+again.
 """
 
 from bisect import bisect_left
@@ -30,23 +32,29 @@ from kingbus.storage.errors import CorruptRecordError, FatalStorageError, Storag
 
 POLL_SECONDS: Final = 1.0
 STEP_ROWS: Final = 256
-"""Rows noted in one step, which takes a few milliseconds; fewer wait for more."""
+"""The number of rows that one step adds to span notes, which takes a few milliseconds. Fewer rows
+wait until more arrive.
+"""
 STEP_BYTES: Final = 512 << 10
-"""The bytes noted in one step, which limits steps with large entries."""
+"""The number of bytes that one step adds to span notes. This limits steps with large entries."""
 LIVE_PARTS: Final = 4
-"""While the log grows, a step is cut into this many, because it takes the interpreter from the
-event loop."""
+"""While the log grows, each step is this many times smaller, because a step takes the interpreter
+lock from the event loop.
+"""
 LIVE_BYTES_MAX: Final = 16 << 20
-"""With more than this to note, steps have their full size, which costs less for each byte."""
+"""With a larger backlog than this, steps have their full size even while the log grows, which costs
+less per byte.
+"""
 LOADED_BYTES: Final = 32 << 20
-"""Nothing is noted while the log grows by more than this in a second. Its entries are large
-then, and the processor is needed to store them."""
+"""No notes are built while the log grows by more than this many bytes per second. Entries are large
+at that rate, and the processor is needed to store them.
+"""
 
 _log = get_logger("replication")
 
 
 class NoteRows(SpanRows, Protocol):
-    """The database; see `StateStore`."""
+    """The part of `StateStore` that building span notes needs."""
 
     def write_spans(
         self, channel: int, spans: Sequence[tuple[Span, bytes]], *, replaces: int
@@ -54,14 +62,14 @@ class NoteRows(SpanRows, Protocol):
 
 
 class NoteEntries(SpanEntries, Protocol):
-    """The log; see `LogStore`."""
+    """The part of `LogStore` that building span notes needs."""
 
     def seal_note(self, data: bytes) -> bytes: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Draft:
-    """A span before it is stored. Only one of small rows has a layout, and can grow."""
+    """A span whose note is not stored yet. Only a span of small rows has a layout and can grow."""
 
     after: int
     first: int
@@ -74,18 +82,22 @@ class _Draft:
 
 @dataclass(slots=True, kw_only=True)
 class _Progress:
-    """How far a channel is noted: up to the entry `index`, which ends at `place`."""
+    """How far a channel has span notes: up to the entry `index`, which ends at `place` (file
+    ordinal, position).
+    """
 
     state: ServedState
     index: int = 0
     place: tuple[int, int] = (0, 0)
     newest: _Draft | None = None
     stored_last: int = 0
-    """Where `newest` ended when it was stored; 0 if it was not."""
+    """The last index of `newest` when its note was stored, or 0 if it has not been stored."""
 
 
 class SpanNoter:
-    """Notes all channels. `may_write` returns whether the disk has room for notes."""
+    """Builds the span notes of all channels. `may_write` returns whether the disk has space for
+    notes.
+    """
 
     def __init__(
         self,
@@ -104,7 +116,7 @@ class SpanNoter:
         self._failure = ""
 
     async def run(self) -> None:
-        """Run until cancelled. Raises FatalStorageError."""
+        """Keep building span notes until cancelled. Raises FatalStorageError."""
         self._progress = {}  # after a failure, only the database knows what was stored
         pacing = self._channels[0].pacing
         while True:
@@ -121,7 +133,9 @@ class SpanNoter:
         return sum(map(_unnoted_bytes, self._progress.values()))
 
     async def step(self, *, rows_min: int = STEP_ROWS, parts: int = 1) -> int:
-        """Note some rows of each channel that has enough; returns the bytes that they have."""
+        """Extend the span notes of each channel that has enough new rows, and return the bytes
+        covered.
+        """
         self._progress = {
             number: progress
             for number, progress in self._progress.items()
@@ -149,7 +163,7 @@ class SpanNoter:
                 partial(self._drafts, number, progress, visible, crc, parts)
             )
         except (CompactedError, UnavailableError):
-            return 0  # purged or replaced meanwhile
+            return 0  # The entries were purged or replaced meanwhile.
         except FatalStorageError:
             raise
         except StorageError as error:
@@ -161,12 +175,14 @@ class SpanNoter:
         size = sum(draft.row.bytes for draft in drafts)
         if progress.newest is not None and progress.newest.first == drafts[0].first:
             size -= progress.newest.row.bytes
-        # After a step that was not full, the bytes that are left may be those of the last row.
+        # After a step that was not full, any remaining bytes may belong to the last row, which
+        # cannot be noted yet.
         left = _unnoted_bytes(progress) - size if size >= STEP_BYTES // parts else 0
         is_caught_up = _is_little(visible - newest.last, left, rows_min)
         due = drafts if is_caught_up or newest.layout is None else drafts[:-1]
         notes = await channel.in_thread(partial(self._encoded, due)) if due else []
-        # No turn of the loop comes between this check and the write, so a purge removes all notes.
+        # There is no `await` between this check and the write, so no note is written for entries
+        # that were purged.
         is_replaced = channel.state is not state or channel.is_installing or channel.removed
         if is_replaced or state.files[0].first_index > drafts[0].first or not self._may_write():
             return 0
@@ -182,7 +198,9 @@ class SpanNoter:
     def _drafts(
         self, number: int, progress: _Progress, visible: int, crc: Mapping[int, int], parts: int
     ) -> list[_Draft]:
-        """The spans of the next rows, after the newest so far, which may have grown. Blocks."""
+        """Build the spans for the next rows, starting with the newest existing span, which may
+        grow. Blocks.
+        """
         rows = self._database.batch_rows(number, progress.index + 1, STEP_ROWS // parts + 1)
         sizes = list(accumulate([row.bytes for _, row in rows]))
         count = bisect_left(sizes, STEP_BYTES // parts) + 1
@@ -200,7 +218,8 @@ class SpanNoter:
                 else:
                     drafts.append(self._alone(after, run[0], rows_after[run[0][0]], has_checksums))
             except CorruptRecordError as error:
-                # Readers of these entries find the damage themselves, and all others can pass.
+                # Note the damaged entries without a summary. Their readers will find the damage
+                # themselves, and other readers can skip them.
                 self._report(error)
                 row = join([each for _, each in run]) if is_small else run[0][1]
                 drafts.append(_Draft(after=after, first=run[0][0], last=run[-1][0], row=row))
@@ -223,7 +242,11 @@ class SpanNoter:
     def _with_run(
         self, newest: list[_Draft], after: int, run: Sequence[Stored], has_checksums: bool
     ) -> list[_Draft]:
-        """The newest span, if there is one, with this run in it or in a span after it."""
+        """Add a run of small rows to the newest span if it fits there, and otherwise start a new
+        span.
+
+        `newest` holds that span, or is empty. Returns the spans that replace it.
+        """
         indexes, rows = zip(*run, strict=True)
         layout, packets = self._reader.join(indexes)
         batch, first = layout.batch(packets), indexes[0]
@@ -249,7 +272,7 @@ class SpanNoter:
         return [*newest, draft]
 
     def _encoded(self, drafts: Sequence[_Draft]) -> list[tuple[Span, bytes]]:
-        """The notes, each with its layout if it needs one."""
+        """Encode each draft as a note, paired with its encoded layout, or b"" if it needs none."""
         notes = []
         for draft in drafts:
             note = Span(
@@ -272,7 +295,7 @@ class SpanNoter:
 
 
 def _is_little(rows: int, size: int, rows_min: int) -> bool:
-    """Whether this much may stay without a note until more has come."""
+    """Return whether so few rows and bytes may stay without a note until more arrive."""
     return rows <= rows_min and size < STEP_BYTES
 
 
@@ -285,7 +308,7 @@ def _resumed(state: ServedState, last: Span | None) -> _Progress:
 
 
 def _pass_purged(progress: _Progress) -> None:
-    """Go on at the first row that is held, if a purge has overtaken the notes."""
+    """Continue at the first stored row, if a purge has overtaken the notes."""
     file = progress.state.files[0]
     first = progress.index + 1 if progress.newest is None else progress.newest.first
     if first < file.first_index:

@@ -1,10 +1,10 @@
-"""Makes long reads and background work give way to new transactions.
+"""Slows down long reads and background work in favour of new transactions.
 
-With semi-sync, every commit at the source waits for the event loop, and so for the interpreter and
-for a processor. While such commits arrive, readers with a backlog take turns, with a rest after
-each. A reader may always read twice what the log grows by, so it catches up however many wait.
-
-Nobody waits for background work, so it rests whenever the log grows, also without semi-sync.
+With semi-sync, every commit at the source waits for the event loop, and so for the interpreter lock
+and a processor. While such commits arrive, readers with a backlog run one at a time, with a pause
+after each read. A reader may always read twice as much as the log grows, so it catches up however
+many readers wait. Nobody waits for background work, so that work pauses whenever the log grows,
+even without semi-sync.
 """
 
 import math
@@ -14,35 +14,43 @@ from typing import Final
 import trio
 
 QUIET_SECONDS: Final = 1.0
-"""After this long without a new entry, readers run freely."""
+"""After this long without a new entry, readers are no longer slowed down."""
 REST: Final = 3
-"""A rest is this many times as long as the work before it."""
+"""A pause lasts this many times as long as the work before it."""
 REST_SECONDS_MAX: Final = 0.1
 SECONDS_A_BYTE: Final = 1e-9
-"""The work on the event loop, which is not measured: numbering packets and sending them."""
+"""The estimated time per byte that a reader spends on the event loop, numbering and sending
+packets. This time is not measured.
+"""
 SPEED_MIN: Final = 2
 CREDIT_BYTES_MAX: Final = 16 << 20
-"""What a reader can save up while it does not wait for its turn."""
+"""The maximum credit, in bytes that may be read without waiting, that a reader can save up."""
 BACKGROUND_SPEED_MIN: Final = 4
-"""Rests never make background work slower than this many times the growth of the log."""
+"""Pauses never slow background work to less than this many times the rate at which the log
+grows.
+"""
 FOLLOWING_SPEED: Final = 1.25
-"""Work without a backlog keeps at least this many times the speed at which the log grows."""
+"""Background work without a backlog runs at least this many times as fast as the log grows."""
 GROWTH_SECONDS: Final = 0.25
-"""The growth is measured over at least this long."""
+"""The log's growth rate is measured over at least this interval."""
 
 
 def rest_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
-    """The rest after a step over `size` bytes, while the log grows by `growth` bytes a second."""
+    """Return the pause after `worked` seconds spent on `size` bytes, while the log grows by
+    `growth` bytes a second.
+    """
     spare = size / (BACKGROUND_SPEED_MIN * growth) - worked if growth else math.inf
     return max(min(REST * worked, REST_SECONDS_MAX, spare), 0)
 
 
 class Pacing:
-    """The turns of all readers of a node. Use it only on the event loop."""
+    """Schedules the reads and pauses of all readers on a node. Use it only on the event loop."""
 
     def __init__(self) -> None:
         self.applied_bytes = 0
-        """Whoever applies batches adds their bytes."""
+        """The total bytes of applied batches. The code that applies batches adds to this
+        counter.
+        """
         self.are_commits_waiting: Callable[[], bool] = lambda: False
         self._turns = trio.StrictFIFOLock()
         self._next_at = -math.inf
@@ -50,7 +58,7 @@ class Pacing:
         self._growth = 0.0
 
     def growth(self) -> float:
-        """The bytes a second that were applied lately."""
+        """Return the log's recent growth rate, in applied bytes per second."""
         now, (then, applied) = trio.current_time(), self._measured
         if now - then >= GROWTH_SECONDS:
             self._growth = (self.applied_bytes - applied) / (now - then)
@@ -58,35 +66,42 @@ class Pacing:
         return self._growth
 
     async def rest(self, began: float, size: int) -> None:
-        """Rest after a step of background work, given its start time and its bytes."""
+        """Pause after a step of background work that began at `began` and covered `size` bytes, if
+        the log is growing.
+        """
         if growth := self.growth():
             await trio.sleep(rest_seconds(trio.current_time() - began, size=size, growth=growth))
 
     async def follow(self, began: float, size: int) -> None:
-        """Like `rest`, for work at the end of the log: its steps are spread evenly."""
+        """Pause after a step of background work at the end of the log, so that its steps are spread
+        evenly.
+        """
         if growth := self.growth():
             await trio.sleep_until(began + min(size / (FOLLOWING_SPEED * growth), REST_SECONDS_MAX))
 
     def reader(self, *, free_bytes: int = 0) -> "Pace":
-        """The pace of one more reader, whose first `free_bytes` do not wait."""
+        """Create the pacing state of a new reader, which may read its first `free_bytes` without
+        waiting.
+        """
         return Pace(self, free_bytes)
 
     def worked(self, seconds: float) -> None:
-        """A reader has worked this long, so the next turn comes later."""
+        """Record that a reader has worked for `seconds`, which delays the next reader."""
         now = trio.current_time()
         self._next_at = min(max(now, self._next_at) + REST * seconds, now + REST_SECONDS_MAX)
 
     async def turn(self, size: int) -> None:
-        """Wait for the turn to read this many bytes."""
+        """Wait in the queue of readers until this reader may read `size` bytes."""
         async with self._turns:
             latest = trio.current_time() + REST_SECONDS_MAX
             await trio.sleep_until(self._next_at)
-            await trio.sleep_until(min(self._next_at, latest))  # the turn before has ended since
+            # The previous read may have extended the pause.
+            await trio.sleep_until(min(self._next_at, latest))
             self.worked(size * SECONDS_A_BYTE)
 
 
 class Pace:
-    """One reader's part in `Pacing`."""
+    """One reader's credit of bytes that it may read without waiting; see `Pacing`."""
 
     def __init__(self, pacing: Pacing, free_bytes: int) -> None:
         self._pacing = pacing
@@ -95,7 +110,9 @@ class Pace:
         self._quiet_at = -math.inf
 
     async def give_way(self, size: int) -> None:
-        """Wait for this reader's turn if commits need the node. Call it for each part read."""
+        """Delay this reader if it has no credit for `size` bytes and commits need the node. Call
+        this for each read.
+        """
         self._earn(CREDIT_BYTES_MAX)
         if self._credit >= size:
             self._credit -= size
@@ -104,7 +121,7 @@ class Pace:
             self._earn(math.inf)
 
     def _earn(self, credit_max: float) -> None:
-        """Take credit for what the log has grown by."""
+        """Add credit for the bytes by which the log has grown since the last call."""
         applied = self._pacing.applied_bytes
         if grown := applied - self._applied_bytes:
             self._applied_bytes, self._quiet_at = applied, trio.current_time() + QUIET_SECONDS

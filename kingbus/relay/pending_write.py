@@ -11,7 +11,9 @@ from kingbus.storage.state_store import StateWrite
 
 
 class PendingWrite:
-    """What entries changed in one channel, for a write that deletes before it puts."""
+    """The pending database changes of one channel. In the resulting write, deletions come before
+    puts.
+    """
 
     def __init__(self) -> None:
         self.applied = 0
@@ -20,16 +22,18 @@ class PendingWrite:
         self.deleted: Sequence[int] = ()
         self.files: dict[int, FileRow] = {}
         self.deleted_files: list[int] = []
-        self.others: dict[int, PendingWrite] = {}  # of named channels, by number
+        self.others: dict[int, PendingWrite] = {}  # The changes of named channels, by number.
         self.starts: dict[int, StateRecord] = {}
         self.batches: dict[int, ServedBatch] = {}
         self.wants_checkpoint = False
         self.checkpoint_due = False
-        self.configures = False  # only set for a single entry
-        self.removed: Channel | None = None  # by the first entry of the write
+        self.configures = False  # Whether a single entry changed the configuration.
+        self.removed: Channel | None = None  # Only a write's first entry may remove a channel.
 
     def of(self, channel: int) -> "PendingWrite":
-        """The changes of a channel; this object itself for the default channel."""
+        """Return the pending changes of a channel, which for the default channel are this object
+        itself.
+        """
         if not channel:
             return self
         return self.others.setdefault(channel, PendingWrite())
@@ -58,12 +62,14 @@ class PendingWrite:
         return bool(self.rows or self.files or self.deleted or self.deleted_files)
 
     def takes(self, other: "PendingWrite") -> bool:
-        """Whether both fit one write, which can only delete one range, before everything else."""
+        """Return whether `other` fits into the same write, which can delete only one range, before
+        all puts.
+        """
         deletes = other.deleted or other.deleted_files
         return not (self.holds and deletes) and not (self.applied and other.removed)
 
     def take(self, other: "PendingWrite") -> None:
-        """Add the changes of later entries."""
+        """Merge the changes of later entries into this write."""
         self.applied, self.term = other.applied, other.term
         self.rows.update(other.rows)
         self.deleted = other.deleted or self.deleted
@@ -83,7 +89,7 @@ class PendingWrite:
         members: Members | None = None,
         others: Sequence[StateWrite] = (),
     ) -> StateWrite:
-        """The write for the database; `others` is what changed in other channels."""
+        """Build the `StateWrite` for the database. `others` are the changes of other channels."""
         return StateWrite(
             applied=self.applied,
             term=self.term,

@@ -18,11 +18,11 @@ class Proposal(Protocol):
     def error(self) -> Exception | None: ...
 
     async def applied(self) -> object:
-        """Wait until it is applied here; raises an error if the outcome is unknown."""
+        """Wait until this node has applied the entry. Raises an error if the outcome is unknown."""
 
 
 class Leadership(Protocol):
-    """Whether this node leads and has applied an entry of its own term."""
+    """Reports whether this node is the leader and has applied an entry of its own term."""
 
     @property
     def is_ready(self) -> bool: ...
@@ -54,13 +54,16 @@ class Node(Proposer, Protocol):
     async def propose(
         self, data: bytes, *, settled: Callable[[Proposal], None] | None = None
     ) -> Proposal:
-        """`settled` is called as soon as the entry is applied or lost; it must not raise."""
+        """Propose an entry. `settled` is called as soon as the entry is applied or lost, and must
+        not raise.
+        """
         ...
 
     def propose_steady(self, data: bytes, settled: Callable[[Proposal], None]) -> Proposal | None:
-        """Like `propose`, without waiting; None, and nothing has changed, if anything is unusual.
+        """Propose an entry without waiting, or return None, with nothing changed, if `propose` is
+        needed.
 
-        On a single node, `settled` is called before this returns.
+        In a cluster of one node, `settled` is called before this method returns.
         """
         ...
 

@@ -1,16 +1,15 @@
-"""The node's state machine: applies committed entries for all channels.
+"""The node's state machine, which applies committed entries for all channels.
 
-Owns the order in which applied entries become visible: it changes the state, writes to the
-database, adds the rows in memory, and wakes the waiting readers. Also owns the checkpoints, the
-hash of the state, and the notification of applied configuration. Must not know Raft's roles,
-MySQL's protocol, or who reads.
+Entries become visible in this order: the state changes, the database is written, the rows are
+cached, and waiting readers are woken. This module also writes checkpoints, hashes the state, and
+announces applied configuration. It must not depend on Raft's roles, MySQL's protocol, or who reads.
 
-Each channel is read through a `ChannelLog`. The changes of one run of entries to all channels are
-one write. There is one applied index, and all checkpoints are written together; see
+Each channel is read through a `ChannelLog`. The changes that one run of entries makes to all
+channels are one write. There is one applied index, and all checkpoints are written together; see
 decisions/0027-channels.md.
 
-The steady path (`apply_steady`, `serve_steady`, `flush`) takes the usual event batch. It reaches
-the same state and the same rows, but defers the write and wakes no task to serve waiting dumps.
+The steady path (`apply_steady`, `serve_steady`, `flush`) handles the usual event batch. It produces
+the same state and rows, but defers the write, and serves waiting dumps without waking a task.
 """
 
 from collections import deque
@@ -47,21 +46,29 @@ from kingbus.state.steady_batches import SteadyBatch, apply_batch_steady
 from kingbus.storage.state_store import StateWrite
 
 CHECKPOINT_BYTES: Final = 64 << 20
-"""Applied between two checkpoints at most. A restart applies it again in a fraction of a second."""
+"""The maximum number of bytes applied between two checkpoints. A restart applies that much again in
+a fraction of a second.
+"""
 CHECKPOINT_ENTRIES: Final = 8192
-"""The limit for small entries: applying one again takes about 0.1 ms."""
+"""The maximum number of entries applied between two checkpoints. Applying a small entry again takes
+about 0.1 ms.
+"""
 REPLAY_BYTES: Final = 4 << 20
-"""Bytes per read during a restart."""
+"""The size of one read while a restart applies the entries after the last checkpoint."""
 
 USER_WEIGHT: Final = 600
-"""What one user adds to `weigh` when a file begins, in bytes."""
+"""The cost, in bytes, that each user adds in `weigh` to an entry that begins a binlog file."""
 INTERVAL_WEIGHT: Final = 64
-"""What one interval of the executed set adds when a file begins: 16 bytes, handled four times."""
+"""The cost, in bytes, that each executed GTID interval adds to an entry that begins a binlog file:
+16 bytes, handled four times.
+"""
 HEAVY_INTERVALS: Final = PACKED_FROM_BYTES // 16
-"""With this many intervals in the executed set, a new file takes several turns of work."""
+"""With this many intervals in the executed GTID set, the work for a new binlog file is spread over
+several iterations of the event loop.
+"""
 WEIGHED_FROM_BYTES: Final = 256 << 10
 DIGESTS_MAX: Final = 64
-"""The maximum number of hashes that were requested and perhaps never fetched."""
+"""The maximum number of requested state hashes that are kept. Some may never be fetched."""
 
 CONFIGURATION: Final = frozenset(
     {
@@ -77,7 +84,9 @@ CONFIGURATION: Final = frozenset(
         "user_changes",
     }
 )
-"""Commands on which a node acts after applying them."""
+"""The kinds of command that change configuration, to which a node must react after applying
+them.
+"""
 
 
 _log = get_logger("replication")
@@ -90,7 +99,7 @@ class RelayLoadError(KingbusError):
 
 
 class Database(BatchRows, Protocol):
-    """The part of the state store that is used."""
+    """The part of `StateStore` that `Relays` needs."""
 
     @property
     def path(self) -> Path: ...
@@ -111,9 +120,10 @@ class Log(PacketLog, Protocol):
 
 
 class Relays:
-    """The relays of all channels of a node. Implements `node.machine.StateMachine`.
+    """Applies the log to the relays of all channels on a node. Implements
+    `node.machine.StateMachine`.
 
-    Created by `load`, which blocks; use everything else only on the event loop.
+    Create it with `load`, which blocks. Call all other methods only on the event loop.
     """
 
     def __init__(
@@ -135,12 +145,12 @@ class Relays:
         self._changed = Broadcast()
         self._state_store = database
         self._log = log
-        self._followed: Mapping[str, int] = {}  # the list of channels when last checked
+        self._followed: Mapping[str, int] = {}  # The list of channels when it was last checked.
         self._applied = state.index
         self._unsaved: set[int] = set()  # named channels that changed since their last checkpoint
         self._bytes_since_checkpoint = 0
         self._entries_since_checkpoint = 0
-        self._start_bytes = -1, 0  # number of files, and the bytes that the next one adds
+        self._start_bytes = -1, 0  # Cached: the file count, and the extra cost of starting a file.
         self._postponed: deque[Callable[[], None]] = deque()
         self._digests: dict[int, str] = {}  # by requested index; empty until that is applied
         self._digest_made = Broadcast()
@@ -156,11 +166,12 @@ class Relays:
         runner: Runner,
         files: EntryFiles | None = None,
     ) -> "Relays":
-        """The relays as of the stored applied index. Blocks while it reads up to 64 MiB of log.
+        """Restore the relays as of the stored applied index. This call blocks while it reads up to
+        64 MiB of log.
 
-        The state is that of the checkpoint, and what was applied after it is applied again, in
-        memory only. Without `files`, all packets have to be read before they are sent. Raises
-        RelayLoadError, UnknownStateVersionError and the log's own errors.
+        The state is loaded from the checkpoint, and later entries are applied again in memory only.
+        Without `files`, packets are always read before they are sent. Raises RelayLoadError,
+        UnknownStateVersionError and the log's own errors.
         """
         record, applied = database.checkpoint(0), database.applied()
         if record is None:
@@ -203,7 +214,9 @@ class Relays:
 
     @property
     def state(self) -> RelayState:
-        """The default channel's state, which also has what belongs to the cluster."""
+        """The default channel's state, which also holds the cluster-wide data such as members and
+        users.
+        """
         return self.default.state
 
     @property
@@ -230,10 +243,10 @@ class Relays:
                 self._note_applied(channel, entry.index, run)
 
     def _routed(self, entry: Entry) -> tuple[ChannelLog, tuple[Command, memoryview] | None]:
-        """The channel that applies this entry, and its command.
+        """Decode an entry, and return the channel that applies it together with its command.
 
-        The command is None if its channel does not exist; a removed channel may have many such
-        entries.
+        The command is None if the entry has none or its channel does not exist. A removed channel
+        may have many such entries.
         """
         decoded = _decoded(entry)
         number = channel_of(decoded[0]) if decoded is not None else 0
@@ -274,9 +287,9 @@ class Relays:
             removes = decoded is not None and decoded[0].HasField("channel_removal")
             holds = bool(run.applied) if removes else part.holds
             if holds and decoded is not None and _may_delete(channel.state, decoded[0]):
-                # This entry gets a write of its own, because a write deletes before it puts. After
-                # a crash between the two writes only the first is there, so it has to be as
-                # complete as the last.
+                # Start a new write for this entry, because a write deletes before it puts. A crash
+                # may leave only the first of the two writes, so the first must be complete by
+                # itself.
                 self._finish(run, batch.members)
                 run = PendingWrite()
                 part = run.of(channel.state.channel)
@@ -299,9 +312,10 @@ class Relays:
             self.notify()
 
     def apply_steady(self, entry: Entry) -> bool:
-        """Apply one entry in memory; False, and nothing has changed, if anything is unusual.
+        """Apply one event batch in memory, or return False, with nothing changed, if it needs
+        `apply`.
 
-        Call it only while the database may be written. `serve_steady` has to follow.
+        Call this only while the database may be written. `serve_steady` must follow.
         """
         index, size = entry.index, len(entry.data)
         if (
@@ -335,13 +349,13 @@ class Relays:
         return True
 
     def serve_steady(self) -> None:
-        """Give the readers what `apply_steady` has made visible."""
+        """Hand the batches that `apply_steady` has made visible to the waiting readers."""
         unserved, self._unserved = self._unserved, {}
         for channel in unserved:
             channel.serve_steady(unserved[channel])
 
     def flush(self) -> None:
-        """Write what `apply_steady` has deferred. Raises FatalStorageError."""
+        """Write the rows that `apply_steady` has deferred. Raises FatalStorageError."""
         self._state_store.write_deferred()
 
     def _has_semi_sync(self) -> bool:
@@ -349,18 +363,18 @@ class Relays:
         return any(config is not None and config.semi_sync for config in configs)
 
     def has_readers(self) -> bool:
-        """Whether a dump, or another long read, is running on any channel."""
+        """Return whether a dump, or another long read, is running on any channel."""
         for channel in self.channels.values():  # noqa: SIM110 - a generator costs more calls
             if channel.readers:
                 return True
         return False
 
     def weigh(self, entry: Entry) -> int:
-        """Roughly how many bytes are handled when an entry is applied.
+        """Estimate the cost of applying an entry, as a number of bytes to process.
 
-        Usually its size. An entry that begins a file costs more if the executed set is large, which
-        is encoded, hashed, compressed and stored for each file, or if there are many users, all of
-        which are checked.
+        The cost is usually the entry's size. An entry that begins a binlog file costs more if the
+        executed GTID set is large, because that set is encoded, hashed, compressed and stored for
+        each file. It also costs more if there are many users, all of which are checked.
         """
         states = [channel.state for channel in self.channels.values()]
         files = sum(state.names_used.count for state in states)
@@ -390,7 +404,9 @@ class Relays:
         self._digest_made.notify()
 
     async def digest_at(self, index: int) -> str | None:
-        """The hash of the state at exactly this index, once applied; None if that was missed."""
+        """Wait until `index` is applied, and return the state's hash at exactly that index, or None
+        if it was missed.
+        """
         await trio.lowlevel.checkpoint()
         if self._applied == index:
             return self.digest()
@@ -403,7 +419,9 @@ class Relays:
         return self._digests.get(index) or None
 
     def digest(self) -> str:
-        """The hash of the applied state of all channels; without named ones, the state's own."""
+        """Hash the applied state of all channels. Without named channels, this is the default
+        channel's hash.
+        """
         own = self.state.digest()
         if len(self.channels) == 1:
             return own
@@ -447,10 +465,11 @@ class Relays:
         )
 
     def _postpone_packing(self, run: PendingWrite) -> bool:
-        """Schedule the compression of large GTID sets of closed files; returns whether there are
+        """Schedule the compression of closed files' large GTID sets, and return whether there are
         any.
 
-        Such a set is also written for the file, which is enough work for one turn.
+        Such a set is also written in the file's row, which is enough work for one iteration of the
+        event loop.
         """
         heavy = [
             state
@@ -462,7 +481,7 @@ class Relays:
 
     @property
     def has_postponed(self) -> bool:
-        """Whether `apply` left work for later turns."""
+        """Whether `apply` has left work for later iterations of the event loop."""
         return bool(self._postponed)
 
     def do_postponed(self) -> None:
@@ -485,7 +504,9 @@ class Relays:
         )
 
     def _checkpoints(self) -> tuple[StateRecord, dict[int, StateRecord]]:
-        """The checkpoints of the default channel, and of others that changed since their last."""
+        """Build the checkpoints of the default channel, and of the named channels that changed
+        since their last.
+        """
         own = self.state.to_record()
         if len(self.channels) > 1:
             own.version = max(own.version, CHANNELS_VERSION)
@@ -511,9 +532,10 @@ class Relays:
     def install(
         self, state: RelayState, *, applied: int = 0, others: Sequence[RelayState] = ()
     ) -> None:
-        """Continue from this state, with which database and log now agree.
+        """Continue from a snapshot's state, which the database and the log already contain.
 
-        `others` are the states of named channels; with them `applied` may be below a state's index.
+        `others` are the states of named channels. If there are any, `applied` may be below a
+        state's index.
         """
         left = {0, *state.channels.values(), *(other.channel for other in others)}
         names = {number: name for name, number in self.state.channels.items()}
@@ -533,7 +555,9 @@ class Relays:
 
 
 def _may_delete(state: RelayState, command: Command) -> bool:
-    """Whether applying the command may delete rows. A batch does so only after an accepted gap."""
+    """Return whether applying the command may delete rows. A batch does so only after an accepted
+    gap.
+    """
     is_batch = command.WhichOneof("kind") == "event_batch"
     return not is_batch or bool(state.accepted_gap)
 
@@ -559,7 +583,7 @@ def _apply_entry(
 
 
 def _decoded(entry: Entry) -> tuple[Command, memoryview] | None:
-    """The command of an entry, or None if it has none."""
+    """Decode an entry's command and packets, or return None if the entry has no valid command."""
     if entry.type is not EntryType.NORMAL or not entry.data:
         return None
     try:

@@ -1,8 +1,8 @@
-"""One event batch as its readers see it: its packets, its events and their transactions.
+"""Gives readers access to one event batch: its packets, its events and their transactions.
 
-All arithmetic over the offsets is done in numpy, and only when it is needed, so a batch that is
-only forwarded costs almost nothing. Must not know its readers, sockets or files. Several readers
-share one object, which never changes.
+Offsets are computed with numpy, and only when they are needed, so a batch that is only forwarded
+costs almost nothing. Several readers share one object, which never changes. This module must not
+depend on readers, sockets or files.
 """
 
 from bisect import bisect_left
@@ -25,7 +25,9 @@ PACKET_HEADER: Final = 4
 PACKET_PAYLOAD_MAX: Final = 0xFFFFFF
 
 Span = tuple[int, int, bool]
-"""First packet, the packet after the last one, and whether they are sent."""
+"""A range of packets: the first packet, the packet after the last, and whether the range is
+sent.
+"""
 
 
 class Receipts(NamedTuple):
@@ -36,13 +38,19 @@ class Receipts(NamedTuple):
 
 
 class ServedBatch:
-    """`packets` are the raw packets of the entry, each `length(3) sequence(1)` and its payload."""
+    """An event batch as readers see it. `packets` are its raw MySQL packets, each with a 4-byte
+    header.
+    """
 
     def __init__(self, data: bytes | memoryview) -> None:
-        """`data` is the entry's, and is parsed at first use; `of` takes a parsed batch."""
+        """Wrap an entry's `data`, which is parsed at first use. Use `of` for an already parsed
+        batch.
+        """
         self.data = data
         self.size = len(data) + int.from_bytes(data[:LENGTH_BYTES], "little")
-        """Bytes in memory after parsing. The first batch of a file may have a large meta."""
+        """The batch's size in memory after parsing. The first batch of a binlog file may have large
+        metadata.
+        """
         self._parts: tuple[EventBatch, memoryview] | None = None
         self.make_receipts: Callable[[], Receipts] | None = None
 
@@ -56,7 +64,7 @@ class ServedBatch:
     def joined(
         cls, meta: EventBatch, packets: bytes, receipts: Callable[[], Receipts]
     ) -> "ServedBatch":
-        """The batch of several entries."""
+        """Create one batch from the joined metadata and packets of several entries."""
         batch = cls.of(b"", meta, memoryview(packets))
         batch.size = len(packets) + len(meta.packet_offsets)
         batch.make_receipts = receipts
@@ -79,7 +87,7 @@ class ServedBatch:
 
     @cached_property
     def offsets(self) -> Numbers:
-        """The offset of each packet, and of the end: one more than there are packets."""
+        """The offset of each packet, followed by the offset of the end of the last packet."""
         offsets = np.empty(self.count + 1, dtype=np.int64)
         offsets[:-1] = np.frombuffer(self.meta.packet_offsets, "<u4")
         offsets[-1] = len(self.packets)
@@ -99,23 +107,31 @@ class ServedBatch:
         return continues
 
     def fits_marked(self, packet: int) -> bool:
-        """Whether a packet holds a whole event, with room for two more bytes."""
+        """Return whether a packet holds a whole event and has space for the two bytes of a
+        semi-sync header.
+        """
         length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER
         return not self._continues[packet] and length + MARK_BYTES < PACKET_PAYLOAD_MAX
 
     def goes_on_behind(self, packet: int) -> bool:
-        """Whether the event of a packet continues in the next one, here or in the next batch."""
+        """Return whether a packet's event continues in the next packet, in this batch or the
+        next.
+        """
         length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER
         return length == PACKET_PAYLOAD_MAX
 
     def behind_event(self, packet: int) -> int:
-        """The next packet that begins an event, or the number of packets if there is none."""
+        """Return the next packet after `packet` that begins an event, or the number of packets if
+        there is none.
+        """
         begins = np.flatnonzero(self.begins_event[packet + 1 :])
         return packet + 1 + int(begins[0]) if len(begins) else self.count
 
     @cached_property
     def begins_event(self) -> npt.NDArray[np.bool_]:
-        """Which packets begin an event. In those, a zero byte comes before the event."""
+        """For each packet, whether it begins an event. In such a packet, a zero byte precedes the
+        event.
+        """
         return ~self._continues
 
     @cached_property
@@ -134,20 +150,20 @@ class ServedBatch:
         return np.asarray(end - whole, dtype=np.int64)
 
     def sequence_of(self, packet: int) -> int:
-        """The stored sequence id of a packet; -1 if the batch does not record it."""
+        """Return the stored sequence id of a packet, or -1 if the batch does not record it."""
         if not self.meta.HasField("first_sequence"):
             return -1
         return (self.meta.first_sequence + packet) & 0xFF
 
     def _continues_event(self, packet: int) -> bool:
-        """Whether this packet continues an event. Does not examine all packets."""
+        """Return whether this packet continues an event, without examining all packets."""
         if packet == 0:
             return self.meta.begins_in_event
         length = int(self.offsets[packet] - self.offsets[packet - 1]) - PACKET_HEADER
         return length == PACKET_PAYLOAD_MAX
 
     def position_of(self, packet: int) -> int:
-        """The position of the event that begins with this packet."""
+        """Return the binlog position of the event that begins with this packet."""
         assert not self._continues[packet]
         return int(self._positions[packet])
 
@@ -161,18 +177,22 @@ class ServedBatch:
         return int(self._positions[0])
 
     def packet_at(self, position: int) -> int | None:
-        """The packet that begins the event at this position, or None."""
+        """Return the number of the packet that begins the event at this binlog position, or
+        None.
+        """
         found = np.flatnonzero((self._positions == position) & ~self._continues)
         return int(found[0]) if len(found) else None
 
     def event(self, packet: int) -> memoryview:
-        """The event in one packet, which must contain all of it."""
+        """Return the bytes of the event in a packet, which must contain the whole event."""
         start, end = int(self.offsets[packet]), int(self.offsets[packet + 1])
         assert not self._continues_event(packet) and end - start < PACKET_PAYLOAD_MAX
         return self.packets[start + PACKET_HEADER + 1 : end]
 
     def event_type(self, packet: int) -> int:
-        """The type of the event that begins with this packet, or -1 if none does."""
+        """Return the type of the event that begins with this packet, or -1 if the packet continues
+        an event.
+        """
         if self._continues_event(packet):
             return -1
         at = int(self.offsets[packet]) + PACKET_HEADER + 1 + EVENT_TYPE_AT
@@ -199,7 +219,9 @@ class ServedBatch:
         return Receipts(np.full(count, meta.received_time), np.full(count, meta.caught_up_time))
 
     def numbers_at(self, places: Numbers, size: int) -> Numbers:
-        """The little-endian number of up to seven bytes at each offset of the packets."""
+        """Read a little-endian integer of `size` bytes, at most seven, at each offset in
+        `places`.
+        """
         data = np.frombuffer(self.packets, np.uint8)
         found = data.take(places, mode="clip").astype(np.int64)
         for byte in range(1, size):
@@ -207,16 +229,20 @@ class ServedBatch:
         return found
 
     def transactions_before(self, position: int) -> int:
-        """How many of the transactions that start in the batch do so before this position."""
+        """Count the transactions that begin in this batch before the binlog position `position`."""
         return int(self._positions[self.transaction_packets].searchsorted(position))
 
     def transaction_before(self, packet: int) -> tuple[bytes, str, int] | None:
-        """The last transaction that begins before this packet, as uuid, tag and number."""
+        """Return the UUID, tag and number of the last transaction that begins before this packet,
+        or None.
+        """
         return self.last_transaction if packet == self.count else self._transaction_before(packet)
 
     @cached_property
     def last_transaction(self) -> tuple[bytes, str, int] | None:
-        """The last transaction of the batch. Cached, because every reader needs it."""
+        """The UUID, tag and number of the batch's last transaction, cached because every reader
+        needs them.
+        """
         return self._transaction_before(self.count)
 
     def _transaction_before(self, packet: int) -> tuple[bytes, str, int] | None:
@@ -231,7 +257,7 @@ class ServedBatch:
         raise AssertionError("each transaction has a GTID run")
 
     def runs_before(self, packet: int) -> list[Run]:
-        """The GTIDs of the transactions that begin before this packet, in their order."""
+        """List the GTID runs of the transactions that begin before this packet, in log order."""
         runs, left = [], int(np.searchsorted(self.transaction_packets, packet))
         for run in self.meta.gtid_runs:
             count = min(left, run.last - run.first + 1)
@@ -241,15 +267,16 @@ class ServedBatch:
         return runs
 
     def gtids_before(self, packet: int) -> GtidSet:
-        """The transactions that begin before this packet."""
+        """Return the GTID set of the transactions that begin before this packet."""
         return gtids_of(self.runs_before(packet))
 
     def cut(self, first: int, last: int, excluded: GtidsLeftOut, *, skipping: bool) -> list[Span]:
-        """The packets from `first` to `last`, grouped by whether their transaction is `excluded`.
+        """Split the packets from `first` to `last` - 1 into ranges to send, and ranges to skip as
+        `excluded`.
 
-        Packets before the first transaction are treated as given by `skipping`. Packets after a
-        transaction belong to it until the next one begins. Neighbouring groups of one kind are
-        merged.
+        Packets before the first transaction are skipped if `skipping` is set. Packets after a
+        transaction belong to it until the next transaction begins. Adjacent ranges of the same kind
+        are merged.
         """
         starts = self.transaction_packets
         spans: list[Span] = []
@@ -282,14 +309,20 @@ class ServedBatch:
 def event_bytes(
     batch: ServedBatch, packets: int, *, only: npt.NDArray[np.bool_] | None = None
 ) -> bytes:
-    """The first packets without packet headers, as they are in the file; with `only`, some."""
+    """Return the events of the first `packets` packets as they are in the binlog file, without
+    packet headers.
+
+    If `only` is given, it selects the packets to include.
+    """
     return bytes(events_of(batch, slice(0, packets), only=only))
 
 
 def events_of(
     batch: ServedBatch, packets: slice, *, only: npt.NDArray[np.bool_] | None = None
 ) -> memoryview:
-    """These packets without packet headers; `only` says for each whether it is wanted."""
+    """Return the events in a range of packets, without packet headers. `only` selects the packets
+    to include.
+    """
     offsets = batch.offsets[packets.start : packets.stop + 1]
     raw = np.frombuffer(batch.packets, np.uint8)[offsets[0] : offsets[-1]]
     keep = np.ones(len(raw), np.bool_) if only is None else only.repeat(np.diff(offsets))
@@ -301,7 +334,9 @@ def events_of(
 
 
 def event_ends(batch: ServedBatch, packets: int) -> Numbers:
-    """How many bytes of events there are up to the end of each of the first packets."""
+    """Return the cumulative number of event bytes at the end of each of the first `packets`
+    packets.
+    """
     sizes = np.diff(batch.offsets[: packets + 1]) - PACKET_HEADER - batch.begins_event[:packets]
     return np.asarray(sizes.cumsum(), np.int64)
 
@@ -309,10 +344,12 @@ def event_ends(batch: ServedBatch, packets: int) -> Numbers:
 def marked(
     packets: bytearray | memoryview, bounds: Numbers, sequence: int, *, ask: bool
 ) -> npt.NDArray[np.uint8]:
-    """The renumbered packets in the form of semi-sync, with two more bytes before each event.
+    """Copy packets for a semi-sync replica: add the two-byte header to each event, and renumber
+    from `sequence`.
 
-    `bounds` are their offsets and the end of the last one, for which `ask` requests an
-    acknowledgement. Each packet must hold one whole event, with room for the two bytes.
+    `bounds` are the packets' offsets and the end of the last packet. With `ask`, the last event
+    requests an acknowledgement. Each packet must hold one whole event, with space for the two
+    bytes.
     """
     offsets, count = bounds - bounds[0], len(bounds) - 1
     starts = offsets[:-1] + MARK_BYTES * np.arange(count)
@@ -331,7 +368,9 @@ def marked(
 
 
 def renumbered(batch: ServedBatch, first: int, last: int, sequence: int) -> npt.NDArray[np.uint8]:
-    """A copy of the packets from `first` to `last` - 1, with sequence ids from `sequence` on."""
+    """Return a copy of the packets from `first` to `last` - 1, with sequence ids from `sequence`
+    on.
+    """
     offsets = batch.offsets
     start, end = int(offsets[first]), int(offsets[last])
     scratch = np.frombuffer(batch.packets[start:end], np.uint8).copy()
@@ -340,14 +379,17 @@ def renumbered(batch: ServedBatch, first: int, last: int, sequence: int) -> npt.
 
 
 class LargeMarked:
-    """An event of 16 MiB or more in the form of semi-sync, in which packets begin at other places.
+    """Repacks an event of 16 MiB or more for a semi-sync replica, whose extra header shifts the
+    packet boundaries.
 
-    Each packet is assembled before it is sent, so at most one is held, and a cancelled reader has
-    sent only whole packets.
+    Each packet is assembled before it is sent, so at most one packet is buffered, and a cancelled
+    reader has sent only whole packets.
     """
 
     def __init__(self, payload: memoryview) -> None:
-        """`payload` is that of the first stored packet, with its initial zero byte."""
+        """Start an event, given the `payload` of its first stored packet, including the initial
+        zero byte.
+        """
         size_at = 1 + EVENT_SIZE_AT
         size = int.from_bytes(payload[size_at : size_at + 4], "little")
         self.is_done = False
@@ -355,7 +397,9 @@ class LargeMarked:
         self._part = bytearray(PACKET_HEADER) + bytes((0, MARK, 0))
 
     def take(self, payload: memoryview) -> Iterator[bytearray]:
-        """Add a stored packet; returns the packets that it completes, without sequence ids."""
+        """Add a stored packet's payload, and yield the packets that it completes, without sequence
+        ids.
+        """
         while not self.is_done:
             length = min(PACKET_PAYLOAD_MAX, self._left)
             now = payload[: length + PACKET_HEADER - len(self._part)]
@@ -365,6 +409,7 @@ class LargeMarked:
                 return
             self._part[:3] = length.to_bytes(3, "little")
             self._left -= length
-            self.is_done = length < PACKET_PAYLOAD_MAX  # a full packet always continues
+            # Another packet always follows a full packet.
+            self.is_done = length < PACKET_PAYLOAD_MAX
             part, self._part = self._part, bytearray(PACKET_HEADER)
             yield part

@@ -1,6 +1,8 @@
-"""What readers of the applied log share: rows, limits, a cache of batches, and errors.
+"""The types that all readers of the applied log share: rows, limits, a cache of batches, and
+errors.
 
-Must not know where rows and packets come from: `channel_log.ChannelLog` reads the node's stores.
+This module must not depend on where rows and packets come from: `channel_log.ChannelLog` reads the
+node's stores.
 """
 
 from bisect import bisect_left
@@ -26,16 +28,20 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.rising_names import RisingNames
 
 RECENT_ROWS: Final = 4096
-"""Rows kept in memory, at most twice as many: seconds at full load, minutes otherwise."""
+"""The number of newest batch rows kept in memory, which may grow to twice as many. They cover
+seconds at full load, and otherwise minutes.
+"""
 SHARED_BYTES: Final = 16 << 20
-"""Decoded batches kept for all readers together."""
+"""The size of the cache of decoded batches that all readers share."""
 READERS_MAX: Final = 8
-"""Threads that read at the same time. More would only queue at the disk."""
+"""The maximum number of threads that read the log at the same time. More would only queue at the
+disk.
+"""
 
 _T = TypeVar("_T")
 
 INDEX_BASE: Final = 1 << 62
-"""The rows of archived files have indexes from here on, beyond those of any log."""
+"""The rows of archived files get indexes from this number on, beyond the indexes of any log."""
 
 
 class PacketFile(Protocol):
@@ -45,9 +51,10 @@ class PacketFile(Protocol):
     def length(self) -> int: ...
 
     def opened(self, *, may_block: bool) -> AbstractContextManager[tuple[int, int]]:
-        """A descriptor, and the offset of the packets in it. Any thread.
+        """Open the file, and yield its descriptor and the offset of the packets. This method is
+        thread-safe.
 
-        Raises KingbusErrors, and BlockingIOError if it would block and must not.
+        Raises KingbusErrors, and BlockingIOError if the call would block and `may_block` is false.
         """
         ...
 
@@ -83,24 +90,28 @@ class Row:
     joined_from: int = 0
     """The first entry of a span; 0 for a single entry."""
     entries: Sequence[int] = field(default=(), compare=False)
-    """All entries of a span that has no note."""
+    """The indexes of all entries in a span that has no note yet."""
     is_whole: bool = field(default=False, compare=False)
-    """Its note says that it neither begins nor ends inside a transaction."""
+    """Whether the span's note says that it neither begins nor ends inside a transaction."""
     contents: Callable[[], Contents | None] = field(default=_unknown, compare=False)
-    """Opens what its note says about the events, if it has one. Any thread."""
+    """A thread-safe function that decodes the summary of tables and statements in the span's note,
+    or returns None.
+    """
 
     @property
     def first(self) -> int:
-        """The index of its first entry."""
+        """The log index of the row's first entry."""
         return self.joined_from or self.index
 
 
 Summary = Callable[[], tuple[GtidSet, Contents | None]]
-"""Opens what is known of a whole file: its transactions, and its contents. Any thread."""
+"""A thread-safe function that returns a whole binlog file's GTID set and the summary of its
+contents.
+"""
 
 
 class ServedState(Protocol):
-    """What a reader needs of the relay state; documented in `RelayState`."""
+    """The part of the relay state that a reader needs. `RelayState` documents the members."""
 
     @property
     def files(self) -> Sequence[FileRow]: ...
@@ -153,12 +164,14 @@ class Readable(Protocol):
 
 @lru_cache(maxsize=4096)
 def gtids_of(encoded: bytes) -> GtidSet:
-    """The decoded set of a row, shared by all readers; it must not be changed."""
+    """Decode a row's GTID set. The result is cached and shared by all readers, so it must not be
+    changed.
+    """
     return GtidSet.decode(encoded) if encoded else GtidSet()
 
 
 def clipped(row: Row, visible: VisibleEnd) -> Row:
-    """The row without what lies after the visible end."""
+    """Return the row without the packets that lie after the visible end."""
     if row.index != visible.index or row.row.packets <= visible.packets:
         return row
     cut = BatchRow()
@@ -170,7 +183,9 @@ def clipped(row: Row, visible: VisibleEnd) -> Row:
 
 
 def shortened(row: Row, batch: ServedBatch, position: int) -> Row:
-    """The row up to `position`, at which an event begins or the row ends."""
+    """Return the row truncated at `position`, which must be the start of an event or the end of the
+    row.
+    """
     packet = batch.packet_at(position)
     cut = BatchRow()
     cut.CopyFrom(row.row)
@@ -183,7 +198,9 @@ def shortened(row: Row, batch: ServedBatch, position: int) -> Row:
 
 
 class RecentRows:
-    """The newest rows from index `first` on: between one and two times RECENT_ROWS."""
+    """Caches the newest batch rows from the index `first` on, between one and two times RECENT_ROWS
+    of them.
+    """
 
     def __init__(self, first: int) -> None:
         self.first = first
@@ -214,7 +231,7 @@ class RecentRows:
         self._rows[at:] = [self._rows[n] for n in keep]
 
     def after(self, index: int, limit: int) -> list[tuple[int, BatchRow]] | None:
-        """The rows after `index`, or None if some of them are not in memory."""
+        """Return up to `limit` rows after `index`, or None if some of them are not in memory."""
         if index + 1 < self.first:
             return None
         at = bisect_left(self._indexes, index + 1)
@@ -222,11 +239,13 @@ class RecentRows:
 
 
 BatchKey = int | tuple[int, int]
-"""The index of an entry, or the first and the last of a span."""
+"""The cache key of a batch: an entry's index, or the first and last index of a span."""
 
 
 class SharedBatches:
-    """Batches for all readers. Drops the least recently used ones when they take too many bytes."""
+    """A cache of decoded batches for all readers, which evicts the least recently used beyond
+    `bytes_max`.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -235,10 +254,10 @@ class SharedBatches:
         self._reading: dict[BatchKey, trio.Event] = {}
 
     async def read(self, key: BatchKey, load: Callable[[], Awaitable[ServedBatch]]) -> ServedBatch:
-        """The batch from memory, or else from `load`.
+        """Return a batch from the cache, or else load it with `load` and cache it.
 
-        Other tasks that want the same batch wait for that, and load it themselves only if it failed
-        or the batch is too large to be kept.
+        Other tasks that want the same batch wait for that load. They load the batch themselves only
+        if the load failed or the batch is too large to be cached.
         """
         while (batch := self.get(key)) is None:
             if (reading := self._reading.get(key)) is not None:
@@ -262,7 +281,8 @@ class SharedBatches:
         return batch
 
     def put(self, key: BatchKey, batch: ServedBatch) -> None:
-        # One large entry would push out all others. It has few packets and is decoded quickly.
+        # A large batch is not cached, because it would evict all others. It has few packets and is
+        # decoded quickly.
         if key in self._batches or batch.size > self._bytes_max // 4:
             return
         self._batches[key] = batch

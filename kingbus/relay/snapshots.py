@@ -52,9 +52,9 @@ class RelaySnapshots:
 
     @property
     def first_index(self) -> int:
-        """The first entry that is still needed: where the first file held begins.
+        """The first log entry that is still needed, which begins the oldest stored binlog file.
 
-        1 as long as no file was purged and no channel removed.
+        It is 1 as long as no file was purged and no channel removed.
         """
         firsts, removed = self._first_files(), self._relays.state.removed_channels
         removed_at = removed.index if removed is not None else 0
@@ -67,10 +67,11 @@ class RelaySnapshots:
         return [state.files[0] for state in states if state.files]
 
     def make(self) -> tuple[int, bytes]:
-        """The index before the first file of all channels, and the state of each channel.
+        """Build a snapshot: return the index before the oldest file of any channel, and all
+        channels' states.
 
-        Raises SnapshotTemporarilyUnavailableError before the first file. If the only files were
-        those of removed channels, the state is the current one.
+        Raises SnapshotTemporarilyUnavailableError before the first file. If only removed channels
+        had files, the snapshot has the current state.
         """
         firsts = self._first_files()
         if not firsts and self._relays.state.removed_channels is None:
@@ -103,7 +104,7 @@ class RelaySnapshots:
         await self._runner(self._database.begin_install, snapshot)
 
     async def finish(self, snapshot: Snapshot) -> None:
-        """Store the new state, with which the log already agrees, and admit readers again."""
+        """Store the snapshot's state, with which the log already agrees, and allow reads again."""
         members, record, (state, *others) = _state_of(snapshot)
 
         def write() -> None:
@@ -116,7 +117,9 @@ class RelaySnapshots:
         self._installed()
 
     async def sync(self) -> None:
-        """Make durable what was applied, and what the database can be rebuilt from."""
+        """Sync the database, and write the `log-start` file from which a lost database can be
+        rebuilt.
+        """
         await self._runner(self._database.sync)
         if self._keep is not None:
             start = self._start()
@@ -127,13 +130,15 @@ class RelaySnapshots:
         try:
             await self._runner(keep, start)
         except NoRoomError as error:
-            # The log is cut nevertheless, because that frees space.
+            # The purge goes ahead anyway, because it frees space.
             _log.warning(
                 "until the next purge a lost database cannot be rebuilt", reason=str(error)
             )
 
     def _start(self) -> Snapshot | None:
-        """The start of the log, without term and configuration, which the log has."""
+        """Build a snapshot of the log's start, without term and configuration, which the log itself
+        stores.
+        """
         members = self._database.members()
         try:
             index, state = self.make()
@@ -151,7 +156,9 @@ class RelaySnapshots:
 
 
 def _state_of(snapshot: Snapshot) -> tuple[Members, StateRecord, list[RelayState]]:
-    """The snapshot's membership, its record, and the states in it, the default channel's first."""
+    """Decode a snapshot into its membership, its record and the channels' states, the default
+    channel's first.
+    """
     members, encoded = unpack_snapshot(snapshot)
     try:
         record = StateRecord.FromString(encoded)

@@ -1,7 +1,8 @@
-"""The packets of one entry in its segment, to be sent from there unchanged.
+"""Locates the packets of one entry in its segment file, so that they can be sent from there
+unchanged.
 
-Owns where in the entry's data the packets begin, and how errors of the file are reported. Must not
-know sockets, or whether the packets may be sent unchanged.
+This module finds where the packets begin in the entry's data, and translates the file's errors. It
+must not depend on sockets, or on whether the packets may be sent unchanged.
 """
 
 from collections.abc import Iterator
@@ -13,7 +14,7 @@ from kingbus.storage.stored_entry import StoredEntry
 
 
 class StoredPackets:
-    """All packets of a batch; `length` is in bytes."""
+    """The packets of one batch in its segment file. `length` is their size in bytes."""
 
     def __init__(self, entry: StoredEntry, row: Row) -> None:
         assert entry.index == row.index
@@ -22,7 +23,11 @@ class StoredPackets:
 
     @contextmanager
     def opened(self, *, may_block: bool) -> Iterator[tuple[int, int]]:
-        """See `streams.PacketFile`. Raises PurgedWhileReadingError, StorageError."""
+        """Open the segment, and yield its descriptor and the packets' offset; see
+        `served_rows.PacketFile`.
+
+        Raises PurgedWhileReadingError or StorageError.
+        """
         entry = self._entry
         try:
             with entry.opened(may_block=may_block) as (fd, start, length):

@@ -1,8 +1,8 @@
-"""The way through log and archive for readers other than dumps: a file row by row, or many files
+"""Iterates over the log and the archive for searches and exports: one file by rows, or many files
 in steps.
 
-Small entries come joined as spans, and every read gives way to commits. Must not know what is
-searched for.
+Small entries are joined into spans, and every read yields to commits. This module must not depend
+on what is searched for.
 """
 
 from collections import deque
@@ -26,19 +26,25 @@ from kingbus.relay.served_rows import (
 from kingbus.state.contents import copy_of
 
 ROWS_AT_FIRST, ROWS_AT_ONCE = 8, 256
-"""Many walks are short: an export makes one for every few megabytes."""
+"""The number of rows in a walk's first read, and in its later reads. Many walks are short: an
+export starts a new walk every few megabytes.
+"""
 STEP_BYTES: Final = 1 << 20
-"""Read in one step: some milliseconds of work, after which a reader can be cancelled."""
+"""The bytes read in one step, which is a few milliseconds of work. A reader can be cancelled
+between steps.
+"""
 
 Needs = Callable[[GtidSet, Contents | None], bool]
-"""Whether a reader needs a row or a file, by its transactions and its contents, if known.
+"""A function that says whether a reader needs a row or a file, given its GTIDs and its summary, if
+known.
 
-It is called in a thread, in the order of the log, and perhaps more than once for the same row.
+The function is called in a thread, in log order, and possibly more than once for the same row.
 """
 
 
 class FileWalk:
-    """One file, from its first row or from the entry `first`, to its end or the position `end`.
+    """Iterates over the rows of one binlog file, from the entry `first` to the position `end` if
+    they are given.
 
     `file` is a copy, because the row of an open file grows. All methods raise
     PurgedWhileReadingError.
@@ -53,7 +59,7 @@ class FileWalk:
         self._rows: deque[Row] = deque()
         self._first = max(first, self.file.first_index)
         self._end = end
-        self._last_index = 0  # of the rows that were read
+        self._last_index = 0  # The log index of the last row that was read.
         self._limit = ROWS_AT_FIRST
         self._is_over = False
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
@@ -62,18 +68,20 @@ class FileWalk:
     async def at(
         cls, log: Readable, file: FileRow, position: int, *, end: int | None = None
     ) -> "FileWalk":
-        """A walk that begins at or before the event at this position."""
+        """Create a walk that begins at or before the event at `position`."""
         is_held = file.first_index < INDEX_BASE  # an archived file can only be read in order
         row = await log.find_row(file, position, joined=True) if is_held and position else None
         return cls(log, file, first=0 if row is None else row.first, end=end)
 
     async def next_row(self) -> Row | None:
-        """The next row; None after the last one, or at the visible end."""
+        """Return the next row, or None after the file's last row or at the visible end."""
         rows = await self.rows()
         return rows.popleft() if rows else None
 
     async def rows(self) -> deque[Row]:
-        """The next rows, as many as are at hand. They come again until the caller removes them."""
+        """Return the queue of upcoming rows, refilled if it is empty. The caller removes the rows
+        that it has used.
+        """
         while not (self._rows or self._is_over):
             await self._read_rows()
         return self._rows
@@ -82,7 +90,7 @@ class FileWalk:
         log, file = self._log, self.file
         if not self._last_index:
             self._last_index = self._first - 1
-            if file.first_index >= INDEX_BASE:  # this opens it, to be read in order
+            if file.first_index >= INDEX_BASE:  # Open an archived file, which is read in order.
                 self._last_index = file.first_index - 1
                 await log.read_start(file)
         rows = await log.read_rows(self._last_index, self._limit, join_after=self._last_index)
@@ -104,7 +112,7 @@ class FileWalk:
                 self._rows.append(row)
 
     async def batch(self, row: Row) -> ServedBatch:
-        """The batch of a row."""
+        """Read the batch of a row, pausing first if commits need the node."""
         key = row.first, row.index
         if self._read is None or self._read[0] != key:
             await self._pace.give_way(row.row.bytes)
@@ -114,7 +122,7 @@ class FileWalk:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """The progress: `read` bytes of `size` were read or passed over."""
+    """The progress of a walk through binlog files: `read` bytes of `size` were read or skipped."""
 
     read: int
     size: int
@@ -122,18 +130,19 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """Rows of one file that follow each other, with their batches; perhaps none."""
+    """One step of a walk: consecutive rows of one file with their batches. `parts` may be empty."""
 
     file: FileRow
     parts: Sequence[tuple[Row, ServedBatch]]
 
 
 class Steps:
-    """The parts of some files that a reader `needs`, up to `end`, an ordinal and a position.
+    """Iterates over the parts of `files` that a reader `needs`, up to `end`, a file ordinal and a
+    position.
 
     The first file is read from the entry `first` or from `position` on. A transaction that begins
-    in a row that is needed comes whole. Nothing is passed over before the reader has seen all that
-    came earlier, so what it needs may depend on that.
+    in a needed row is returned whole. No row is skipped before the reader has received all earlier
+    rows, so `needs` may depend on them.
     """
 
     def __init__(
@@ -146,24 +155,26 @@ class Steps:
         first: int = 0,
         position: int = 0,
     ) -> None:
-        """Without `end` it is the present visible end."""
+        """Prepare the walk. Without `end`, it stops at the current visible end."""
         self._log = log
         self._needs = needs
         self._end = end or (log.state.visible.file, log.state.visible.position)
         self._files = deque(file for file in files if file.ordinal <= self._end[0])
-        if self._files:  # the open file may be cut before its turn, which its walk must notice
+        if self._files:  # Copy the open file's row, so that a later cut is noticed.
             self._files.append(copy_of(self._files.pop()))
         self._first, self._position = first, position
         self._walk: FileWalk | None = None
-        self._is_taken = False  # the last row was needed
-        self._before = -position  # bytes of the files that are done
+        self._is_taken = False  # Whether the previous row was needed.
+        self._before = -position  # The bytes of the files that are finished.
         self.progress = Progress(read=0, size=sum(map(self._size, self._files)) - position)
 
     def _size(self, file: FileRow) -> int:
         return self._end[1] if file.ordinal == self._end[0] else file.end_position
 
     async def next(self) -> Step | None:
-        """The next step; None after the last. Raises PurgedWhileReadingError and StoreError."""
+        """Return the next step, or None after the last. Raises PurgedWhileReadingError or
+        StoreError.
+        """
         if not self._files:
             return None
         file = self._files[0]
@@ -177,13 +188,15 @@ class Steps:
         return Step(file=walk.file, parts=[(row, await walk.batch(row)) for row in chosen[passed:]])
 
     def leave_file(self) -> None:
-        """Go on with the next file."""
+        """Skip the rest of the current file, and continue with the next file."""
         self._before += self._size(self._files.popleft())
         self._walk, self._first, self._position, self._is_taken = None, 0, 0, False
         self._note(self._before)
 
     async def _open(self, file: FileRow) -> FileWalk | None:
-        """None if the file is archived with notes, and they show that it is not needed."""
+        """Start a walk through a file, or return None if its archived summary shows that it is not
+        needed.
+        """
         noted = self._log.summary_of(file)
         if noted is not None and not await self._log.in_thread(lambda: self._needs(*noted())):
             return None
@@ -195,7 +208,9 @@ class Steps:
         return FileWalk(self._log, file, first=self._first, end=end)
 
     def _choose(self, rows: Sequence[Row]) -> tuple[int, int]:
-        """How many rows are passed over, and how many after those are read."""
+        """Return how many leading rows to skip, and how many rows after them to read in this
+        step.
+        """
         passed = taken = size = 0
         for row in rows:
             if size >= STEP_BYTES:

@@ -1,6 +1,7 @@
-"""Where the packets of a span lie, in the log and in the batch made of them. Pure.
+"""Describes where the packets of a span lie, both in the log and in the joined batch.
 
-With a layout, the batch is made from the packets alone, and no entry has to be parsed.
+With such a layout, the batch is built from the packets alone, and no entry has to be parsed. This
+module does no I/O.
 """
 
 from collections.abc import Sequence
@@ -20,16 +21,19 @@ from kingbus.relay.served_batch import Receipts, ServedBatch
 from kingbus.state.command import LENGTH_BYTES
 
 LAYOUT_BYTES_MAX: Final = 16 << 20
-"""Far above the layout of a span of the smallest transactions, before compression."""
+"""The limit for a decompressed span layout, far above the size for a span of the smallest
+transactions.
+"""
 
 _INDEX, _LENGTH, _PLACE, _TRANSACTIONS, _RECEIVED, _CAUGHT_UP = _COLUMNS = range(6)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """`meta` describes the joined batch, and `crc` is the CRC32 of its packets.
+    """The layout of a span: `meta` describes the joined batch, and `crc` is the CRC32 of its
+    packets.
 
-    `entries` has one line for each of `_COLUMNS`, with a number for each entry.
+    `entries` has one array row for each of `_COLUMNS`, with a number for each entry.
     """
 
     meta: EventBatch
@@ -38,7 +42,10 @@ class Layout:
 
     @classmethod
     def of(cls, entries: Sequence[Entry], places: Sequence[int]) -> tuple[Self, bytes]:
-        """The layout and the packets of a run; see `runs`. `places` are those in the log."""
+        """Join a run of entries (see `runs`), and return its layout and its packets.
+
+        `places` are the offsets at which the entries' data ends in their segments.
+        """
         datas = [entry.data for entry in entries]
         heads = np.frombuffer(b"".join([data[:LENGTH_BYTES] for data in datas]), "<u4")
         parts = list(zip(datas, (heads + LENGTH_BYTES).tolist(), strict=True))
@@ -59,7 +66,9 @@ class Layout:
         return cls(meta=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
 
     def followed_by(self, other: Self, packets: bytes) -> "Layout":
-        """The layout of this run and the next one, whose packets these are."""
+        """Return the combined layout of this run and the next run `other`, whose packets are
+        `packets`.
+        """
         return Layout(
             meta=_joined([self.meta, other.meta], [int(self.lengths.sum()), len(packets)]),
             entries=np.concatenate((self.entries, other.entries), axis=1),
@@ -72,7 +81,7 @@ class Layout:
 
     @property
     def lengths(self) -> Numbers:
-        """The bytes of each entry's packets."""
+        """The total size of each entry's packets."""
         return self._column(_LENGTH)
 
     @property
@@ -83,7 +92,9 @@ class Layout:
         return np.asarray(self.entries[number])
 
     def batch(self, packets: bytes) -> ServedBatch:
-        """The batch with these packets. Each transaction keeps its own entry's time of receipt."""
+        """Build the span's batch from its packets. Each transaction keeps the time at which its
+        entry was received.
+        """
         return ServedBatch.joined(self.meta, packets, self._receipts)
 
     def _receipts(self) -> Receipts:
@@ -94,7 +105,9 @@ class Layout:
         )
 
     def encode(self) -> bytes:
-        """The stored form. It has differences instead of numbers, which compress to a tenth."""
+        """Encode the layout for storage. Numbers are stored as differences, which compress to a
+        tenth.
+        """
         stored = SpanLayout(meta=self.meta, crc=self.crc)
         stored.entries = _differences(self.entries, "<i8")
         stored.meta.packet_offsets = _differences(_numbers(self.meta.packet_offsets), "<u4")
@@ -105,7 +118,7 @@ class Layout:
 
     @classmethod
     def decode(cls, data: bytes) -> Self | None:
-        """None if it is damaged."""
+        """Decode a stored layout, or return None if it is damaged."""
         try:
             if zstandard.frame_content_size(data) > LAYOUT_BYTES_MAX:
                 return None
@@ -120,7 +133,9 @@ class Layout:
 
 
 def _joined(metas: Sequence[EventBatch], lengths: Sequence[int]) -> EventBatch:
-    """What readers use of a batch's description; `lengths` are the bytes of each one's packets."""
+    """Merge the metadata of consecutive batches, as far as readers use it. `lengths` are their
+    packets' sizes.
+    """
     first, last = metas[0], metas[-1]
     packets = [meta.visible_packets for meta in metas]
     starts = _counted_on([meta.transaction_packets for meta in metas], packets)
@@ -142,7 +157,7 @@ def _joined(metas: Sequence[EventBatch], lengths: Sequence[int]) -> EventBatch:
 
 
 def _add_runs(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
-    """Add the GTIDs of all, in their order and in as few runs as possible."""
+    """Add the GTIDs of all `metas` to `whole`, in order and in as few runs as possible."""
     runs = [(run.uuid, run.tag, run.first, run.last) for meta in metas for run in meta.gtid_runs[:]]
     uuid, tag, first, last = runs[0]
     for next_uuid, next_tag, next_first, next_last in runs[1:]:
@@ -156,7 +171,9 @@ def _add_runs(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
 
 
 def _counted_on(parts: Sequence[bytes], sizes: Sequence[int]) -> bytes:
-    """Places that count from the start of their part, counted from the start of all parts."""
+    """Concatenate arrays of offsets, each relative to its own part, into offsets relative to the
+    first part.
+    """
     before = np.cumsum(sizes) - sizes
     counts = np.fromiter(map(len, parts), np.int64, len(parts)) // 4
     return bytes((_numbers(b"".join(parts)) + before.repeat(counts)).astype("<u4").data)

@@ -1,7 +1,7 @@
-"""Reads the rows and batches of spans, from the database and the log. Everything here blocks.
+"""Reads the rows and batches of spans from the database and the log. All functions here block.
 
-A note is never trusted: if its packets do not have its checksum, the entries are read and verified
-one by one. That finds a segment that was rewritten, and names real damage.
+A span's note is never trusted: if the packets do not match its checksum, the entries are read and
+verified one by one. That copes with a rewritten segment, and reports real damage.
 """
 
 from collections.abc import Sequence
@@ -23,11 +23,13 @@ from kingbus.relay.spans.runs import SPAN_BYTES, Stored
 
 NOTES_AT_ONCE: Final = 128
 NEAR_ENTRIES: Final = 8
-"""Up to this many entries of other channels are read over, which costs less than another read."""
+"""A read continues across up to this many entries of other channels, which costs less than a second
+read.
+"""
 
 
 class SpanRows(Protocol):
-    """The rows of entries, and the notes; see `StateStore`."""
+    """The part of `StateStore` that reads batch rows and span notes."""
 
     def batch_rows(
         self, channel: int, first_index: int, limit: int
@@ -38,7 +40,7 @@ class SpanRows(Protocol):
 
 
 class SpanEntries(Protocol):
-    """The log's entries; see `LogStore`."""
+    """The part of `LogStore` that reads the entries of spans."""
 
     def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]: ...
     def read_tails(self, indexes: Numbers, lengths: Numbers, places: Numbers) -> bytes | None: ...
@@ -46,7 +48,7 @@ class SpanEntries(Protocol):
 
 
 class SpanReader:
-    """The spans of all channels. Any thread."""
+    """Reads the spans of all channels. This class is thread-safe."""
 
     def __init__(self, database: SpanRows, log: SpanEntries) -> None:
         self._database = database
@@ -55,7 +57,8 @@ class SpanReader:
     def rows(
         self, channel: int, after_index: int, limit: int, *, join_after: int, visible_index: int
     ) -> tuple[list[Stored], list[Row]]:
-        """The rows of the entries up to the next note, and the noted rows from there on.
+        """Return the single rows after `after_index` up to the next span note, and the spans' rows
+        from there on.
 
         Only notes of entries between `join_after` and `visible_index` are used.
         """
@@ -78,7 +81,9 @@ class SpanReader:
         return stored, noted
 
     def around(self, channel: int, index: int, *, before: int) -> Row | None:
-        """The noted row that reaches over this index, if it ends before the index `before`."""
+        """Return the row of the span that contains `index`, or None unless that span ends before
+        the index `before`.
+        """
         note = self._database.last_span(channel, index) if index < before else None
         return self._row(note) if note and index <= note.last_index < before else None
 
@@ -96,7 +101,7 @@ class SpanReader:
         return None if opened is None else Contents.decode(opened)
 
     def batch(self, channel: int, row: Row) -> ServedBatch:
-        """The batch of a joined row. Raises CompactedError and StorageErrors."""
+        """Read the batch of a span's row. Raises CompactedError or StorageErrors."""
         indexes = row.entries
         if not indexes:
             stored = self._database.span_layout(channel, row.index)
@@ -110,11 +115,11 @@ class SpanReader:
                 indexes = self._indexes(channel, row)
         layout, packets = self.join(indexes)
         if len(packets) != row.row.bytes:
-            raise CompactedError  # some of its rows are gone
+            raise CompactedError  # Some of the span's rows were purged.
         return layout.batch(packets)
 
     def _indexes(self, channel: int, row: Row) -> list[int]:
-        """The entries of a span, by their own rows."""
+        """List the indexes of a span's entries by reading their individual rows."""
         found: list[int] = []
         first = row.joined_from
         while first <= row.index and (rows := self._database.batch_rows(channel, first, 1024)):
@@ -125,7 +130,10 @@ class SpanReader:
         return found
 
     def join(self, indexes: Sequence[int]) -> tuple[Layout, bytes]:
-        """Read and verify the entries of a run. Raises CompactedError and StorageErrors."""
+        """Read and verify a run of entries, and return its layout and packets.
+
+        Raises CompactedError or StorageErrors.
+        """
         wanted = np.array(indexes, np.int64)
         lasts = wanted[np.flatnonzero(np.diff(wanted, append=1 << 62) > NEAR_ENTRIES)]
         entries: list[Entry] = []

@@ -1,8 +1,9 @@
-"""Decides which rows can be joined, and makes the joined row. Pure.
+"""Decides which batch rows can be joined into a span, and builds the joined row. This module does
+no I/O.
 
 Only small entries of whole transactions are joined, so a span looks like the batch that a receiver
-makes when it catches up. Everything unusual keeps a row of its own: the start of a file, a gap, a
-transaction in several entries, an abandoned one, and events between transactions.
+makes when it catches up. Anything unusual keeps its own row: the start of a file, a gap, a
+transaction in several entries, an abandoned transaction, and events between transactions.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,9 +19,13 @@ from kingbus.state.steady_batches import ONE_INTERVAL
 SPAN_BYTES: Final = 1 << 20
 """A span ends once it has this many bytes, like a batch under load."""
 SPAN_ENTRIES: Final = 8192
-"""It also ends within this many entries of any channel, because those between are read over."""
+"""A span covers at most this many log indexes, including other channels' entries, because reads
+pass over those too.
+"""
 SMALL_BYTES: Final = 256 << 10
-"""A larger entry costs little beside its bytes, and may be sent without being read."""
+"""Entries of this size or more are not joined into spans. Their overhead is small, and they may be
+sent without being read.
+"""
 
 _NO_GTIDS: Final = GtidSet().encode()
 
@@ -29,32 +34,38 @@ Stored = tuple[int, BatchRow]
 
 
 def is_small(row: BatchRow) -> bool:
-    """Whether the row can be in a span, provided that its last transaction ends in it."""
+    """Return whether the row can be part of a span, provided that its last transaction ends in the
+    row.
+    """
     return (
         row.bytes < SMALL_BYTES
         and not (row.first_transaction or row.begins_in_transaction or row.gap_before)
-        # Not so if it was shortened, or has part of a large event.
+        # The sizes differ if the row was shortened, or holds part of a large event.
         and row.bytes == row.end_position - row.start_position + EVENT_AT * row.packets
     )
 
 
 def has_room(size: int, first: int, last: int) -> bool:
-    """Whether a span of this size, from entry `first` on, can go on up to entry `last`."""
+    """Return whether a span of `size` bytes that begins at entry `first` may grow up to entry
+    `last`.
+    """
     return size < SPAN_BYTES and last - first < SPAN_ENTRIES
 
 
 def continues(before: BatchRow, row: BatchRow) -> bool:
-    """Whether a small row belongs in the same span as the small row or span before it."""
+    """Return whether a small row may join the span or small row `before` it."""
     return (
         before.end_position == row.start_position
         and before.file == row.file
-        # A dump skips a row by its GTID set, in which anonymous transactions do not show.
+        # A dump skips a row by its GTID set, which omits anonymous transactions, so the two kinds
+        # are not mixed.
         and (before.gtids == _NO_GTIDS) == (row.gtids == _NO_GTIDS)
     )
 
 
 def runs_of(rows: Sequence[Stored]) -> Iterator[tuple[list[Stored], bool]]:
-    """All rows but the last, in runs that can be joined, and whether each run is of small rows.
+    """Group all rows but the last into runs, and yield each run with whether it consists of small,
+    joinable rows.
 
     The last row only shows whether the transaction before it has ended.
     """
@@ -78,7 +89,9 @@ def runs_of(rows: Sequence[Stored]) -> Iterator[tuple[list[Stored], bool]]:
 
 
 def joined_rows(rows: Sequence[Stored], after: int) -> list[Row]:
-    """The rows, with those after the index `after` joined where they can be."""
+    """Convert stored rows to readers' rows, joining those after the index `after` into spans where
+    possible.
+    """
     alone = sum(index <= after for index, _ in rows[:-1])
     found = [Row(*each) for each in rows[:alone]]
     for run, _ in runs_of(rows[alone:]):
@@ -91,7 +104,7 @@ def joined_rows(rows: Sequence[Stored], after: int) -> list[Row]:
 
 
 def join(rows: Sequence[BatchRow]) -> BatchRow:
-    """One row for a run."""
+    """Merge a run of consecutive batch rows into one row."""
     start, end = rows[0].start_position, rows[-1].end_position
     packets = sum([row.packets for row in rows])
     return BatchRow(
@@ -105,7 +118,9 @@ def join(rows: Sequence[BatchRow]) -> BatchRow:
 
 
 def _union(encoded: Sequence[bytes]) -> GtidSet:
-    """Nearly all sets are one interval that continues the one before, and need no decoding."""
+    """Return the union of encoded GTID sets, without decoding them if they are consecutive single
+    intervals.
+    """
     found = GtidSet()
     if set(map(len, encoded)) == {ONE_INTERVAL.size}:
         counts, uuids, intervals, starts, stops = zip(
