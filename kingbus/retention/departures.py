@@ -1,4 +1,6 @@
-"""How the dump of a replica ended: where it was, and whether it was refused for good."""
+"""Describes how a replica's dump ended: in which file, and whether with an error that stops the
+replica.
+"""
 
 from dataclasses import dataclass
 from typing import Final
@@ -9,7 +11,9 @@ PURGED: Final = "purged"
 AHEAD: Final = "ahead"
 OTHER: Final = "other"
 REFUSALS: Final = ("", PURGED, AHEAD, OTHER)
-"""Members exchange the positions in this list, so it may only grow at its end."""
+"""The reasons for refusing a replica. Members exchange indexes into this tuple, so only append to
+it.
+"""
 
 _FATAL: Final = 1236
 _REFUSAL_OF: Final = {
@@ -25,8 +29,8 @@ _REFUSAL_OF: Final = {
 class Departure:
     """The end of a replica's last dump on this node.
 
-    `file` is empty if it was sent nothing, `refusal` unless it got error 1236. One that `is_server`
-    is a MySQL or MariaDB server, and no other program.
+    `file` is empty if the replica was sent nothing, and `refusal` is empty unless it got error
+    1236. `is_server` says that the replica is a MySQL or MariaDB server, and not another program.
     """
 
     replica: str
@@ -38,5 +42,7 @@ class Departure:
 
 
 def refusal_of(error: MySQLError) -> str:
-    """Why this error stops a replica for good; empty if it does not."""
+    """Classify an error 1236, which stops a replica permanently, as one of REFUSALS. Other errors
+    give "".
+    """
     return _REFUSAL_OF[error.stop] if error.code == _FATAL else ""

@@ -1,4 +1,6 @@
-"""How fast a node's log grows, from its usage at several times. Pure."""
+"""Estimates how fast a node's log grows, from samples of its disk usage. This module does no
+I/O.
+"""
 
 from collections import deque
 from typing import Final
@@ -7,11 +9,15 @@ from kingbus.state.retention import Usage
 
 SAMPLE_SECONDS: Final = 10.0
 SAMPLES: Final = 60
-"""Ten minutes: long enough to cover pauses between batch jobs, short enough to be current."""
+"""The number of samples of the log's growth. They cover ten minutes: long enough to span pauses
+between batch jobs, and short enough to be current.
+"""
 
 
 class Growth:
-    """Bytes a second, on average over the last minutes. Times are in seconds of a steady clock."""
+    """Tracks the log's average growth rate over the last minutes. Times are seconds of a monotonic
+    clock.
+    """
 
     def __init__(self) -> None:
         self._written = 0
@@ -38,11 +44,13 @@ class Growth:
         return len(self._samples) == SAMPLES
 
     def seconds_for(self, size: int, now: float) -> float | None:
-        """Seconds until the log takes this much more; None if no rate is known, or it is 0."""
+        """Estimate the seconds until the log has grown by `size` bytes, or return None if the rate
+        is unknown or 0.
+        """
         if not self._samples or now - self._samples[0][0] < SAMPLE_SECONDS:
             return None
         began, written = self._samples[0]
         grown = self._written - written
-        unpacked = min(size, self._segment_bytes)  # the newest segment is as it was written
+        unpacked = min(size, self._segment_bytes)  # The newest segment is not packed yet.
         to_write = unpacked + (size - unpacked) / self._share
         return to_write * (now - began) / grown if grown > 0 else None

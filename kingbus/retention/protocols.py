@@ -1,4 +1,4 @@
-"""What retention needs from the layers above it."""
+"""The interfaces that the retention package needs from the layers above it."""
 
 from collections.abc import Awaitable, Iterable
 from typing import Protocol
@@ -19,23 +19,23 @@ class Channel(Protocol):
     @property
     def state(self) -> RelayState: ...
     def attached(self) -> Iterable[tuple[str, str]]:
-        """Uuid and current file of each replica that is attached to this node."""
+        """Return the UUID and current binlog file of each replica that is attached to this node."""
         ...
 
     def end_overtaken(self) -> None:
         """End the dumps that are reading purged files."""
 
     def description(self, file: FileRow, /) -> Awaitable[bytes]:
-        """The FORMAT_DESCRIPTION event of a file that is held."""
+        """Read the FORMAT_DESCRIPTION event of a stored binlog file."""
         ...
 
     def wait_beyond(self, visible: VisibleEnd, /) -> Awaitable[None]:
-        """Wait until something new is visible."""
+        """Wait until the channel's visible end differs from `visible`."""
         ...
 
 
 class Reply(Protocol):
-    """A member's answer."""
+    """Another member's answer to a call."""
 
     @property
     def status(self) -> int: ...
@@ -44,7 +44,7 @@ class Reply(Protocol):
 
 
 class MemberCalls(Protocol):
-    """Calls to other members."""
+    """The part of the transport that makes calls to other members."""
 
     async def call(
         self,
@@ -58,7 +58,7 @@ class MemberCalls(Protocol):
 
 
 def numbered(channels: Iterable[Channel], number: int) -> Channel:
-    """The channel with this number. Raises ChannelRemovedError."""
+    """Find the channel with this number. Raises ChannelRemovedError if there is none."""
     found = next((each for each in channels if each.number == number), None)
     if found is None:
         raise ChannelRemovedError("the channel was removed")

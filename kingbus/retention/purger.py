@@ -1,18 +1,21 @@
 """Keeps the log within its reserve: every node measures its disk usage, and the leader purges.
 
-Owns when retention is checked, what members say of their disks, and the proposing of `Purge`.
-`state/retention.py` decides what is purged, the relay state applies it, and the node cuts the log.
-Must not know how the log is stored, or who serves replicas.
+This module schedules the checks, exchanges disk usage between members, and proposes `Purge`
+commands. `state/retention.py` decides what is purged, the relay state applies the command, and the
+node truncates the log. This module must not depend on how the log is stored, or on who serves
+replicas.
 
-Every node measures its index and notes attached replicas, once a second while the log grows and
-every few seconds otherwise. The leader decides about a purge soon after the log has grown, at most
-ten times a second and at least once a second. It also asks each member for the first index that
-fits *its* disk and for the replicas that it has seen, and tells it which replicas are known. For
-members that do not answer, the smallest announced reserve is applied to the leader's own log. So is
-that of a member that catches up, whose own log says nothing yet.
+Every node measures its database and records attached replicas, once a second while the log grows
+and every few seconds otherwise. The leader decides about a purge soon after the log has grown, at
+most ten times a second and at least once a second. It also asks each member for the first log index
+that fits that member's disk and for the replicas that the member has seen, and reports the replicas
+that it knows. For members that do not answer, the smallest announced reserve is applied to the
+leader's own log. The same holds for a member that is catching up, whose own log is not
+representative yet.
 
-All channels are treated alike. If the open file of a channel begins before what may stay, it is cut
-if the channel has become quiet or holds little; see decisions/0027-channels.md.
+All channels are treated alike. If a channel's open file begins before the first index that may
+stay, the file's beginning is cut off, provided that the channel has become quiet or stores little;
+see decisions/0027-channels.md.
 """
 
 import json
@@ -58,29 +61,35 @@ from kingbus.state.retention import (
 _log = log.get_logger("purger")
 
 POLL_SECONDS: Final = 1.0
-"""The pause between checks of usage, and of whether something has to be purged."""
+"""The pause between checks of disk usage, and of whether something has to be purged."""
 IDLE_CHECK_SECONDS: Final = 5.0
-"""The pause between measurements of the index while nothing new is visible."""
+"""The pause between measurements of the database's size while no new transaction is visible."""
 REPLICAS_SECONDS: Final = 5.0
 """The pause between checks of all replicas while nothing is purged; there may be a thousand."""
 PAUSE_SECONDS: Final = 0.1
 """The pause between decisions about a purge: a fraction of the time in which a segment fills."""
 SLOW_SHARE: Final = 4
-"""A channel that holds less than this part of a full log does not fill the reserve alone."""
+"""A channel's open file counts as filling the reserve only if it takes more than the log's space
+divided by this number.
+"""
 
 
 MARKS: Final = 4
-"""Marks in a log that fills the reserve. A cut leaves a slow channel the part after one."""
+"""How many times a mark is set in a long-open file while the log fills the reserve once. Cutting a
+slow channel's file at its mark keeps the data after the mark.
+"""
 
 
 class UnknownFileError(KingbusError):
-    """The file to purge to is not held."""
+    """The binlog file named in a purge is not stored."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeenReplica:
-    """A replica that is known to any member. `bytes_left` can still be written, and `seconds_left`
-    remain at the present rate, before a file that it needs is purged.
+    """A replica that some member knows, and how close it is to being cut off.
+
+    `bytes_left` can still be written, and `seconds_left` remain at the current rate, before a file
+    that the replica needs is purged.
     """
 
     need: Need
@@ -90,24 +99,25 @@ class SeenReplica:
 
 
 class Disk(Protocol):
-    """What log and index take on this node's disk."""
+    """Reports the disk space that the log and the state database take on this node."""
 
     def usage(self) -> Usage:
-        """The current usage, without waiting."""
+        """Return the current disk usage without blocking."""
         ...
 
     async def measure(self) -> None:
-        """Measure what takes time to find out, for the next calls of `usage`."""
+        """Take the slow measurements, whose results later calls of `usage` return."""
         ...
 
 
 class Purger:
-    """Run `run` in the member's nursery.
+    """Purges old binlog files, by policy and on request. Start `run` in the member's nursery.
 
-    `relay` is the default channel's; `channels` returns all channels, that one first. `others`
-    returns the ids of the other members. `policy` applies while this node leads. `clock` is the
-    wall clock. `hosts` returns uuid and host of the replicas that are attached to this node,
-    `departures` the dumps that have ended here since the last call, with their channels' numbers.
+    `relay` is the default channel's log, and `channels` returns all channels, the default channel
+    first. `others` returns the ids of the other members. `policy` applies while this node leads.
+    `clock` is the wall clock. `hosts` returns the UUID and host of each replica that is attached to
+    this node. `departures` returns the dumps that have ended here since the last call, with their
+    channels' numbers.
     """
 
     def __init__(
@@ -143,18 +153,20 @@ class Purger:
         self._clock = clock
         self._calendar = Calendar()
         self._first_needed: dict[int, int] = {}  # the first index that fits each member's disk
-        self._reserves: dict[int, int] = {}  # a new member announces its own only much later
+        self._reserves: dict[int, int] = {}  # A new member's reserve reaches the log much later.
         self._has_asked = False
         self._proposing = trio.Lock()
 
     def until_purged(self, index: int) -> int:
-        """Bytes that can still be written before the file that begins at `index` is purged."""
+        """Return the bytes that can still be written before the file that begins at entry `index`
+        is purged.
+        """
         return self._usage().until_purged(index)
 
     def reach_seconds(self) -> float | None:
-        """How many seconds of writes fit the reserve at the present rate.
+        """Estimate how many seconds of writes fit into the reserve at the current rate.
 
-        None if nothing is written, or in the first ten minutes.
+        Returns None if nothing is written, and during the first ten minutes.
         """
         if not self._growth.is_settled:
             return None
@@ -168,7 +180,7 @@ class Purger:
         """Whether no purge can free space, because the log begins with an open file that must not
         be cut.
 
-        Files of other channels after that one would not free space either.
+        Purging later files of other channels would not free space either.
         """
         channels = self._all()
         held = [each for each in channels if each.state.files]
@@ -180,11 +192,11 @@ class Purger:
         return len(channels) == 1 or self._fills(oldest, self._reserve_index())
 
     def _seen(self) -> dict[int, VisibleEnd]:
-        """The visible end of each channel, by number."""
+        """Return the visible end of each channel, by channel number."""
         return {each.number: each.state.visible for each in self._all()}
 
     async def _wait_beyond(self, seen: Mapping[int, VisibleEnd]) -> None:
-        """Wait until something new is visible in any channel."""
+        """Wait until the visible end of any channel differs from `seen`."""
         channels = self._all()
         if any(each.state.visible != seen.get(each.number) for each in channels):
             return
@@ -203,7 +215,7 @@ class Purger:
     # -- running ----------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Purge for this node, and for the whole cluster while this node leads."""
+        """Monitor this node's disk, and purge for the whole cluster while this node leads."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_node)
             nursery.start_soon(self.replicas.run)
@@ -238,7 +250,7 @@ class Purger:
             self._has_asked = True
             await trio.sleep(ASK_SECONDS)
             if set(self._others()).difference(self._first_needed, self._relay.state.members):
-                continue  # a new member may be about to fill a smaller reserve
+                continue  # Keep asking, since a new member may soon fill a smaller reserve.
             with trio.move_on_after(IDLE_ASK_SECONDS - ASK_SECONDS):
                 await self._wait_beyond(seen)
 
@@ -274,7 +286,10 @@ class Purger:
         self._reserves[member_id] = int(answer.get("reserve_bytes", 0))
 
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
-        """Answer the call of the leader, or of a member that a replica has left."""
+        """Answer another member's call with this node's disk limit and the replicas that it knows.
+
+        The caller is the leader, or a member that a replica has left.
+        """
         asked: Any = json.loads(body)
         usage = self._disk.usage()
         answer = {
@@ -287,7 +302,9 @@ class Purger:
     # -- deciding ---------------------------------------------------------------------------
 
     def _usage(self) -> Usage:
-        """The usage of this node, as if its reserve were the smallest one of all members."""
+        """Return this node's disk usage, as if its reserve were the smallest reserve of all
+        members.
+        """
         usage, members = self._disk.usage(), self._relay.state.members
         reserves = [
             members[each].reserve_bytes if each in members else self._reserves.get(each, 0)
@@ -299,7 +316,7 @@ class Purger:
         return replace(usage, reserve_bytes=smallest, index_bytes=index_share(smallest))
 
     def _reserve_index(self) -> int:
-        """The first index that fits the reserve of every member."""
+        """Return the first log index that may stay, so that the log fits every member's reserve."""
         needed = [self._first_needed[each] for each in self._others() if each in self._first_needed]
         return max([self._usage().first_needed(), *needed])
 
@@ -308,7 +325,7 @@ class Purger:
             channels = self._all()
             for each in channels:
                 made = self._decide(each)
-                if made.reason:  # rare, so replicas are checked only now
+                if made.reason:  # Purges are rare, so replicas are only checked now.
                     self.replicas.note_attached()
                     made = self._decide(each, self._needs_of(each))
                     await self._purge(each, made)
@@ -333,18 +350,21 @@ class Purger:
         )
 
     async def _cut_open_file(self, channel: Channel) -> None:
-        """Cut the open file of a channel that keeps too much of the log, for the other channels."""
+        """Cut off the beginning of a channel's open file, which keeps the other channels' old
+        entries in the log.
+        """
         row = channel.state.files[-1]
         description = await channel.description(row)
         state, index, usage = channel.state, self._reserve_index(), self._usage()
         if not description or row is not state.files[-1]:
             return
-        is_empty = row.first_index > row.last_index  # it was cut, and nothing was added since
+        is_empty = row.first_index > row.last_index  # Nothing was added since a cut.
         is_slow, is_marked = row.last_index >= index, False
         if is_slow:
             if self._fills(channel, index):
-                return  # that is what `reserve-overflow` is for
-            # At the mark, if that frees enough; otherwise everything is cut.
+                return  # The `reserve-overflow` setting handles this case.
+            # Cut at the mark if that frees enough space, and otherwise drop all of the file's
+            # content.
             is_marked = state.mark_index + 1 >= index
             index = (state.mark_index if is_marked else row.last_index) + 1
         if state.in_transaction and not is_marked:
@@ -365,20 +385,21 @@ class Purger:
         )
 
     def _fills(self, channel: Channel, index: int) -> bool:
-        """Whether the channel's open file alone fills the reserve; `index` is the first that may
-        stay.
+        """Return whether the channel's open file alone fills the reserve. `index` is the first
+        entry that may stay.
 
-        An open transaction counts, because the source would send it again and again.
+        An open transaction counts, because if it were dropped the source would send it again and
+        again.
         """
         row = channel.state.files[-1]
         held = channel.state.open_end - max(row.start_position, row.cut_position)
         return row.last_index >= index and held * SLOW_SHARE > self._usage().target
 
     async def _abandon(self, channel: Channel) -> None:
-        """End the session of a channel, and with it the open transaction.
+        """End a channel's session, which abandons its open transaction.
 
-        If the source is dead, or paused with all others because the reserve is full, the
-        transaction would stay open and keep everything before it. The next session receives it
+        If the source is dead, or all receivers are paused because the reserve is full, the
+        transaction would otherwise stay open and prevent the purge. The next session receives it
         again from its beginning.
         """
         source = channel.state.source
@@ -387,7 +408,9 @@ class Purger:
         _log.warning("an incomplete transaction was dropped", channel=channel.name)
 
     async def _mark(self, channel: Channel) -> None:
-        """Regularly set a mark in a file that stays open for long, for a later cut."""
+        """Mark the current position of a long-open binlog file at intervals, so that it can later
+        be cut there.
+        """
         state = channel.state
         if not state.files or state.in_transaction:
             return
@@ -427,13 +450,14 @@ class Purger:
             await self._purge(numbered(self._channels(), channel), made)
 
     async def purge_before(self, seconds: float, *, channel: int = 0) -> None:
-        """Purge the files that were received completely before this time, in seconds since 1970."""
+        """Purge the files that were completely received before the Unix time `seconds`."""
         async with self._proposing:
             made = await self._decide_before(seconds, channel)
             await self._purge(numbered(self._channels(), channel), made)
 
     async def would_cut_off(self, target: str | float, *, channel: int = 0) -> list[SeenReplica]:
-        """The replicas that a purge to this file, or before this time, would cut off.
+        """List the replicas that a purge up to the file `target`, or before the time `target`,
+        would cut off.
 
         Raises UnknownFileError.
         """
@@ -467,7 +491,7 @@ class Purger:
         return purge_before(of.state.files, seconds, needs, ATTACHED_SECONDS, now=now)
 
     def seen(self) -> list[SeenReplica]:
-        """The replicas of all channels that were seen on any member, as of the last check."""
+        """List the replicas of all channels that any member has seen, as of the last check."""
         self.replicas.note_attached()
         return [each for each in self._seen_replicas() if each.need.replica != ARCHIVE]
 
@@ -480,7 +504,7 @@ class Purger:
         found = []
         for need in self.replicas.needs():
             if (need.replica, need.channel) in sources:
-                continue  # it has become the source
+                continue  # This replica has become the source.
             held: Sequence[FileRow] = files.get(need.channel) or ()
             is_held = bool(held) and need.index >= held[0].first_index
             left = usage.until_purged(need.index) if is_held else 0
@@ -501,7 +525,9 @@ class Purger:
     # -- metrics ----------------------------------------------------------------------------
 
     def show(self) -> None:
-        """Update the metrics."""
+        """Update the metrics about retention and about the replicas' distance from being cut
+        off.
+        """
         self.replicas.note_attached()
         usage, files = self._usage(), self._relay.state.files
         metrics.STORAGE_INDEX_BYTES.set(usage.index_bytes)

@@ -1,12 +1,14 @@
-"""The files that replicas still need: where each replica was last seen, on any node.
+"""Tracks the binlog files that replicas still need, from where each replica was last seen on any
+node.
 
-Owns a small table by replica uuid, and how the tables of several nodes are merged: the newest entry
-wins. The leader collects the table and passes it on, so every node has all of it, and a restart or
-a change of leader loses nothing. For a restart of all nodes, each also keeps it in a file.
+Each node has a small table by replica UUID. When the tables of several nodes are merged, the newest
+entry wins. The leader collects the tables and passes the result on, so every node has all entries,
+and a restart or a change of leader loses nothing. Each node also saves its table in a file, in case
+all nodes restart.
 
-A replica that an operator wants forgotten stays in the table with a mark, because other nodes still
-know it; one that got error 1236 has another mark. Must not know how the table is sent or stored, or
-what is decided from it.
+A replica that an operator has told the cluster to forget stays in the table with a flag, because
+other nodes still know it. A replica that got error 1236 has another flag. This module must not
+depend on how the table is sent or stored, or on what is decided from it.
 """
 
 import math
@@ -23,21 +25,27 @@ from kingbus.texts import plain
 _log = get_logger("purger")
 
 REPLICAS_MAX: Final = 3000
-"""So that clients with invented uuids cannot fill a node's memory, and the table fits one call."""
+"""The maximum number of tracked replicas, so that clients with invented UUIDs cannot fill a node's
+memory, and the table fits into one call.
+"""
 
 ARCHIVE: Final = "archive"
-"""The archive's name in the table. It reads like a replica."""
+"""The archive's name in the table of replicas. The archive reads the log like a replica."""
 ECHO_SECONDS: Final = 10.0
-"""Each transfer makes an entry seem newer, but by less than this."""
+"""Each transfer between nodes makes a replica's entry seem newer than it is, but by less than
+this.
+"""
 DELAY_SECONDS: Final = 0.5
-"""By so much an entry that was passed on a few times may seem newer than the end of its dump."""
+"""After a few transfers between nodes, a replica's entry may seem this much newer than the end of
+its dump.
+"""
 HOST_CHARACTERS_MAX: Final = 60
-"""MySQL's limit for host names before 8.0.17."""
+"""The maximum length of a replica's host name, which is MySQL's limit before 8.0.17."""
 
 
 @dataclass(slots=True)
 class _Sight:
-    index: int  # first index of the file that it is reading
+    index: int  # The first log index of the file that the replica is reading.
     seen_at: float
     host: str = ""
     is_forgotten: bool = False
@@ -45,7 +53,9 @@ class _Sight:
 
 
 class ReplicaNeeds:
-    """The replicas that were seen. `clock` is monotonic; nodes exchange ages, not times."""
+    """The table of replicas that any node has seen. `clock` is monotonic; nodes exchange ages, not
+    times.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -56,16 +66,20 @@ class ReplicaNeeds:
         self._note((replica, channel), _Sight(index, self._clock(), _shown(host)))
 
     def see_leave(self, need: Need) -> None:
-        """Note how a dump ended here, unless the replica was seen since."""
+        """Record how a replica's dump ended on this node, unless the replica has been seen
+        since.
+        """
         key, now = (need.replica, need.channel), self._clock()
         known, seen_at = self._sights.get(key), now - need.seen_seconds_ago
-        if need.refusal:  # it has to win over what other nodes have of the same dump
+        if need.refusal:  # A refusal must win over other nodes' entries for the same dump.
             seen_at = min(now, seen_at + DELAY_SECONDS)
         if known is None or seen_at >= known.seen_at:
             self._note(key, _Sight(need.index, seen_at, _shown(need.host), refusal=need.refusal))
 
     def index_of(self, replica: str, channel: int) -> int | None:
-        """Where the file begins that a replica was reading; None if it is unknown or forgotten."""
+        """Return the first log index of the file that a replica was reading, or None if it is
+        unknown or forgotten.
+        """
         known = self._sights.get((replica, channel))
         return None if known is None or known.is_forgotten else known.index
 
@@ -76,7 +90,7 @@ class ReplicaNeeds:
             key = need.replica, need.channel
             known = self._sights.get(key)
             seen_at = now - max(0.0, need.seen_seconds_ago)
-            # An earlier version returns the entry without its mark.
+            # A member of an earlier version sends our entry back without its flag.
             may_be_echo = known is not None and is_marked(known) and not is_marked(need)
             margin = ECHO_SECONDS if may_be_echo else 0
             if known is None or seen_at - margin > known.seen_at:
@@ -86,9 +100,9 @@ class ReplicaNeeds:
     def forget_replica(
         self, replica: str, index: int, channel: int = 0, *, seconds_ago: float = 0.0
     ) -> None:
-        """Note on all nodes that a replica needs nothing, until it is seen again.
+        """Flag a replica as needing no files until it is seen again. The flag spreads to all nodes.
 
-        Nodes of earlier versions take it for one that reads the file at `index`.
+        Nodes of earlier versions treat it as a replica that reads the file at `index`.
         """
         sight = _Sight(index, self._clock() - seconds_ago, is_forgotten=True)
         self._note((replica, channel), sight)
@@ -99,10 +113,11 @@ class ReplicaNeeds:
             self._leave_out()
 
     def _leave_out(self) -> None:
-        """Drop replicas if there are too many, but keep as many files as possible.
+        """Drop replicas if there are too many, while protecting as many different files as
+        possible.
 
-        Replicas that read the same file need the same data. So every file keeps its latest replica
-        first, then the one seen before that, and so on.
+        Replicas that read the same file need the same data. So the most recently seen replica of
+        every file is kept first, then the second most recent, and so on.
         """
         if len(self._sights) <= REPLICAS_MAX:
             return
@@ -125,11 +140,11 @@ class ReplicaNeeds:
         }
 
     def all(self) -> list[Need]:
-        """All replicas that may need something, by uuid."""
+        """List the replicas that are not forgotten, ordered by UUID."""
         return [each for each in self.table() if not each.is_forgotten]
 
     def table(self) -> list[Need]:
-        """Everything that other nodes should know, by uuid."""
+        """List all entries for other nodes, including forgotten replicas, ordered by UUID."""
         self._leave_out()
         now = self._clock()
         return [
@@ -147,17 +162,22 @@ class ReplicaNeeds:
 
 
 def _shown(host: str) -> str:
-    """ASCII only: in JSON any other character takes six bytes, and the table must fit one call."""
+    """Truncate a host name and reduce it to ASCII.
+
+    Any other character takes six bytes in JSON, and the table must fit into one call.
+    """
     return host[:HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
 
 
 def is_marked(entry: Need | _Sight) -> bool:
-    """Whether the replica is forgotten or was refused."""
+    """Return whether the replica is flagged as forgotten or refused."""
     return entry.is_forgotten or bool(entry.refusal)
 
 
 def encode_needs(needs: Sequence[Need]) -> list[list[Any]]:
-    """The table for JSON. Channel, host and marks come last, and are left out if empty."""
+    """Encode the table of replicas for JSON. Channel, host and flags come last, and are left out if
+    empty.
+    """
     return [_encoded(each) for each in needs]
 
 
@@ -170,7 +190,9 @@ def _encoded(need: Need) -> list[Any]:
 
 
 def decode_needs(reported: Any) -> list[Need]:
-    """The table from JSON, without malformed entries; ValueError if it is not a list."""
+    """Decode a table of replicas from JSON, skipping malformed entries. Raises ValueError if it is
+    not a list.
+    """
     if not isinstance(reported, list):
         raise ValueError("not a table of replicas")  # noqa: TRY004 - as all that came wrong
     needs = [need for each in reported[:REPLICAS_MAX] if (need := _need(each)) is not None]
@@ -199,5 +221,7 @@ def _need(reported: Any) -> Need | None:
 
 
 def _refusal(number: int) -> str:
-    """A later version may know more reasons."""
+    """Decode the number of a refusal's reason. An unknown number, from a later version, becomes
+    OTHER.
+    """
     return REFUSALS[number] if 0 <= number < len(REFUSALS) else OTHER

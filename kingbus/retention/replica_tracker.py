@@ -1,7 +1,8 @@
-"""Tracks which files replicas read, on this member and on all others.
+"""Tracks which binlog files replicas read, on this member and on all other members.
 
-Owns the call by which members exchange that. The leader makes it regularly, and so does a member
-that a replica has left. Must not know what is purged.
+This module implements the call by which members exchange that information. The leader makes the
+call regularly, and so does a member that a replica has left. This module must not depend on what is
+purged.
 """
 
 import json
@@ -24,19 +25,22 @@ _log = log.get_logger("purger")
 
 CALL_METHOD: Final = "retention"
 CALL_SECONDS_MAX: Final = 5.0
-"""The timeout of a call that decides whether a channel may be removed."""
+"""The timeout for asking the members about their replicas before a channel is removed."""
 ANSWER_SECONDS: Final = 1.0
-"""The timeout of any other call."""
+"""The timeout for asking the members about their replicas in all other cases."""
 ASK_SECONDS: Final = 0.5
 """The pause between calls to a member while the log grows; each opens a connection."""
 IDLE_ASK_SECONDS: Final = 5.0
 """The pause between calls to a member while the log does not grow."""
 REFUSED_SOURCE_SECONDS: Final = 60.0
-"""How long the refusal of the source as a replica is remembered. It shows if the source is replaced
-in this time: in a switchover the old one was attached too early, and has stopped for good."""
+"""How long it is remembered that the source was refused as a replica. The refusal is shown if the
+source is replaced within this time: it means that in a switchover the old source was attached too
+early, and has stopped replicating.
+"""
 ATTACHED_SECONDS: Final = 5.0
-"""A purge by hand does not remove files of replicas that were seen within this time. It asks all
-members first, which then check their replicas at once."""
+"""A manual purge keeps the files of replicas that were seen within this time. It first asks all
+members, which then check their replicas at once.
+"""
 
 
 class UnknownReplicaError(KingbusError):
@@ -44,13 +48,14 @@ class UnknownReplicaError(KingbusError):
 
 
 class AttachedError(KingbusError):
-    """The replica is attached to a member."""
+    """The replica cannot be forgotten, because it is attached to a member."""
 
 
 class ReplicaTracker:
-    """Knows the oldest file that each replica needs.
+    """Tracks the oldest binlog file that each replica needs, across all members.
 
-    `answered` gets each member's answer, which also tells of its disk. See `Purger`.
+    `answered` is called with each member's answer, which also reports its disk limit. `Purger`
+    describes the other arguments.
     """
 
     def __init__(
@@ -72,11 +77,11 @@ class ReplicaTracker:
         self._unseen_seconds = unseen_seconds
         self._answered = answered
         self._needs = ReplicaNeeds(trio.current_time)
-        self._has_departures = False  # that the other members were not told
+        self._has_departures = False  # Whether other members have yet to be told.
         self._telling = trio.Lock()
 
     def needs(self) -> Sequence[Need]:
-        """What each known replica needs, as of the last check."""
+        """Return the file that each known replica needs, as of the last check."""
         return self._needs.all()
 
     def exchange(self, theirs: object) -> object:
@@ -86,7 +91,7 @@ class ReplicaTracker:
         return encode_needs(self._needs.table())
 
     async def run(self) -> None:
-        """Report departures until cancelled."""
+        """Keep reporting ended dumps to the other members, until cancelled."""
         while True:
             await trio.sleep_until(next_beat(ASK_SECONDS))
             self._note_departures()
@@ -94,7 +99,9 @@ class ReplicaTracker:
                 await self.tell_departures()
 
     async def tell_departures(self) -> None:
-        """Tell all members which replicas have left: they may not have heard that these came."""
+        """Report to all members which replicas have left this node, since they may never have seen
+        them attach.
+        """
         async with self._telling:
             self._note_departures()
             if self._has_departures:
@@ -102,7 +109,9 @@ class ReplicaTracker:
                 await self.ask_all()
 
     def check(self) -> None:
-        """End overtaken dumps, and forget replicas that need nothing any more."""
+        """End the dumps whose files were purged, and forget the replicas that no longer need any
+        file.
+        """
         self.note_attached()
         for each in self._channels():
             each.end_overtaken()
@@ -123,12 +132,13 @@ class ReplicaTracker:
             index = sources.get((need.replica, need.channel))
             seconds = REFUSED_SOURCE_SECONDS if need.refusal else 2 * IDLE_ASK_SECONDS
             if index is not None and need.seen_seconds_ago > seconds:
-                # Not as of now: this node may lag, and another may have seen it return since.
+                # Backdate the flag, because this node may lag, and another node may have seen the
+                # replica return since.
                 ago = need.seen_seconds_ago - 2 * ASK_SECONDS
                 self._needs.forget_replica(need.replica, index, need.channel, seconds_ago=ago)
 
     async def ask_all(self, seconds_max: float = ANSWER_SECONDS) -> None:
-        """Ask all members, and tell them which replicas are known here."""
+        """Exchange the table of replicas with all other members, waiting at most `seconds_max`."""
         others = self._others()
         if not others:
             return
@@ -144,7 +154,7 @@ class ReplicaTracker:
                 member_id, CALL_METHOD, body, timeout=CALL_SECONDS_MAX, repeatable=True
             )
             if reply.status != 200:
-                return  # an older version without this call
+                return  # The member runs an older version without this call.
             answer = json.loads(reply.body)
             self._answered(member_id, answer)
             self._merge_needs(answer["replicas"])
@@ -152,7 +162,9 @@ class ReplicaTracker:
             _log.debug("a member did not report what it needs", member=f"{member_id:x}", why=error)
 
     def table(self) -> list[Need]:
-        """The replicas to save for a restart, without the archive, which reports its own need."""
+        """Return the replicas to save for a restart, without the archive, which reports its own
+        position.
+        """
         return [each for each in self._needs.table() if each.replica != ARCHIVE]
 
     def restore(self, table: Iterable[Need]) -> None:
@@ -164,7 +176,7 @@ class ReplicaTracker:
         self._needs.merge(need for need in decode_needs(needs) if need.channel in numbers)
 
     def note_attached(self) -> None:
-        """Note where the replicas of this member are now."""
+        """Record the binlog file that each replica attached to this member is reading now."""
         self._note_departures()
         hosts = dict(self._hosts())
         for each in self._channels():
@@ -184,9 +196,9 @@ class ReplicaTracker:
         if left.refusal:
             known = self._needs.index_of(left.replica, channel.number)
             if known is None and index is None and not left.is_server:
-                return  # such programs may invent a uuid for each attempt, and never come back
+                return  # Other clients may invent a UUID for each attempt and never return.
             if left.refusal == PURGED:
-                index = 0  # so earlier versions know that it is cut off, too
+                index = 0  # Index 0 shows earlier versions too that it is cut off.
             elif index is None:
                 newest = state.files[-1].first_index if state.files else 0
                 index = newest if known is None else known
@@ -203,9 +215,9 @@ class ReplicaTracker:
             self._has_departures = True
 
     async def forget_replica(self, replica: str, *, channel: int = 0) -> None:
-        """Keep no files for a replica that will not return.
+        """Stop keeping binlog files for a replica that will not return.
 
-        Raises UnknownReplicaError and AttachedError.
+        Raises UnknownReplicaError or AttachedError.
         """
         self.note_attached()
         await self.ask_all()
@@ -223,7 +235,7 @@ class ReplicaTracker:
         await self.ask_all()
 
     def replicas_seen(self, channel: int = 0) -> set[str]:
-        """The uuids of a channel's replicas on all members, as of the last check."""
+        """Return the UUIDs of a channel's replicas on all members, as of the last check."""
         self.note_attached()
         return {
             need.replica
@@ -234,7 +246,9 @@ class ReplicaTracker:
         }
 
     async def replicas_now(self, channel: int) -> Sequence[str]:
-        """The uuids of the replicas that are attached to a channel now, on any member."""
+        """Ask all members, and return the UUIDs of the replicas that are attached to a channel
+        now.
+        """
         began = trio.current_time()
         self.note_attached()
         await self.ask_all(CALL_SECONDS_MAX)
