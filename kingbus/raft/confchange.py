@@ -1,9 +1,9 @@
-"""Configurations, and the changes from one to the next.
+"""Raft configurations (the sets of voters and learners), and the changes between them.
 
-Simple changes alter at most one voter; larger ones go through a joint configuration (Raft thesis,
-sections 4.1 and 4.3). A voter that becomes a learner while the outgoing half still counts its vote
-waits in `learners_next` until the joint configuration is left. A change is computed on copies, so
-it either succeeds completely or has no effect.
+Simple changes alter at most one voter; larger changes go through a joint configuration (Raft
+thesis, sections 4.1 and 4.3). A voter that becomes a learner while the outgoing half still counts
+its vote waits in `learners_next` until the joint configuration is left. A change is computed on
+copies, so it either succeeds completely or has no effect.
 """
 
 from collections.abc import Iterable, Mapping
@@ -82,7 +82,9 @@ class Changer:
         self._max_inflight_bytes = max_inflight_bytes
 
     def change(self, change: ConfChangeV2) -> tuple[Configuration, dict[int, Progress]]:
-        """The result of a change: a joint configuration entered or left, or a simple change."""
+        """Compute the configuration and progress map after a simple change, or entering or leaving
+        a joint one.
+        """
         if change.leaves_joint:
             return self.leave_joint()
         if change.enters_joint:
@@ -104,9 +106,11 @@ class Changer:
     def enter_joint(
         self, changes: Iterable[ConfChangeSingle], *, auto_leave: bool
     ) -> tuple[Configuration, dict[int, Progress]]:
-        """Make the present voters the outgoing half, and change the incoming one.
+        """Enter a joint configuration: the current voters become its outgoing half, and `changes`
+        give the incoming half.
 
-        The joint configuration decides by both majorities until it is left. Raises ConfChangeError.
+        Decisions need both majorities until the joint configuration is left. Raises
+        ConfChangeError.
         """
         draft = self._draft()
         if draft.outgoing:
@@ -119,7 +123,7 @@ class Changer:
         return self._finish(draft)
 
     def leave_joint(self) -> tuple[Configuration, dict[int, Progress]]:
-        """Drop the outgoing half. Raises ConfChangeError."""
+        """Leave the joint configuration by dropping its outgoing half. Raises ConfChangeError."""
         draft = self._draft()
         if not draft.outgoing:
             raise ConfChangeError("can't leave a non-joint config")
@@ -162,7 +166,7 @@ class Changer:
         for change in changes:
             member = change.node_id
             if member == NONE:
-                continue  # the leader replaced the operation by one that does nothing
+                continue  # The leader replaced this operation with a no-op.
             match change.type:
                 case ConfChangeType.ADD_NODE:
                     self._make_voter(draft, member)
@@ -171,7 +175,7 @@ class Changer:
                 case ConfChangeType.REMOVE_NODE:
                     self._remove(draft, member)
                 case ConfChangeType.UPDATE_NODE:
-                    pass  # it concerns the context, not the configuration
+                    pass  # An update changes only the context, not the configuration.
         if not draft.incoming:
             raise ConfChangeError("removed all voters")
 
@@ -210,8 +214,8 @@ class Changer:
             draft.progress.pop(member, None)
 
     def _new_progress(self, *, is_learner: bool) -> Progress:
-        # Active from the start: otherwise the leader could step down at the next quorum check,
-        # before the new member can answer.
+        # A new member counts as active from the start. Otherwise the leader could step down at the
+        # next quorum check, before that member can answer.
         return Progress(
             match=0,
             next=max(self._last_index, 1),
@@ -244,7 +248,9 @@ def restore(
     max_inflight_msgs: int,
     max_inflight_bytes: int = 0,
 ) -> tuple[Configuration, dict[int, Progress]]:
-    """The configuration and a new progress map from a ConfState. Raises ConfChangeError."""
+    """Build a configuration and a new progress map from a stored ConfState. Raises
+    ConfChangeError.
+    """
     configuration, progress = Configuration(), dict[int, Progress]()
 
     def changer() -> Changer:

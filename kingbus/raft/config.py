@@ -15,7 +15,7 @@ from kingbus.raft.types import NO_LIMIT, NONE, STORAGE_THREADS
 
 
 class Logger(Protocol):
-    """Where the core logs; `logging.Logger` is one."""
+    """The logger to which the Raft core writes. `logging.Logger` implements this protocol."""
 
     def debug(self, msg: str, /, *args: object) -> None: ...
     def info(self, msg: str, /, *args: object) -> None: ...
@@ -27,25 +27,27 @@ class SilentLogger:
     """A logger that ignores everything."""
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Ignored."""
+        """Discard the message."""
 
     def info(self, msg: str, /, *args: object) -> None:
-        """Ignored."""
+        """Discard the message."""
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """Ignored."""
+        """Discard the message."""
 
     def error(self, msg: str, /, *args: object) -> None:
-        """Ignored."""
+        """Discard the message."""
 
 
 class ReadOnlyOption(Enum):
     """How a leader confirms that it still leads before it answers a read-index request."""
 
     SAFE = "safe"
-    """By a round of heartbeats to a quorum."""
+    """The leader confirms its leadership by a round of heartbeats to a quorum."""
     LEASE_BASED = "lease-based"
-    """By its lease: needs check_quorum, and clocks that do not drift apart."""
+    """The leader relies on its lease. This needs `check_quorum`, and clocks that do not drift
+    apart.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
@@ -57,11 +59,13 @@ class RaftConfig:
     random: random.Random
     """The source of election jitter. Each node needs its own seed, or all campaign at once."""
     election_tick: int = 10
-    """Ticks without a leader before an election; the real timeout is random in [it, 2 * it)."""
+    """The number of ticks without a leader before an election. The actual timeout is random, from
+    this value up to twice this value.
+    """
     heartbeat_tick: int = 1
     """Ticks between the leader's heartbeats."""
     applied: int = 0
-    """The last applied index; entries up to it are not handed out again."""
+    """The last applied index. Entries up to this index are not given to the host to apply again."""
     conf_index: int = 0
     """The index of the storage's ConfState, if that is above `applied`."""
     async_storage_writes: bool = False
@@ -75,7 +79,9 @@ class RaftConfig:
     entries to one peer never keeps the leader from the others for long.
     """
     max_committed_size_per_ready: int = 0
-    """Limit for the committed entries being applied; 0: max_size_per_msg."""
+    """The limit, in bytes, for the committed entries that are being applied. 0 means
+    `max_size_per_msg`.
+    """
     max_uncommitted_entries_size: int = 0
     """Limit for the leader's uncommitted payload, above which proposals are refused; 0: none."""
     max_inflight_msgs: int = 256
@@ -83,7 +89,9 @@ class RaftConfig:
     max_inflight_bytes: int = 0
     """Maximum unacknowledged payload to one peer; 0: no limit."""
     check_quorum: bool = False
-    """The leader steps down without a quorum; followers of an active leader do not vote."""
+    """Whether the leader steps down without a quorum, and followers of an active leader refuse to
+    vote.
+    """
     pre_vote: bool = False
     """Ask whether an election could be won before raising the term."""
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
@@ -94,7 +102,9 @@ class RaftConfig:
     logger: Logger = field(default_factory=SilentLogger)
 
     def __post_init__(self) -> None:
-        """Raise ConfigError with every problem, and set the limits that default to another one."""
+        """Validate the settings, raising ConfigError with every problem, and resolve the limits
+        that are 0.
+        """
         problems = [
             Problem(key=f"raft.{key}", message=message, got=getattr(self, key))
             for key, message, wrong in (

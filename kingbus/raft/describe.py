@@ -1,4 +1,4 @@
-"""Text for the core's inputs and outputs, for logs, golden tests and people.
+"""Formats the Raft core's inputs and outputs as text, for logs and golden tests.
 
 The notation is etcd's: hexadecimal ids and quoted data.
 """
@@ -33,7 +33,7 @@ _ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"}
 
 
 def quote(data: bytes) -> str:
-    """Data in double quotes; everything but printable ASCII is escaped."""
+    """Format data in double quotes, escaping everything but printable ASCII."""
     text = "".join(
         _ESCAPES.get(chr(byte)) or (chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}")
         for byte in data[:DATA_SHOWN_MAX]
@@ -43,7 +43,7 @@ def quote(data: bytes) -> str:
 
 
 def describe_id(node_id: int) -> str:
-    """An id as sender or receiver of a message."""
+    """Format the id of a message's sender or receiver."""
     if node_id == NONE:
         return "None"
     if node_id == APPEND_THREAD:
@@ -58,19 +58,21 @@ def _ids(ids: tuple[int, ...]) -> str:
 
 
 def describe_operations(changes: tuple[ConfChangeSingle, ...]) -> str:
-    """`v1 l2 r3 u4`: voter, learner, remove, update."""
+    """Format a configuration change's operations as in `v1 l2 r3 u4`: voter, learner, remove,
+    update.
+    """
     return " ".join(f"{_OPERATIONS[change.type]}{change.node_id}" for change in changes)
 
 
 def describe_conf_change(change: ConfChangeV2) -> str:
-    """The long form of a change."""
+    """Format a configuration change in etcd's long form, with its transition and operations."""
     return f"transition:{change.transition}" + "".join(
         f" changes:{{type:{single.type} node_id:{single.node_id}}}" for single in change.changes
     )
 
 
 def describe_entry(entry: Entry) -> str:
-    """`term/index type data`."""
+    """Format an entry as `term/index type data`."""
     if entry.type is EntryType.NORMAL:
         text = quote(entry.data)
     else:
@@ -79,12 +81,12 @@ def describe_entry(entry: Entry) -> str:
 
 
 def describe_entries(entries: list[Entry]) -> str:
-    """One line for each entry."""
+    """Format entries with one line for each entry."""
     return "".join(f"{describe_entry(entry)}\n" for entry in entries)
 
 
 def describe_conf_state(conf_state: ConfState) -> str:
-    """The configuration of a snapshot."""
+    """Format the voters and learners of a stored configuration."""
     return (
         f"Voters:{_ids(conf_state.voters)} VotersOutgoing:{_ids(conf_state.voters_outgoing)} "
         f"Learners:{_ids(conf_state.learners)} LearnersNext:{_ids(conf_state.learners_next)} "
@@ -93,7 +95,7 @@ def describe_conf_state(conf_state: ConfState) -> str:
 
 
 def describe_snapshot(snapshot: Snapshot) -> str:
-    """The index of the snapshot, and its configuration."""
+    """Format a snapshot's index, term and configuration."""
     return (
         f"Index:{snapshot.index} Term:{snapshot.term} "
         f"ConfState:{describe_conf_state(snapshot.conf_state)}"
@@ -101,7 +103,7 @@ def describe_snapshot(snapshot: Snapshot) -> str:
 
 
 def describe_message(message: Message, indent: str = "") -> str:
-    """One message; on several lines if it has more than one entry, or responses."""
+    """Format a message, on several lines if it has more than one entry, a snapshot or responses."""
     text = (
         f"{indent}{describe_id(message.from_)}->{describe_id(message.to)} {message.type} "
         f"Term:{message.term} Log:{message.log_term}/{message.index}"
@@ -126,18 +128,18 @@ def describe_message(message: Message, indent: str = "") -> str:
 
 
 def describe_soft_state(soft_state: SoftState) -> str:
-    """Leader and role."""
+    """Format a soft state's leader and role."""
     return f"Lead:{soft_state.leader_id} State:{soft_state.role}"
 
 
 def describe_hard_state(hard_state: HardState) -> str:
-    """Term, vote if there is one, commit index."""
+    """Format a hard state's term, its vote if there is one, and its commit index."""
     vote = f" Vote:{hard_state.vote}" if hard_state.vote else ""
     return f"Term:{hard_state.term}{vote} Commit:{hard_state.commit}"
 
 
 def describe_ready(ready: Ready) -> str:
-    """All parts of a Ready that are set, in the order in which they must be done."""
+    """Format all parts of a Ready that are set, in the order in which the host must handle them."""
     text = ""
     if ready.soft_state is not None:
         text += describe_soft_state(ready.soft_state) + "\n"

@@ -1,16 +1,18 @@
-"""The append messages to one peer that were sent and not acknowledged yet.
+"""Tracks the append messages to one peer that were sent but not yet acknowledged.
 
-Limited in messages and payload bytes, which limits what the leader holds for a slow peer.
+Their number and payload bytes are limited, which bounds the leader's memory for a slow peer.
 """
 
 
 class Inflights:
-    """A window of (last index, bytes) in the order of sending."""
+    """The window of unacknowledged append messages to one peer, as (last index, bytes) in the order
+    sent.
+    """
 
     __slots__ = ("_window", "bytes", "bytes_max", "count", "is_full", "messages_max")
 
     def __init__(self, messages_max: int, bytes_max: int = 0) -> None:
-        """`bytes_max` 0 means no limit."""
+        """Create an empty window. A `bytes_max` of 0 means no limit on bytes."""
         self.messages_max = messages_max
         self.bytes_max = bytes_max
         self.bytes = 0
@@ -21,7 +23,9 @@ class Inflights:
         self._window: list[tuple[int, int]] = []
 
     def add(self, last_index: int, size: int) -> None:
-        """A message was sent whose last entry is at `last_index`, with `size` bytes of payload."""
+        """Record a sent message whose last entry is at `last_index`, with `size` bytes of
+        payload.
+        """
         window = self._window
         assert not self.is_full, "cannot add into a full window of in-flight messages"
         assert not window or window[-1][0] < last_index, (window[-1][0], last_index)
@@ -31,7 +35,9 @@ class Inflights:
         self.is_full = self.count >= self.messages_max or 0 != self.bytes_max <= self.bytes
 
     def free_up_to(self, index: int) -> None:
-        """Everything up to and including `index` arrived."""
+        """Remove the messages up to and including the entry `index`, which the peer has
+        acknowledged.
+        """
         count = 0
         for last_index, size in self._window:
             if last_index > index:
@@ -43,7 +49,7 @@ class Inflights:
         self.is_full = self.count >= self.messages_max or 0 != self.bytes_max <= self.bytes
 
     def reset(self) -> None:
-        """Forget everything."""
+        """Empty the window."""
         self._window.clear()
         self.count = self.bytes = 0
         self.is_full = self.messages_max <= 0

@@ -1,9 +1,9 @@
-"""The log as Raft sees it: the stable part in storage, the unstable tail, and three marks.
+"""The log as Raft sees it: the stable part in storage, the unstable tail, and three indexes.
 
-Always applied <= applying <= committed <= last. `applying` is the last index handed out to be
-applied, `applied` the last one that the host reported; at most `max_applying_size` bytes are
-between them. Follows section 5.3 of the Raft paper, with the fast search for the point where two
-logs diverge.
+The invariant is applied <= applying <= committed <= last. `applying` is the last index given to the
+host to apply, and `applied` the last index that the host reported as applied; at most
+`max_applying_size` bytes lie between them. This module follows section 5.3 of the Raft paper, with
+the fast search for the point where two logs diverge.
 """
 
 from kingbus.raft.config import Logger
@@ -21,7 +21,9 @@ from kingbus.raft.types import (
 
 SEARCHED_BYTES_MAX = 64 << 20
 SEARCHED_ENTRIES_MAX = 1 << 15
-"""The limits of one search for a configuration change, which blocks the host."""
+"""The limits, in bytes and entries, of one search for an unapplied configuration change, which
+blocks the host.
+"""
 
 
 class RaftLog:
@@ -42,7 +44,7 @@ class RaftLog:
         self._applying_size = 0
         self._applying_paused = False
         self.is_unreadable = False
-        """The next entries to apply could not be read; each tick resets this."""
+        """Whether the next entries to apply could not be read. Each tick resets this flag."""
         self._searched = 0  # no configuration change is between `applied` and this index
 
     def __str__(self) -> str:
@@ -57,24 +59,24 @@ class RaftLog:
     # Where the log begins and ends
 
     def first_index(self) -> int:
-        """The index of the first entry held, or of the next one if the log is empty."""
+        """Return the index of the first stored entry, or of the next entry if the log is empty."""
         index = self.unstable.first_index()
         return self._storage.first_index() if index is None else index
 
     def last_index(self) -> int:
-        """The index of the last entry."""
+        """Return the index of the last entry."""
         index = self.unstable.last_index()
         return self._storage.last_index() if index is None else index
 
     def last_entry_id(self) -> tuple[int, int]:
-        """(term, index) of the last entry."""
+        """Return the term and index of the last entry."""
         index = self.last_index()
         return self.term(index), index
 
     def term(self, index: int) -> int:
-        """The term of an entry, or of the one before the first.
+        """Return the term of an entry, or of the entry just before the first.
 
-        Raises CompactedError below that, UnavailableError above the last.
+        Raises CompactedError for a lower index, and UnavailableError for an index above the last.
         """
         term = self.unstable.term(index)
         if term is not None:
@@ -86,21 +88,23 @@ class RaftLog:
         return self._storage.term(index)
 
     def term_or_zero(self, index: int) -> int:
-        """The term of an entry, 0 if it is not held."""
+        """Return the term of an entry, or 0 if the entry is not in the log."""
         try:
             return self.term(index)
         except (CompactedError, UnavailableError):
             return 0
 
     def match_term(self, term: int, index: int) -> bool:
-        """True if this log has the entry (term, index)."""
+        """Return whether this log has an entry with this term at this index."""
         try:
             return self.term(index) == term
         except (CompactedError, UnavailableError):
             return False
 
     def is_up_to_date(self, term: int, index: int) -> bool:
-        """True if a log that ends in (term, index) is as up-to-date as this one (paper, 5.4.1)."""
+        """Return whether a log that ends in (term, index) is at least as up-to-date as this log
+        (paper, 5.4.1).
+        """
         own_term, own_index = self.last_entry_id()
         return term > own_term or (term == own_term and index >= own_index)
 
@@ -137,7 +141,9 @@ class RaftLog:
         return last_new
 
     def find_conflict(self, entries: list[Entry]) -> int:
-        """The index of the first entry that is not in this log, 0 if all are."""
+        """Return the index of the first of `entries` that is not in this log, or 0 if all of them
+        are.
+        """
         for entry in entries:
             if not self.match_term(entry.term, entry.index):
                 if entry.index <= self.last_index():
@@ -151,10 +157,10 @@ class RaftLog:
         return 0
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """The highest (index, term) at or below `index` whose term is not above `term`.
+        """Return the highest (index, term) at or below `index` whose term is not above `term`.
 
-        A log that has (index, term) can match this one only there or below, so whole terms are
-        skipped at once. The term is 0 if it is unknown.
+        A log that has the entry (index, term) can match this log only there or below, so whole
+        terms are skipped at once. The returned term is 0 if it is unknown.
         """
         while index > 0:
             try:
@@ -181,7 +187,9 @@ class RaftLog:
     # Committing and applying
 
     def commit_to(self, index: int) -> None:
-        """Everything up to `index` is committed; a lower index than known is ignored."""
+        """Raise the commit index to `index`. A lower index than the current commit index is
+        ignored.
+        """
         if index <= self.committed:
             return
         last = self.last_index()
@@ -204,16 +212,18 @@ class RaftLog:
         return min(self.committed, self.unstable.offset - 1)
 
     def has_next_committed(self, *, allow_unstable: bool) -> bool:
-        """True if there are committed entries to hand out."""
+        """Return whether there are committed entries that the host can be given to apply now."""
         return (
             not self._applying_paused
             and not self.is_unreadable
-            and self.unstable.snapshot is None  # it must be applied first
+            and self.unstable.snapshot is None  # A pending snapshot must be applied first.
             and self.applying < self._max_appliable(allow_unstable=allow_unstable)
         )
 
     def next_committed(self, *, allow_unstable: bool) -> list[Entry]:
-        """The next committed entries to hand out, within the limit of bytes being applied."""
+        """Return the next committed entries for the host to apply, within the limit on bytes being
+        applied.
+        """
         if not self.has_next_committed(allow_unstable=allow_unstable):
             return []
         room = self._max_applying_size - self._applying_size
@@ -228,12 +238,14 @@ class RaftLog:
         return entries
 
     def accept_applying(self, index: int, size: int, *, allow_unstable: bool) -> None:
-        """Record that the entries up to `index`, of `size` bytes, were handed out to be applied."""
+        """Record that the entries up to `index`, of `size` bytes, were given to the host to
+        apply.
+        """
         assert self.applying <= index <= self.committed, (self.applying, index, self.committed)
         self.applying = index
         self._applying_size += size
-        # Also paused if not all fitted this time: the rest waits until something was applied.
-        # Otherwise a large backlog would be handed out piece by piece.
+        # Also pause if not all committed entries fitted this time, so that the rest waits until
+        # some are applied. Otherwise a large backlog would be given out in many small pieces.
         self._applying_paused = (
             self._applying_size >= self._max_applying_size
             or index < self._max_appliable(allow_unstable=allow_unstable)
@@ -250,16 +262,20 @@ class RaftLog:
     # Reading
 
     def snapshot(self) -> Snapshot:
-        """The newest snapshot. Raises SnapshotTemporarilyUnavailableError."""
+        """Return the newest snapshot. Raises SnapshotTemporarilyUnavailableError."""
         return self.unstable.snapshot or self._storage.snapshot()
 
     def entries(self, lo: int, max_size: int, max_count: int = NO_LIMIT) -> list[Entry]:
-        """Entries from `lo` on, within both limits but at least one. Raises CompactedError."""
+        """Return entries from `lo` on, within both limits but at least one entry. Raises
+        CompactedError.
+        """
         last = min(self.last_index(), lo + max_count - 1)
         return [] if lo > last else self.slice(lo, last + 1, max_size)
 
     def slice(self, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Entries lo to hi-1, up to `max_size` bytes but at least one. Raises CompactedError."""
+        """Return entries `lo` to `hi` - 1, up to `max_size` bytes but at least one entry. Raises
+        CompactedError.
+        """
         if lo < self.first_index():
             raise CompactedError
         assert lo <= hi <= self.last_index() + 1, (lo, hi, self.last_index())
@@ -282,10 +298,10 @@ class RaftLog:
         return stable + unstable
 
     def has_unapplied_conf_change(self) -> bool:
-        """True if a configuration change is committed and not applied yet.
+        """Return whether a configuration change is committed but not yet applied.
 
-        Also true if one search cannot cover all entries that are not applied. The next one
-        continues where this one ended.
+        The result is also True if one search cannot cover all unapplied entries. The next call
+        continues the search.
         """
         lo, hi = max(self.applied, self._searched) + 1, self.committed + 1
         if self.unstable.snapshot is not None:

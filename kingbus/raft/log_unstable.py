@@ -1,8 +1,8 @@
-"""The tail of the log that is not known to be durable yet, and a snapshot that is not.
+"""Holds the tail of the Raft log, and any snapshot, that are not yet known to be durable.
 
-`offset` is the index of the first entry here. Whatever was handed out in a Ready stays until the
-host reports that it is durable; `in_progress` is the first index not handed out, so that nothing is
-handed out twice.
+`offset` is the index of the first unstable entry. Entries that a Ready gave to the host stay here
+until the host reports that they are durable. `in_progress` is the first index that the host has not
+been given, so that no entry is written twice.
 """
 
 from kingbus.raft.config import Logger
@@ -10,7 +10,7 @@ from kingbus.raft.types import Entry, Snapshot
 
 
 class Unstable:
-    """Entries and a snapshot on their way to the stable log."""
+    """The entries and the snapshot that are not yet known to be durable."""
 
     __slots__ = (
         "_logger",
@@ -26,22 +26,28 @@ class Unstable:
         self.entries: list[Entry] = []
         self.offset = offset
         self.in_progress = offset
-        """The first index that was not handed out."""
+        """The first index that has not been given to the host for writing."""
         self.snapshot_in_progress = False
         self._logger = logger
 
     def first_index(self) -> int | None:
-        """The first index of the whole log, if a snapshot here determines it."""
+        """Return the log's first index if an unstable snapshot determines it, and otherwise
+        None.
+        """
         return None if self.snapshot is None else self.snapshot.index + 1
 
     def last_index(self) -> int | None:
-        """The last index of the whole log, if it is here."""
+        """Return the log's last index if there are unstable entries or a snapshot, and otherwise
+        None.
+        """
         if self.entries:
             return self.offset + len(self.entries) - 1
         return None if self.snapshot is None else self.snapshot.index
 
     def term(self, index: int) -> int | None:
-        """The term at an index, if it is known here."""
+        """Return the term of the unstable entry or snapshot at `index`, or None if there is
+        none.
+        """
         position = index - self.offset
         if position >= 0:
             return self.entries[position].term if position < len(self.entries) else None
@@ -50,29 +56,31 @@ class Unstable:
         return None
 
     def next_entries(self) -> list[Entry]:
-        """Entries that were not handed out yet."""
+        """Return the entries that have not yet been given to the host for writing."""
         return self.entries[self.in_progress - self.offset :]
 
     @property
     def has_next_entries(self) -> bool:
-        """True when there are entries to hand out."""
+        """Whether some entries have not yet been given to the host for writing."""
         return self.in_progress < self.offset + len(self.entries)
 
     def next_snapshot(self) -> Snapshot | None:
-        """The snapshot, unless it was handed out."""
+        """Return the unstable snapshot, unless it has already been given to the host."""
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Everything here was handed out."""
+        """Record that all unstable entries and the snapshot have been given to the host for
+        writing.
+        """
         self.in_progress = self.offset + len(self.entries)
         if self.snapshot is not None:
             self.snapshot_in_progress = True
 
     def stable_to(self, term: int, index: int) -> None:
-        """Entries up to (term, index) are durable.
+        """Drop the entries up to (term, index), which the host has reported as durable.
 
-        With asynchronous writes another entry may have replaced that one in the meantime; the
-        report is ignored then.
+        With asynchronous writes, another entry may have replaced that entry in the meantime; the
+        report is then ignored.
         """
         held = self.term(index)
         if held is None:
@@ -96,13 +104,13 @@ class Unstable:
         self.in_progress = max(self.in_progress, self.offset)
 
     def stable_snapshot_to(self, index: int) -> None:
-        """The snapshot at `index` is durable."""
+        """Drop the snapshot at `index`, which the host has reported as durable."""
         if self.snapshot is not None and self.snapshot.index == index:
             self.snapshot = None
             self.snapshot_in_progress = False
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace everything by the snapshot."""
+        """Replace all unstable entries with the snapshot."""
         self.offset = self.in_progress = snapshot.index + 1
         self.entries = []
         self.snapshot = snapshot
@@ -126,6 +134,6 @@ class Unstable:
             self.in_progress = min(self.in_progress, start)
 
     def slice(self, lo: int, hi: int) -> list[Entry]:
-        """Entries lo to hi-1, all of which are held here."""
+        """Return entries `lo` to `hi` - 1, all of which must be unstable."""
         assert self.offset <= lo <= hi <= self.offset + len(self.entries), (lo, hi, self.offset)
         return self.entries[lo - self.offset : hi - self.offset]

@@ -1,8 +1,8 @@
-"""What the leader knows of one peer's log, and what it may send.
+"""Tracks what the leader knows about one peer's log, and what it may send to that peer.
 
-Three states: `probe` sends one message at a time until it knows where the logs match, `replicate`
-streams optimistically within the window of in-flight messages, `snapshot` waits until the peer has
-installed one. Follows the progress design of etcd's Raft.
+There are three states. `probe` sends one message at a time until the leader knows where the logs
+match. `replicate` streams optimistically within the window of in-flight messages. `snapshot` waits
+until the peer has installed a snapshot. This follows the progress design of etcd's Raft.
 """
 
 from enum import Enum
@@ -63,7 +63,7 @@ class Progress:
         self.is_learner = is_learner
 
     def copy(self) -> "Progress":
-        """A copy that shares the window."""
+        """Return a copy that shares this object's window of in-flight messages."""
         copied = Progress(
             match=self.match,
             next=self.next,
@@ -83,19 +83,21 @@ class Progress:
         return self.is_paused_by_flow or self.state is ProgressState.SNAPSHOT
 
     def become_probe(self) -> None:
-        """Find out where the logs match, starting after the known match."""
+        """Enter the probe state, to find out where the logs match, starting after the known
+        match.
+        """
         after_snapshot = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
         self._reset(ProgressState.PROBE)
         self.next = max(self.match, after_snapshot) + 1
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
-        """Stream from the known match on."""
+        """Enter the replicate state, which streams entries from the known match on."""
         self._reset(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """Wait until the peer has a snapshot at `index`, and continue after it."""
+        """Enter the snapshot state, which waits until the peer has the snapshot at `index`."""
         self._reset(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
@@ -108,7 +110,7 @@ class Progress:
         self.inflights.reset()
 
     def note_sent_entries(self, count: int, size: int) -> None:
-        """An append with `count` entries and `size` bytes of payload was sent."""
+        """Record that an append with `count` entries and `size` bytes of payload was sent."""
         if self.state is ProgressState.REPLICATE:
             if count > 0:
                 self.next += count
@@ -121,18 +123,19 @@ class Progress:
                 self.is_paused_by_flow = True
 
     def can_bump_commit(self, index: int) -> bool:
-        """True if a message with commit `index` would tell the peer something new.
+        """Return whether a message with the commit index `index` would be news to the peer.
 
-        Not if it knows a commit up to the end of what it was sent: a later append carries the rest.
+        It is not if the peer already knows that all entries sent to it are committed: a later
+        append carries the rest.
         """
         return index > self.sent_commit and self.sent_commit < self.next - 1
 
     def note_sent_commit(self, index: int) -> None:
-        """A message with this commit index was sent."""
+        """Record that a message with this commit index was sent."""
         self.sent_commit = index
 
     def maybe_update(self, index: int) -> bool:
-        """The peer acknowledged `index`; False if that was known."""
+        """Record that the peer acknowledged `index`. Returns False if that was already known."""
         if index <= self.match:
             return False
         self.match = index
@@ -141,9 +144,10 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """The peer refused an append after `rejected`, and may match at `hint`.
+        """Lower `next`, because the peer rejected the append after the index `rejected` and may
+        match at `hint`.
 
-        False if the answer is outdated and was ignored.
+        Returns False if the rejection is outdated and was ignored.
         """
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
@@ -176,5 +180,5 @@ class Progress:
 
 
 def describe_progress(progress: dict[int, Progress]) -> str:
-    """One line for each peer, by id."""
+    """Format the progress of all peers, with one line for each, ordered by id."""
     return "".join(f"{peer}: {progress[peer]}\n" for peer in sorted(progress))

@@ -32,7 +32,7 @@ class MajorityConfig:
 
     @classmethod
     def of(cls, ids: Iterable[int] = ()) -> Self:
-        """The configuration of these voters."""
+        """Create the configuration with these voter ids."""
         return cls(frozenset(ids))
 
     def __str__(self) -> str:
@@ -48,7 +48,9 @@ class MajorityConfig:
         return iter(self.voters)
 
     def committed_index(self, acknowledged: Callable[[int], int | None]) -> int:
-        """The highest index that a majority acknowledged; None counts as 0."""
+        """Return the highest index that a majority has acknowledged. An unknown index (None) counts
+        as 0.
+        """
         if not self.voters:
             return INFINITE_INDEX
         indexes = sorted([acknowledged(voter) or 0 for voter in self.voters])
@@ -56,7 +58,7 @@ class MajorityConfig:
         return indexes[count - (count // 2 + 1)]
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """The state of the vote after these answers."""
+        """Return whether these votes have won, lost or not yet decided the election."""
         if not self.voters:
             return VoteResult.WON
         quorum = len(self.voters) // 2 + 1
@@ -74,7 +76,7 @@ class MajorityConfig:
         return VoteResult.LOST
 
     def describe(self, acknowledged: Callable[[int], int | None]) -> str:
-        """A table of the acknowledged indexes, with bars that show their order."""
+        """Format the acknowledged indexes as a table, with bars that show their order."""
         if not self.voters:
             return "<empty majority quorum>"
         count = len(self.voters)
@@ -122,14 +124,16 @@ class JointConfig:
         return bool(self.outgoing.voters)
 
     def committed_index(self, acknowledged: Callable[[int], int | None]) -> int:
-        """The highest index that both majorities acknowledged."""
+        """Return the highest index that both majorities have acknowledged."""
         index = self.incoming.committed_index(acknowledged)
         if not self.outgoing.voters:
             return index
         return min(index, self.outgoing.committed_index(acknowledged))
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Won if both halves are won, lost if one is lost."""
+        """Return the vote's result, which is won if both halves are won, and lost if either half is
+        lost.
+        """
         results = {self.incoming.vote_result(votes), self.outgoing.vote_result(votes)}
         if VoteResult.LOST in results:
             return VoteResult.LOST
@@ -138,5 +142,5 @@ class JointConfig:
         return VoteResult.WON
 
     def describe(self, acknowledged: Callable[[int], int | None]) -> str:
-        """The table over the voters of both halves."""
+        """Format the acknowledged indexes of both halves' voters as a table."""
         return MajorityConfig(self.ids).describe(acknowledged)

@@ -60,7 +60,9 @@ CAMPAIGN_TRANSFER = b"CampaignTransfer"
 
 _VOTE_REQUESTS = frozenset((MessageType.VOTE, MessageType.PRE_VOTE))
 VOTES = _VOTE_REQUESTS | {MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
-"""Types whose term is the one being voted on."""
+"""The message types whose term is the term being voted on, which may differ from the sender's
+term.
+"""
 _AFTER_APPEND = frozenset((MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP))
 _FROM_LEADER = frozenset((MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP))
 _WITHOUT_TERM = frozenset((MessageType.PROP, MessageType.READ_INDEX))
@@ -72,7 +74,7 @@ _Handler = Callable[[Message], None]
 
 
 class Raft:
-    """One node. Hosts use RawNode; everything here is internal to the package."""
+    """The Raft state of one node. This class is internal to the package; hosts use `RawNode`."""
 
     def __init__(self, config: RaftConfig) -> None:
         hard_state, conf_state = config.storage.initial_state()
@@ -91,14 +93,17 @@ class Raft:
         self.is_learner = False
         self.configuration = confchange.Configuration()
         self.progress: dict[int, Progress] = {}
-        """In ascending order of ids, which is the order in which peers are visited."""
+        """The progress of each member, in ascending order of ids, which is the order in which peers
+        are visited.
+        """
         self.votes: dict[int, bool] = {}
         self.lead_transferee = NONE
         self.pending_conf_index = 0
-        """Index of the last change that may be unapplied; no new one is proposed before it is
-        applied."""
+        """The index of the last configuration change that may be unapplied. No new change is
+        proposed before it is applied.
+        """
         self.conf_index = 0
-        """The index of the change that made the configuration."""
+        """The log index of the change that produced the current configuration."""
         self.uncommitted_size = 0
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
@@ -163,7 +168,7 @@ class Raft:
             message.from_ = self.id
         kind = message.type
         if kind in VOTES:
-            # Their term may differ from the node's own.
+            # A vote message's term may differ from the node's own term.
             assert message.term != 0, f"term must be set when sending {kind}"
         else:
             assert message.term == 0, f"term must not be set when sending {kind}"
@@ -183,7 +188,9 @@ class Raft:
         self.maybe_send_append(to, send_if_empty=True)
 
     def maybe_send_append(self, to: int, *, send_if_empty: bool) -> bool:
-        """Send what the peer's progress allows: entries, a snapshot or nothing (False)."""
+        """Send entries or a snapshot to a peer, as its progress allows. Returns False if nothing
+        was sent.
+        """
         progress = self.progress[to]
         if progress.is_paused:
             return False
@@ -328,8 +335,9 @@ class Raft:
         own = self.progress[self.id]
         own.become_replicate()
         own.recent_active = True
-        # The log may hold an uncommitted change: none is proposed before all its entries are
-        # applied. Searching for one would cost more than this caution.
+        # The log may hold an uncommitted configuration change, so no new change is proposed until
+        # all current entries are applied. Searching the log for such a change would cost more than
+        # this caution.
         self.pending_conf_index = self.log.last_index()
         # Entries of older terms are committed only together with one of this term (paper, 5.4.2).
         appended = self._append_proposal([Entry(0, 0)])
@@ -345,7 +353,7 @@ class Raft:
     # Time
 
     def tick(self) -> None:
-        """Let one tick pass."""
+        """Advance the election or heartbeat timer by one tick."""
         if self.role is Role.LEADER:
             self._tick_heartbeat()
         else:
@@ -400,7 +408,9 @@ class Raft:
                 handler(message)
 
     def _take_higher_term(self, message: Message) -> bool:
-        """Handle a higher term; False if the message is to be ignored."""
+        """Handle a message with a higher term than this node's. Returns False if the message must
+        be ignored.
+        """
         kind = message.type
         if kind in _VOTE_REQUESTS:
             forced = message.context == CAMPAIGN_TRANSFER
@@ -429,9 +439,9 @@ class Raft:
                 )
                 return False
         if kind is MessageType.PRE_VOTE:
-            return True  # it asks about a term that has not begun
+            return True  # A pre-vote asks about a term that has not begun.
         if kind is MessageType.PRE_VOTE_RESP and not message.reject:
-            return True  # granted for the requested term, which begins once a majority agrees
+            return True  # The granted term only begins once a majority agrees.
         self.logger.info(
             "%x [term: %d] received a %s message with higher term from %x [term: %d]",
             self.id,
@@ -450,12 +460,13 @@ class Raft:
             self.config.check_quorum or self.config.pre_vote
         )
         if kind in {MessageType.HEARTBEAT, MessageType.APP} and not campaign_spreads_term:
-            # This member ignores the leader until the leader has adopted its term. No campaign
-            # achieves that with the lease or pre-vote, or if the member cannot campaign.
+            # Answer, so that the leader learns this member's higher term; until then the member
+            # ignores the leader. A campaign would not spread the term with leases or pre-vote, or
+            # if the member cannot campaign.
             self._send(Message(MessageType.APP_RESP, message.from_))
         elif kind is MessageType.PRE_VOTE:
-            # Answered, so that two members with pre-vote and different terms do not wait for each
-            # other.
+            # Reject explicitly, so that two members with pre-vote and different terms do not wait
+            # for each other.
             self._log_vote("rejected", message)
             self._send(
                 Message(MessageType.PRE_VOTE_RESP, message.from_, term=self.term, reject=True)
@@ -540,7 +551,7 @@ class Raft:
     def _handle_vote_request(self, message: Message) -> None:
         kind = message.type
         may_vote = (
-            self.vote == message.from_  # the same answer again
+            self.vote == message.from_  # Repeat a vote that was already cast.
             or (self.vote == NONE and self.leader_id == NONE)
             or (kind is MessageType.PRE_VOTE and message.term > self.term)
         )
@@ -548,7 +559,8 @@ class Raft:
             # Learners vote, too: this node may have become a voter by a change that it has not
             # applied yet.
             self._log_vote("cast", message)
-            # With the term of the request: a pre-vote is granted for a term that has not begun.
+            # Answer with the request's term, because a pre-vote is granted for a term that has not
+            # begun.
             self._send(Message(_VOTE_RESPONSE[kind], message.from_, term=message.term))
             if kind is MessageType.VOTE:
                 self.election_elapsed = 0
@@ -575,7 +587,9 @@ class Raft:
         )
 
     def _count_votes(self) -> tuple[int, int, VoteResult]:
-        """The present voters' votes: granted, rejected, and the state of the vote."""
+        """Count the current voters' votes, and return the numbers granted and rejected, and the
+        result.
+        """
         voters = [
             granted
             for voter, granted in self.votes.items()
@@ -609,8 +623,9 @@ class Raft:
             if pre_vote:
                 self._campaign(pre_vote=False)
             elif self.id in self.votes:
-                # Its own vote is durable now. Without it, a crash would let this node win the same
-                # term twice, and propose different entries with the same term and index.
+                # The candidate's own vote is durable now. Without that, a crash would let this node
+                # win the same term twice, and propose different entries with the same term and
+                # index.
                 self._become_leader()
                 self.broadcast_append()
         elif result is VoteResult.LOST:
@@ -666,8 +681,8 @@ class Raft:
             message.index,
             message.from_,
         )
-        # The hint lets the leader skip everything that cannot match: entries of higher terms here
-        # were never its own.
+        # The hint lets the leader skip entries that cannot match: local entries with a higher term
+        # than the leader's entry were never in the leader's log.
         hint, hint_term = self.log.find_conflict_by_term(
             min(message.index, self.log.last_index()), message.log_term
         )
@@ -699,7 +714,9 @@ class Raft:
         self._send(Message(MessageType.APP_RESP, message.from_, index=index))
 
     def _restore(self, snapshot: Snapshot) -> bool:
-        """Replace log and configuration by the snapshot; False if not needed or not allowed."""
+        """Replace the log and the configuration with a snapshot. Returns False if that is not
+        needed or not allowed.
+        """
         if snapshot.index <= self.log.committed:
             return False
         if self.id not in snapshot.conf_state.members:
@@ -724,7 +741,8 @@ class Raft:
             )
             self.log.commit_to(snapshot.index)
             return False
-        # First, because an impossible configuration is refused before anything has changed.
+        # Build the configuration first, so that an impossible one is refused before anything has
+        # changed.
         restored = self._restored(snapshot.conf_state, snapshot.index)
         self.log.restore(snapshot)
         # A configuration newer than the snapshot's stays: returning to an older one would undo a
@@ -817,7 +835,7 @@ class Raft:
     def _leader_proposal(self, message: Message) -> None:
         assert message.entries, "a proposal has entries"
         if self.id not in self.progress:
-            # Removed while leading.
+            # This leader was removed from the cluster.
             raise ProposalDroppedError
         if self.lead_transferee != NONE:
             self.logger.debug(
@@ -843,7 +861,9 @@ class Raft:
         self.broadcast_append()
 
     def _refuse_conf_change(self, entry: Entry, pending_conf_index: int) -> str | None:
-        """Why the change in this entry may not be proposed now; None if it may."""
+        """Return why the configuration change in this entry may not be proposed now, or None if it
+        may.
+        """
         try:
             change = decode_conf_change(entry).as_v2()
         except DecodeError as error:
@@ -864,8 +884,9 @@ class Raft:
         elif not joint and leaves:
             why = "not in joint state; refusing empty conf change"
         else:
-            # Everything before it is applied, so this is the configuration that it will be applied
-            # to. A committed change that cannot be applied would stop every node.
+            # All earlier changes are applied, so this change will apply to the current
+            # configuration. Try it now, because a committed change that cannot be applied would
+            # stop every node.
             try:
                 self._changer().change(change)
             except ConfChangeError as error:
@@ -881,15 +902,18 @@ class Raft:
         return why
 
     def _append_proposal(self, proposals: list[Entry]) -> bool:
-        """Append to the own log; False if too much is uncommitted already."""
+        """Append proposals to the leader's own log. Returns False if too much is already
+        uncommitted.
+        """
         size = payloads_size(proposals)
         if (
             self.uncommitted_size > 0
             and size > 0
             and self.uncommitted_size + size > self.config.max_uncommitted_entries_size
         ):
-            # If nothing is uncommitted, a proposal of any size is accepted. Empty ones always are:
-            # a new leader needs them, and leaving a joint configuration does.
+            # If nothing is uncommitted, a proposal of any size is accepted. Empty entries are
+            # always accepted, because a new leader needs one, and so does leaving a joint
+            # configuration.
             self.logger.warning(
                 "%x appending new entries to log would exceed uncommitted entry size limit; "
                 "dropping proposal",
@@ -903,7 +927,8 @@ class Raft:
             for position, entry in enumerate(proposals)
         ]
         last_index = self.log.append(entries)
-        # Counts once it is durable: until then the leader's own disk is not part of the majority.
+        # The leader acknowledges its own entries like a peer, so they count towards the majority
+        # only once they are durable.
         self._send(Message(MessageType.APP_RESP, self.id, index=last_index))
         return True
 
@@ -912,7 +937,9 @@ class Raft:
         self.uncommitted_size = max(self.uncommitted_size - size, 0)
 
     def maybe_commit(self) -> bool:
-        """Commit what a quorum has, if it is of this term."""
+        """Advance the commit index to the highest entry that a quorum has, if that entry is of the
+        current term.
+        """
         index = self.configuration.voters.committed_index(self._matched)
         return self.log.maybe_commit(self.term, index)
 
@@ -943,7 +970,8 @@ class Raft:
             progress.become_replicate()
         elif progress.state is ProgressState.SNAPSHOT:
             if progress.match + 1 >= self.log.first_index():
-                # Its log reaches this one's again, whether the snapshot arrived or not.
+                # The peer's log reaches the leader's log again, whether or not the snapshot
+                # arrived.
                 self.logger.debug(
                     "%x recovered from needing snapshot, resumed sending replication messages "
                     "to %x [%s]",
@@ -1016,8 +1044,8 @@ class Raft:
             message.from_,
             progress,
         )
-        # If it arrived, its acknowledgement comes before the next append; if not, wait for a
-        # heartbeat before trying again.
+        # If the snapshot arrived, wait for its acknowledgement before the next append. If it did
+        # not, wait for a heartbeat before trying again.
         progress.is_paused_by_flow = True
 
     def _leader_unreachable(self, message: Message) -> None:
@@ -1109,7 +1137,8 @@ class Raft:
 
     @property
     def _has_committed_in_term(self) -> bool:
-        # Before that the commit index may be lower than what older leaders acknowledged.
+        # Until the leader has committed in its term, its commit index may be lower than what
+        # earlier leaders acknowledged.
         return self.log.term_or_zero(self.log.committed) == self.term
 
     def _leader_read_index(self, message: Message) -> None:
@@ -1126,7 +1155,7 @@ class Raft:
 
     def _start_read(self, message: Message) -> None:
         read = PendingRead(message.from_ or self.id, message.context, self.log.committed)
-        # A single voter may be another member.
+        # Check for this node's id, because the only voter may be another member.
         alone = self.configuration.voters.ids == {self.id}
         if alone or self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
             self._answer_read(read)
@@ -1221,15 +1250,16 @@ class Raft:
         own = progress.get(self.id)
         self.is_learner = own is not None and own.is_learner
         if (own is None or self.is_learner) and self.role is Role.LEADER:
-            # By the paper it leads until the change is committed, which it is once applied. Without
-            # stepping down it would remain leader in name until another one is elected.
+            # According to the paper, a removed leader leads until the change is committed, which it
+            # is by now. Without stepping down, it would remain the nominal leader until another
+            # member is elected.
             if self.config.step_down_on_removal:
                 self.become_follower(self.term, NONE)
             return conf_state
         if self.role is not Role.LEADER or not conf_state.voters:
             return conf_state
         if self.maybe_commit():
-            # A smaller quorum may have everything already.
+            # The new, smaller quorum already has more entries than were committed.
             self._release_reads_before_commit()
             self.broadcast_append()
         else:
@@ -1243,9 +1273,9 @@ class Raft:
         return conf_state
 
     def _make_handlers(self) -> dict[Role, dict[MessageType, _Handler]]:
-        """What each role does with a message of its term.
+        """Build the table of each role's handlers for messages of the current term.
 
-        Missing types are ignored: a leader does not follow appends, a candidate does not answer
+        Missing types are ignored: a leader does not follow appends, and a candidate does not answer
         reads.
         """
         follow: dict[MessageType, _Handler] = {

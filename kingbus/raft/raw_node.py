@@ -65,7 +65,7 @@ class RawNode:
         self._previous_hard_state = self._raft.hard_state
         self._steps_on_advance: list[Message] = []
         self.steady = SteadyCore(self._raft)
-        """A cheaper way for the usual messages; see its module."""
+        """The fast path for the usual messages; see the module `steady`."""
 
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
         """Start an empty log with these members (id, context), by committed AddNode entries.
@@ -77,7 +77,7 @@ class RawNode:
             raise RaftError("must provide at least one peer to bootstrap")
         if raft.log.last_index() != 0:
             raise RaftError("can't bootstrap a nonempty log")
-        self._previous_hard_state = HardState()  # so that the first Ready carries it
+        self._previous_hard_state = HardState()  # Makes the first Ready carry the hard state.
         raft.become_follower(1, NONE)
         changes = [
             ConfChange(ConfChangeType.ADD_NODE, peer, context=context) for peer, context in peers
@@ -89,15 +89,15 @@ class RawNode:
             ]
         )
         raft.log.commit_to(len(changes))
-        # Active immediately, so that the first election need not wait for the host to apply them.
-        # The host does so anyway, without further effect.
+        # Apply the changes at once, so that the first election need not wait for the host. The host
+        # applies them again later, without further effect.
         for change in changes:
             raft.apply_conf_change(change.as_v2(), 0)
 
     # Called by the host
 
     def tick(self) -> None:
-        """Let one tick pass."""
+        """Advance the node's logical clock by one tick."""
         self._raft.log.is_unreadable = False
         self._raft.tick()
 
@@ -168,17 +168,19 @@ class RawNode:
         self._raft.step(Message(MessageType.READ_INDEX, context=context))
 
     def report_unreachable(self, peer: int) -> None:
-        """The last message to the peer was not sent."""
+        """Report that the last message to the peer could not be sent."""
         self._raft.step(Message(MessageType.UNREACHABLE, from_=peer))
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
-        """Whether a snapshot sent to the peer arrived; must be called for every one sent."""
+        """Report whether a snapshot arrived at the peer. The host must call this for every snapshot
+        that it sends.
+        """
         self._raft.step(Message(MessageType.SNAP_STATUS, from_=peer, reject=not ok))
 
     # What the host has to do
 
     def has_ready(self) -> bool:
-        """True if ready() would return something to do."""
+        """Return whether `ready()` would return any work for the host."""
         raft = self._raft
         unstable = raft.log.unstable
         return bool(
@@ -209,7 +211,9 @@ class RawNode:
         return raft.hard_state
 
     def ready(self) -> Ready:
-        """Everything that has to be done now; the core considers it in progress."""
+        """Return all the work that the host must do now, which the core then considers in
+        progress.
+        """
         raft, log = self._raft, self._raft.log
         assert not self._steps_on_advance, "two Readys without advance() between them"
         soft_state = self._soft_state_changed()
@@ -298,11 +302,12 @@ class RawNode:
             )
 
     def _append_response(self, snapshot: Snapshot | None) -> Message:
-        """The response that tells the core up to where its log is durable.
+        """Build the response that tells the core up to which entry its log is durable.
 
-        It has the current term. If the term rises before it arrives, the entries may have been
-        replaced by others with the same index (and, over two more terms, even by themselves), so it
-        must not count. Each later write sends another response for everything that is unstable.
+        The response carries the current term. If the term rises before it arrives, it is ignored,
+        because the entries may have been replaced by other entries with the same indexes (and,
+        after two more terms, even restored). Each later write sends another response for all
+        unstable entries.
         """
         raft = self._raft
         response = Message(
@@ -322,7 +327,9 @@ class RawNode:
         )
 
     def advance(self) -> None:
-        """For synchronous storage writes only: the last Ready is done."""
+        """Report that the host has completed the last Ready. Use this only with synchronous storage
+        writes.
+        """
         assert not self._async, "advance() is not for asynchronous storage writes"
         steps, self._steps_on_advance = self._steps_on_advance, []
         for message in steps:
@@ -331,7 +338,7 @@ class RawNode:
     # Queries
 
     def status(self) -> Status:
-        """The complete status, as a copy."""
+        """Return a copy of the node's complete status."""
         raft = self._raft
         basic = self.basic_status()
         progress = _WITHOUT_PROGRESS
@@ -351,7 +358,7 @@ class RawNode:
         )
 
     def basic_status(self) -> BasicStatus:
-        """The part of the status that is cheap to compute."""
+        """Return the part of the node's status that is cheap to compute."""
         raft = self._raft
         return BasicStatus(
             id=raft.id,
@@ -365,7 +372,10 @@ class RawNode:
         )
 
     def progress(self, peer: int) -> ProgressStatus | None:
-        """The progress of a peer; None outside the configuration, or if this node does not lead."""
+        """Return a peer's replication progress, or None if the peer is not in the configuration.
+
+        The progress is only meaningful while this node leads.
+        """
         progress = self._raft.progress.get(peer)
         return None if progress is None else _progress_status(progress)
 
@@ -416,11 +426,11 @@ class RawNode:
 
     @property
     def may_have_pending_change(self) -> bool:
-        """On a leader: whether a configuration change proposed now would be replaced by an empty
+        """Whether this leader would replace a configuration change proposed now with an empty
         entry.
 
-        That is so while an earlier change, of this leader or a previous one, may not be applied
-        yet.
+        That is the case while an earlier change, by this leader or a previous leader, may still be
+        unapplied.
         """
         return self._raft.pending_conf_index > self._raft.log.applied
 
@@ -436,7 +446,7 @@ class RawNode:
 
     @property
     def conf_index(self) -> int:
-        """The index of the change that made the present configuration."""
+        """The log index of the change that produced the current configuration."""
         return self._raft.conf_index
 
 

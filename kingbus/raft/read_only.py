@@ -15,7 +15,9 @@ PENDING_MAX = 1 << 16
 
 @dataclass(frozen=True, slots=True)
 class PendingRead:
-    """A request from `from_`, which may read what is applied up to `index` once it is confirmed."""
+    """A read request from the node `from_`. Once leadership is confirmed, it may read the state at
+    `index`.
+    """
 
     from_: int
     context: bytes
@@ -56,7 +58,7 @@ class ReadOnly:
         self._pending.append(read)
 
     def acknowledge(self, peer: int, context: bytes) -> None:
-        """The peer answered a heartbeat with this context."""
+        """Record that the peer answered a heartbeat with this context."""
         if len(context) != CONTEXT_SIZE:
             return
         sequence = min(int.from_bytes(context, "little"), self.last_sequence)
@@ -64,7 +66,7 @@ class ReadOnly:
             self._acknowledged[peer] = sequence
 
     def acknowledged(self, peer: int) -> int | None:
-        """The newest request that the peer has acknowledged."""
+        """Return the number of the newest read request that the peer has acknowledged, or None."""
         return self._acknowledged.get(peer)
 
     def release(

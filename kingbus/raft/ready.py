@@ -35,7 +35,9 @@ class SoftState:
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """An answered read: the request `context` may read what is applied up to `index`."""
+    """The answer to a read-index request: the request `context` may read once `index` is
+    applied.
+    """
 
     index: int
     context: bytes
@@ -43,7 +45,7 @@ class ReadState:
 
 @dataclass(slots=True)
 class Ready:
-    """Everything that has to be done now; empty fields mean that nothing has changed."""
+    """The work that the host must do now. An empty field means that nothing has changed there."""
 
     soft_state: SoftState | None = None
     hard_state: HardState | None = None

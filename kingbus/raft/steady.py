@@ -23,7 +23,9 @@ from kingbus.raft.ready import Role
 from kingbus.raft.types import APPEND_THREAD, Entry, EntryType, HardState, Message, MessageType
 
 UNAPPLIED_MAX: Final = 8
-"""If more committed entries than this wait to be applied, a Ready hands them out together."""
+"""If this many or more committed entries wait to be applied after the next one, a Ready gives them
+to the host together.
+"""
 
 _LEADER: Final = Role.LEADER
 _FOLLOWER: Final = Role.FOLLOWER
@@ -41,12 +43,13 @@ class SteadyCore:
         self._raft = raft
         self.log = raft.log
         self._unstable = raft.log.unstable
-        # Reading these from storage would cost more than the rest. An entry of the present term is
-        # never replaced, so they hold as long as the term.
+        # The two newest entries are cached, because reading them from storage would cost more than
+        # the rest of this path. An entry of the current term is never replaced, so they stay valid
+        # for the term.
         self._newest = self._before = _NO_ENTRY
         self._committed_in = 0  # the last term in which this node, as leader, has committed
         self._leader_id = 0  # the leader at the time when the newest entry was appended
-        self._acknowledger = 0  # who sent the last acknowledgement; 0 if it advanced the commit
+        self._acknowledger = 0  # Who sent the last acknowledgement; 0 if it moved the commit.
         self.has_messages = False
         """Whether the last call has left messages for a Ready."""
 
@@ -90,9 +93,10 @@ class SteadyCore:
         return entry, appends
 
     def append(self, message: Message) -> bool:
-        """Take the leader's append of one entry, or of none.
+        """Accept the leader's append of at most one entry, or return False if it needs `step`.
 
-        An entry is answered after `written`, and an empty append by `answer`, if at all.
+        `written` returns the acknowledgement for an entry. An empty append is acknowledged by
+        `answer`, if at all.
         """
         raft, log, unstable = self._raft, self.log, self._unstable
         term, last, newest = raft.term, message.index, self._newest
@@ -107,7 +111,8 @@ class SteadyCore:
         ):
             return False
         if unstable.entries:
-            # Only the commit index of a late write, whose answer follows anyway.
+            # During a slow write, accept only a new commit index. The write's own acknowledgement
+            # will follow.
             is_last = is_newest and unstable.entries[-1] is newest
             if message.entries or not is_last or message.commit <= log.committed:
                 return False
@@ -131,29 +136,32 @@ class SteadyCore:
         return True
 
     def is_writing(self) -> bool:
-        """Whether this is a follower with entries that are not durable yet."""
+        """Return whether this node is a follower with entries that are not yet durable."""
         return bool(self._unstable.entries) and self._raft.role is _FOLLOWER
 
     def is_from_leader(self, message: Message) -> bool:
-        """Whether the message is of the present term and leader."""
+        """Return whether the message comes from the current leader in the current term."""
         return message.term == self._raft.term and message.from_ == self._raft.leader_id
 
     def answer(self) -> Message | None:
-        """The acknowledgement of an empty append; None while the last entry is being written."""
+        """Return the acknowledgement of an empty append, or None while the last entry is being
+        written.
+        """
         raft, unstable = self._raft, self._unstable
         if unstable.entries:
             return None
         return Message(_APP_RESP, raft.leader_id, raft.id, raft.term, 0, unstable.offset - 1)
 
     def hard_state(self) -> HardState:
-        """The hard state to write together with the newest entry."""
+        """Return the hard state to write together with the newest entry."""
         raft = self._raft
         return HardState(raft.term, raft.vote, self.log.committed)
 
     def written(self) -> Message | None:
-        """The entry of `propose` or `append` is durable, and the core `is_unchanged`.
+        """Record that the entry from `propose` or `append` is durable. Requires that the core
+        `is_unchanged`.
 
-        Returns a follower's acknowledgement. On a leader, `notices` may follow.
+        Returns a follower's acknowledgement. On a leader it returns None, and `notices` may follow.
         """
         raft, unstable, index = self._raft, self._unstable, self._newest.index
         unstable.entries, unstable.offset = [], index + 1
@@ -171,7 +179,9 @@ class SteadyCore:
         return None
 
     def is_unchanged(self) -> bool:
-        """Whether `written` may replace the responses of `late`: nothing unusual has happened."""
+        """Return whether nothing unusual happened during a slow write, so `written` may replace
+        `late`'s responses.
+        """
         raft, unstable, entry = self._raft, self._unstable, self._newest
         return (
             raft.term == entry.term
@@ -182,7 +192,9 @@ class SteadyCore:
         )
 
     def late(self) -> list[Message]:
-        """In place of `written`: the responses to step or send once the entry is durable."""
+        """Return the responses to step or send once the newest entry is durable, for use instead of
+        `written`.
+        """
         raft, entry = self._raft, self._newest
         term, index = entry.term, entry.index
         return [
@@ -193,7 +205,11 @@ class SteadyCore:
     # Committing
 
     def acknowledge(self, message: Message) -> bool:
-        """Take the acknowledgement of a peer that was sent everything; `notices` has to follow."""
+        """Accept the acknowledgement of a peer that was sent all entries, or return False if it
+        needs `step`.
+
+        After True, the host must call `notices`.
+        """
         raft, log, unstable = self._raft, self.log, self._unstable
         index, everybody, voters = message.index, raft.progress, raft.configuration.voters
         if (
@@ -207,7 +223,8 @@ class SteadyCore:
         ):
             return False
         if self._committed_in != raft.term:
-            # Until then, a majority may not commit an entry (paper, 5.4.2), and reads wait.
+            # Until the leader has committed in its term, a majority is not enough to commit an
+            # entry (paper, 5.4.2), and reads wait.
             if log.term_or_zero(log.committed) != raft.term:
                 return False
             self._committed_in = raft.term
@@ -233,9 +250,10 @@ class SteadyCore:
         return True
 
     def notices(self, unhurried: Container[int]) -> list[Message]:
-        """The empty appends that tell peers the commit index, after `acknowledge` or `written`.
+        """Return the empty appends that tell peers the new commit index, after `acknowledge` or
+        `written`.
 
-        Those in `unhurried` learn it with the next append or heartbeat.
+        The peers in `unhurried` learn the commit index with the next append or heartbeat instead.
         """
         raft, unstable, only = self._raft, self._unstable, self._acknowledger
         if only == raft.id:
@@ -261,7 +279,9 @@ class SteadyCore:
     # Heartbeats
 
     def heartbeat(self, message: Message) -> Message | None:
-        """Take the leader's heartbeat; returns the answer."""
+        """Accept the leader's heartbeat and return the answer, or return None if it needs
+        `step`.
+        """
         raft, log = self._raft, self.log
         if (
             raft.role is not _FOLLOWER
@@ -277,9 +297,11 @@ class SteadyCore:
         )
 
     def heartbeat_response(self, message: Message) -> Message | bool:
-        """Take the answer of a peer that was sent everything, if no read waits for it.
+        """Accept the heartbeat response of a peer that was sent all entries, or return False if it
+        needs `step`.
 
-        If an acknowledgement is missing, returns the empty append that asks for it.
+        A response that confirms a read always needs `step`. If the peer's acknowledgement is
+        missing, returns the empty append that asks for it.
         """
         raft, unstable = self._raft, self._unstable
         progress, term, last = raft.progress.get(message.from_), raft.term, unstable.offset - 1
@@ -305,7 +327,9 @@ class SteadyCore:
     # Applying
 
     def next_to_apply(self) -> Entry | bool:
-        """The next committed entry; True if a Ready has to hand it out, False if there is none."""
+        """Return the next committed entry to apply, True if that needs a Ready, or False if there
+        is no entry.
+        """
         log, term = self.log, self._raft.term
         index = log.applying + 1
         if index > log.committed or index >= self._unstable.offset:

@@ -26,37 +26,40 @@ __all__ = [
 
 
 class Storage(Protocol):
-    """What the core needs of the stable log."""
+    """The read-only interface through which the Raft core accesses the stable log."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The saved hard state, and the initial configuration."""
+        """Return the saved hard state and the initial configuration."""
         ...
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Entries lo to hi-1, up to `max_size` bytes as counted by `entry_size`, but at least one.
+        """Return entries `lo` to `hi` - 1, up to `max_size` bytes of `entry_size`, but at least one
+        entry.
 
-        Raises CompactedError if lo is below the first index, UnavailableError if hi-1 is above the
-        last, and UnreadableError.
+        Raises CompactedError if `lo` is below the first index, UnavailableError if `hi` - 1 is
+        above the last index, and UnreadableError.
         """
         ...
 
     def term(self, index: int) -> int:
-        """The term of an entry, or of the one before the first.
+        """Return the term of an entry, or of the entry just before the first.
 
-        Raises CompactedError below that, UnavailableError above the last.
+        Raises CompactedError for a lower index, and UnavailableError for an index above the last.
         """
         ...
 
     def first_index(self) -> int:
-        """The index of the first entry held, or of the next one if the log is empty."""
+        """Return the index of the first stored entry, or of the next entry if the log is empty."""
         ...
 
     def last_index(self) -> int:
-        """The index of the last entry; first_index() - 1 if there is none."""
+        """Return the index of the last entry, or `first_index()` - 1 if the log is empty."""
         ...
 
     def snapshot(self) -> Snapshot:
-        """The newest snapshot. Raises SnapshotTemporarilyUnavailableError if there is none yet."""
+        """Return the newest snapshot. Raises SnapshotTemporarilyUnavailableError if there is none
+        yet.
+        """
         ...
 
 
@@ -116,7 +119,9 @@ class MemoryStorage:
         self._entries += entries
 
     def compact(self, index: int) -> None:
-        """Drop the entries up to and including `index`. Raises CompactedError if that was done."""
+        """Drop the entries up to and including `index`. Raises CompactedError if they are already
+        dropped.
+        """
         offset = self._entries[0].index
         if index <= offset:
             raise CompactedError

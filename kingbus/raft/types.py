@@ -29,7 +29,7 @@ NO_LIMIT = 2**64 - 1
 
 
 class EntryType(IntEnum):
-    """What the data of an entry is."""
+    """The kind of data in a log entry: a normal command or a configuration change."""
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -91,7 +91,7 @@ LOCAL_MESSAGES = frozenset(
         MessageType.STORAGE_APPLY_RESP,
     )
 )
-"""Types that never come from another node."""
+"""The message types that never come from another node."""
 
 RESPONSE_MESSAGES = frozenset(
     (
@@ -105,7 +105,7 @@ RESPONSE_MESSAGES = frozenset(
         MessageType.STORAGE_APPLY_RESP,
     )
 )
-"""Types that are accepted only from a peer in the configuration."""
+"""The message types that are accepted only from a peer in the configuration."""
 
 
 @dataclass(slots=True)
@@ -124,7 +124,9 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What must be durable before any message that depends on it is sent."""
+    """The term, vote and commit index, which must be durable before any message that depends on
+    them is sent.
+    """
 
     term: int = 0
     vote: int = NONE
@@ -177,7 +179,7 @@ class Snapshot:
 
     @property
     def is_empty(self) -> bool:
-        """True for the snapshot of a log that has none."""
+        """Whether this is the placeholder snapshot of a log that has no snapshot."""
         return self.index == 0
 
 
@@ -211,7 +213,7 @@ class Message:
 
 
 class ConfChangeType(IntEnum):
-    """What one operation does to one member."""
+    """The kind of operation that a configuration change performs on one member."""
 
     ADD_NODE = 0
     REMOVE_NODE = 1
@@ -223,7 +225,9 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """How a change goes through a joint configuration, and how that is left."""
+    """Whether a configuration change uses a joint configuration, and how that configuration is
+    left.
+    """
 
     AUTO = 0
     JOINT_IMPLICIT = 1
@@ -247,7 +251,9 @@ class ConfChangeSingle:
 
 @dataclass(frozen=True, slots=True)
 class ConfChangeV2:
-    """A configuration change with any number of operations; without any it leaves a joint one."""
+    """A configuration change with any number of operations. A change without any leaves a joint
+    configuration.
+    """
 
     transition: ConfChangeTransition = ConfChangeTransition.AUTO
     changes: tuple[ConfChangeSingle, ...] = ()
@@ -256,17 +262,17 @@ class ConfChangeV2:
     entry_type: ClassVar[EntryType] = EntryType.CONF_CHANGE_V2
 
     def as_v2(self) -> "ConfChangeV2":
-        """This change."""
+        """Return this change, which is already in the newer form."""
         return self
 
     @property
     def leaves_joint(self) -> bool:
-        """True if applying it leaves the joint configuration."""
+        """Whether applying this change leaves the joint configuration."""
         return self.transition is ConfChangeTransition.AUTO and not self.changes
 
     @property
     def enters_joint(self) -> bool:
-        """True if applying it enters a joint configuration."""
+        """Whether applying this change enters a joint configuration."""
         return self.transition is not ConfChangeTransition.AUTO or len(self.changes) > 1
 
     @property
@@ -275,7 +281,9 @@ class ConfChangeV2:
         return self.transition is not ConfChangeTransition.JOINT_EXPLICIT
 
     def encode(self) -> bytes:
-        """Protobuf bytes: transition = 1, changes = 2 {type = 1, node_id = 2}, context = 3."""
+        """Encode the change as protobuf: transition = 1, changes = 2 {type = 1, node_id = 2},
+        context = 3.
+        """
         out = bytearray()
         if self.transition:
             _put_varint_field(out, 1, self.transition)
@@ -320,13 +328,13 @@ class ConfChange:
     entry_type: ClassVar[EntryType] = EntryType.CONF_CHANGE
 
     def as_v2(self) -> ConfChangeV2:
-        """The change in the newer form."""
+        """Convert this change to the equivalent `ConfChangeV2`."""
         return ConfChangeV2(
             changes=(ConfChangeSingle(self.type, self.node_id),), context=self.context
         )
 
     def encode(self) -> bytes:
-        """Protobuf bytes: id = 1, type = 2, node_id = 3, context = 4."""
+        """Encode the change as protobuf: id = 1, type = 2, node_id = 3, context = 4."""
         out = bytearray()
         if self.id:
             _put_varint_field(out, 1, self.id)
@@ -352,12 +360,12 @@ class ConfChange:
                 case 4, bytes():
                     context = value
                 case _:
-                    pass  # as above
+                    pass  # Unknown fields are ignored.
         return cls(kind, node_id, context, change_id)
 
 
 def decode_conf_change(entry: Entry) -> ConfChange | ConfChangeV2:
-    """The change in a CONF_CHANGE or CONF_CHANGE_V2 entry. Raises DecodeError."""
+    """Decode the change in a CONF_CHANGE or CONF_CHANGE_V2 entry. Raises DecodeError."""
     if entry.type is EntryType.CONF_CHANGE:
         return ConfChange.decode(entry.data)
     assert entry.type is EntryType.CONF_CHANGE_V2, entry.type
@@ -365,28 +373,34 @@ def decode_conf_change(entry: Entry) -> ConfChange | ConfChangeV2:
 
 
 def entry_size(entry: Entry) -> int:
-    """Size of the entry in protobuf; every limit on entries counts this."""
+    """Return the entry's size in protobuf encoding, which is what the size limits on entries
+    count.
+    """
     return encoded_size(entry.term, entry.index, entry.type, len(entry.data))
 
 
 def encoded_size(term: int, index: int, entry_type: int, length: int) -> int:
-    """`entry_size` of an entry with `length` bytes of data."""
+    """Return the `entry_size` of an entry with `length` bytes of data, without building the
+    entry.
+    """
     size = 2 + varint_size(term) + varint_size(index) + (2 if entry_type else 0)
     return size + (1 + varint_size(length) + length if length else 0)
 
 
 def entries_size(entries: Sequence[Entry]) -> int:
-    """The sum of `entry_size`."""
+    """Return the total `entry_size` of the entries."""
     return sum(map(entry_size, entries))
 
 
 def payloads_size(entries: Sequence[Entry]) -> int:
-    """The sum of the data's lengths; the limits on uncommitted and in-flight entries count this."""
+    """Return the total length of the entries' data, which the uncommitted and in-flight limits
+    count.
+    """
     return sum(len(entry.data) for entry in entries)
 
 
 def limit_size(entries: list[Entry], max_size: int) -> list[Entry]:
-    """The longest prefix within `max_size` bytes, but at least one entry."""
+    """Return the longest prefix of `entries` within `max_size` bytes, but at least one entry."""
     size = 0
     for count, entry in enumerate(entries):
         size += entry_size(entry)
@@ -396,7 +410,7 @@ def limit_size(entries: list[Entry], max_size: int) -> list[Entry]:
 
 
 def varint_size(value: int) -> int:
-    """Bytes of a non-negative number as a protobuf varint."""
+    """Return the number of bytes that a non-negative number takes as a protobuf varint."""
     return (value.bit_length() + 6) // 7 or 1
 
 
@@ -434,7 +448,7 @@ _FIXED_SIZES = {1: 8, 5: 4}
 
 
 def _fields(data: bytes, what: str) -> Iterable[tuple[int, int | bytes]]:
-    """The (field number, value) pairs of a protobuf message, in their order."""
+    """Yield the (field number, value) pairs of a protobuf message, in their order."""
     at = 0
     while at < len(data):
         key, at = _take_varint(data, at, what)
@@ -464,7 +478,7 @@ def _decode_single(data: bytes) -> ConfChangeSingle:
             case 2, int():
                 node_id = value
             case _:
-                pass  # as above
+                pass  # Unknown fields are ignored.
     return ConfChangeSingle(kind, node_id)
 
 
