@@ -39,7 +39,9 @@ REPLICA_COLUMNS: Final = {
 
 
 def member_rows(report: Report) -> list[dict[str, Any]]:
-    """All members. An older node does not know since when they are up."""
+    """Return one table row for each member. An older node does not report since when the members
+    have been up.
+    """
     if report["cluster_status"] is not None:
         return [
             {**each, "state": _state(is_up=each["isUp"], silent=each["problem"] is not None)}
@@ -62,7 +64,7 @@ def _state(*, is_up: bool, silent: bool) -> str:
 
 
 def sources_of(report: Report) -> dict[str, SyncerStatusData]:
-    """The sources of all channels that have one, by channel."""
+    """Return the receiver status of each channel that has a source, by channel name."""
     sources = {"": report["source"], **report["named_sources"]}
     return {channel: each for channel, each in sources.items() if _is_configured(each)}
 
@@ -72,7 +74,9 @@ def _is_configured(source: SourceStatus) -> TypeGuard[SyncerStatusData]:
 
 
 def source_rows(report: Report) -> list[dict[str, Any]]:
-    """The sources of all channels that have one, one row each. Errors are in the verdict."""
+    """Return one table row for each channel's source. Errors are left out, because the verdict
+    shows them.
+    """
     return [
         {
             **source,
@@ -87,10 +91,11 @@ def source_rows(report: Report) -> list[dict[str, Any]]:
 
 
 def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
-    """Say whether a dead source would be replaced, and which servers a crash would make suspect.
+    """Return lines that say whether a dead source would be replaced, and which servers a crash
+    would make suspect.
 
-    The first is left out unless semi-sync or a guard suggest that somebody wants a failover,
-    and for the `answered` channels, which have that line among their four answers.
+    A channel gets the failover line only if semi-sync or a guard suggests that somebody wants a
+    failover. The channels in `answered` are skipped, because their summary already has that line.
     """
     crashes = [
         f"After a crash, {each['address']} would be suspect: it has {each['lax_flushing']}"
@@ -108,7 +113,9 @@ def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
 
 
 def reach_lines(report: Report, now: float) -> Iterator[str]:
-    """How far back the log of each channel reaches. Older nodes do not report it."""
+    """Yield a line for each channel that says how far back its log reaches. Older nodes do not
+    report this.
+    """
     for channel in report["channels"]:
         if since := channel.get("first_time"):
             name = f" of channel {channel['name']}" if channel["name"] else ""
@@ -121,14 +128,16 @@ def reach_lines(report: Report, now: float) -> Iterator[str]:
 
 
 def readiness(failover: FailoverReadinessData) -> str:
-    """Whether a guard would promote a server now, or why not."""
+    """Describe whether a guard would promote a server now, or why not."""
     if failover["candidate"]:
         return f"ready, to {failover['candidate']}"
     return f"{'would not work' if failover['is_guarded'] else 'off'}: {failover['obstacle']}"
 
 
 def _tls(source: SyncerStatusData) -> str | None:
-    """Whether the connection is encrypted; None without one, or if the leader does not say."""
+    """Describe the encryption of the connection to the source. Return None if there is no
+    connection, or the leader does not report it.
+    """
     is_encrypted, mode = source.get("is_encrypted"), source.get("tls", "")
     if is_encrypted is None:
         return None
@@ -148,7 +157,9 @@ def _semi_sync(source: SyncerStatusData) -> str:
 
 
 def replica_rows(report: Report) -> list[dict[str, Any]]:
-    """All known replicas, by state, and then those that will be cut off soonest first."""
+    """Return one table row for each known replica, sorted by state and then by how soon it will be
+    cut off.
+    """
     status = report["cluster_status"]
     rows: list[dict[str, Any]] = [
         {
@@ -174,7 +185,7 @@ def replica_rows(report: Report) -> list[dict[str, Any]]:
 
 
 def _sent(replica: ClusterReplicaData) -> str:
-    """How much of what its member has was sent to it."""
+    """Describe how far a replica lags in receiving its member's transactions."""
     if replica["lag_bytes"] == 0:
         return "all"
     behind = duration(replica["lag_seconds"])
@@ -182,6 +193,6 @@ def _sent(replica: ClusterReplicaData) -> str:
 
 
 def replica_names(report: Report) -> ReplicaNames:
-    """What the replicas are called in sentences."""
+    """Return the object that gives each replica of the report an unambiguous name for messages."""
     status = report["cluster_status"]
     return ReplicaNames.in_cluster(status) if status else ReplicaNames(report["server"]["slaves"])
