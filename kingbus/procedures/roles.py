@@ -58,7 +58,9 @@ def check_not_source(status: SyncerStatusData, facts: Facts) -> None:
 
 def check_not_in_group(facts: Facts) -> None:
     if facts.is_in_group:
-        raise KingbusError(f"{facts.address} belongs to a group, which keeps its members equal")
+        raise KingbusError(
+            f"{facts.address} belongs to a group, whose own replication keeps it up to date"
+        )
 
 
 def check_newcomer(
@@ -93,7 +95,7 @@ def check_newcomer(
     if facts.server_id in ids:
         raise KingbusError(
             f"{address} has the server_id of {ids[facts.server_id]}: {facts.server_id}",
-            hint="restart it with one of its own",
+            hint="restart the server with a unique server_id",
         )
     _check_not_awaited(status, server, account)
     if not status.get("keeps_instances"):  # the leader would refuse only after the work is done

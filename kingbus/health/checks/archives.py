@@ -48,7 +48,7 @@ def lateness(report: Report) -> Iterator[Finding]:
         yield finding(
             "archive-behind",
             ARCHIVE,
-            f"it ends {duration(late)} ago: so much would be lost with all members",
+            f"it ends {duration(late)} ago: later data would be lost if all members failed",
             cause=f"{archive['files_behind']} closed files wait: the store takes less than the "
             "source writes, or the archive is new",
             action="wait while it catches up; otherwise use a faster store, or compression",

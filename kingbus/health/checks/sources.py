@@ -151,7 +151,8 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
     # The leader's hint is more specific than the table: it names the sets and addresses.
     hint = source.get("hint", "") if source.get("code") not in {None, "refused"} else ""
     code = code if code in _FAILURES else "source-error"
-    problem, cause = _FAILURES.get(code, "it delivers nothing"), error.removesuffix(f" ({hint})")
+    problem = _FAILURES.get(code, "the relay receives nothing from it")
+    cause = error.removesuffix(f" ({hint})")
     what = f"source {status}"
     # Trying again does not help where an operator has to decide.
     action = "kingbus source status" if hint and code == "source-error" else ""

@@ -123,7 +123,7 @@ def _check_channel(survey: Survey, channel: Channel, *, stays: bool) -> None:
         )
         raise KingbusError(
             f"the {channel.label} of {facts.address} replicates by file and position, and cannot "
-            "catch up now, so its place in the source's GTIDs is unknown",
+            "catch up now, so its position in the source's GTIDs is unknown",
             hint=f"let it catch up and change it to {option}; then repeat the command",
         )
 

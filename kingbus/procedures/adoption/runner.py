@@ -418,7 +418,9 @@ class Adoption:
         else:
             position = self._surveyor.position(self._server, link, known)
         if position is None:
-            raise KingbusError(f"the upstream of {self._address} no longer tells its position")
+            raise KingbusError(
+                f"the upstream of {self._address} no longer reports the replica's GTID position"
+            )
         now = self._surveyor.at_position(survey, position)
         check_all(now, channel, again=self._wish.command, may_promote=False)
         move.set_position(position, frozenset(Position.of(known).last))
@@ -435,7 +437,7 @@ class Adoption:
                 raise KingbusError(f"{self._address} does not replicate from the relay: {error}")
             is_at_relay = peer_of(link, is_mariadb=now.dialect.is_mariadb) in relay.own
             if not (link.receives == "Yes" and is_at_relay and link.read_until[0] and link.applies):
-                return str(link.receive_error) or "it connects"
+                return str(link.receive_error) or "the replica is still connecting"
             connected_at = connected_at or time.monotonic()
             has_applied = not now.lacks(relay.executed) or now.executed != before.executed
             is_working = link.delay or time.monotonic() > connected_at + APPLY_SECONDS

@@ -84,7 +84,7 @@ def decide(
     if not ready:
         return Action(Do.WATCH, why=obstacle)
     if is_patient and not view.get("lost_commits"):
-        return Action(Do.WATCH, why="it may still return (--patience)")
+        return Action(Do.WATCH, why="the source may still return (--patience)")
     return Action(Do.PROMOTE, ready[0])
 
 

@@ -387,7 +387,7 @@ class Guard:
         is_begun = record is not None and record["state"] in OPEN and record["candidate"] == address
         lost = f"a majority of the members cannot reach {view['source']}"
         if view["reach"] != "lost" or view.get("lost_commits"):
-            lost = f"{view['source']} {view.get('lost_commits') or 'cannot be opened'}"
+            lost = f"{view['source']} {view.get('lost_commits') or 'cannot be made writable'}"
         elif suspect := self._entries(view)[view["source"]].suspect:
             lost = f"{view['source']} takes no writes, and is suspect: {suspect}"
         self._idle_until = 0.0

@@ -67,8 +67,8 @@ def check(scene: Scene) -> None:
         raise PromotionError(
             f"{relay.former} is lost, and may have confirmed commits that the relay lacks: "
             + relay.known_loss,
-            hint="bring it back or its disk, and the relay gets them; --accept-loss goes on "
-            "without them",
+            hint="bring that server or its disk back, and the relay gets them; "
+            "--accept-loss goes on without them",
         )
     _check_upstreams(scene)
 

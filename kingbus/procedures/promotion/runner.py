@@ -181,7 +181,7 @@ class Promotion:
             self._loop.run(self._turn)
         except TimeIsOverError as error:
             kind = PromotionError if self._may_be_changed else NotReadyError
-            hint = "the same command continues from here" if self._may_be_changed else ""
+            hint = "repeat the same command to continue from here" if self._may_be_changed else ""
             raise kind(f"the time is over: {error}", hint=hint) from error
 
     def _turn(self) -> str | None:

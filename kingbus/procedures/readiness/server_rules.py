@@ -185,7 +185,10 @@ def _of_read_only_source(facts: Facts) -> Iterator[Shortfall]:
     if facts.guards:
         opening = "; ".join(statements.opening(facts))
         action = f"if it is meant to be the primary, run there: {opening}"
-        for step, what in ((Step.SEMI_SYNC, "confirms no commits"), (Step.UNDO, "takes no undo")):
+        for step, what in (
+            (Step.SEMI_SYNC, "confirms no commits"),
+            (Step.UNDO, "cannot apply an undo"),
+        ):
             yield Shortfall(step=step, text=f"the source is read-only, and {what}", action=action)
 
 

@@ -76,7 +76,7 @@ def verdicts(
     for step in Step:
         reasons = [each.text for each in obstacles(of_site, step)]
         if obstacles(of_source, step):
-            reasons.append("the source lacks something")
+            reasons.append("the source does not meet a requirement of this step")
         if step is Step.FAILOVER and of_candidates and all(map(obstacles, of_candidates.values())):
             reasons.append("no candidate is ready for a promotion")
         if step in _BUILDS_ON and not found[_BUILDS_ON[step]].is_ready:

@@ -99,4 +99,4 @@ class Comparison:
         except KingbusError:
             return  # the server or the relay has purged this transaction
         if time_of(relayed).timestamp() < min(started, written - 1):
-            raise InexactRewindError(f"since its last start it has reused {short(last)}")
+            raise InexactRewindError(f"since its last start it has reused the GTID {short(last)}")

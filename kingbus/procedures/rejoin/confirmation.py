@@ -121,7 +121,7 @@ def doubts(runs: list[Run], facts: Facts, *, lost_at: float) -> Iterator[str]:
         if run.was_shut_down:
             yield "it was shut down, which confirms the commits that wait"
         if not run.was_relayed or max(run.times) > lost_at + SKEW_SECONDS:
-            yield "it wrote them at a time when the relay did not see its semi-sync"
+            yield "it committed these transactions while the relay did not see semi-sync on there"
         if run.went_on or run.groups > GROUPS_MAX or max(run.times) - min(run.times) > STOP_SECONDS:
             yield went_on
     if present.went_on or present.groups > GROUPS_MAX + 1:

@@ -66,7 +66,7 @@ def read(server: Server, split: Split, directory: Path, spool: IO[bytes]) -> Own
     runs = split.own.runs()
     has_ends = all(found.gtids.contains_gtid(key, tag, last) for key, tag, _, last in runs)
     if not (has_ends if server.dialect().is_mariadb else found.gtids.contains(split.own)):
-        found.inexact = found.inexact or "its binary log no longer has all of them"
+        found.inexact = found.inexact or "its binary log no longer has all of these transactions"
     return found
 
 
@@ -108,7 +108,7 @@ class _Reader:
             self._is_own = False
         found.runs.take(header, event, is_own=self._is_own)
         if not self._is_own and found.gtids:
-            self._refuse("it has applied transactions of the source after them")
+            self._refuse("it has applied transactions of the source after its own")
         if not self._is_own or header.type in _OF_FILE:
             return
         self._saved.write(self._description + event)

@@ -116,7 +116,7 @@ class Replication:
             has_all = not now.lacks(relayed)
             is_applying = now.executed != before.executed
             return None if has_all or is_applying else "it has applied nothing yet"
-        return str(link.receive_error) or "it connects"
+        return str(link.receive_error) or "the replica is still connecting"
 
     def _set_up(self, server: Server, name: str) -> None:
         """Point a channel at the relay, creating it if necessary. An existing channel keeps its

@@ -437,7 +437,7 @@ class Rejoin:
         lost_at = datetime.fromisoformat(lost).timestamp() if lost else 0.0
         why = next(confirmation.doubts(log.runs.all, before, lost_at=lost_at), "")
         if written_by_others(before.uuid, log.gtids):
-            why = "another server wrote them"
+            why = "another server wrote these transactions"
         if why:
             raise MaybeConfirmedError(
                 f"{self._address} may have confirmed commits that only it has: {why}",

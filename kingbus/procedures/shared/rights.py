@@ -27,7 +27,7 @@ FENCE: Final[Needs] = (*SEE_REPLICATION, SET_VARIABLES, _LOCK)
 INSTALL: Final = INSTALL_PLUGIN
 END_SESSIONS: Final[Needs] = (
     Need(purpose="end sessions that hold up read-only", mysql=("PROCESS", "CONNECTION_ADMIN")),
-    Need(purpose="end those of administrators", mysql=("SYSTEM_USER",)),
+    Need(purpose="end the sessions of administrators", mysql=("SYSTEM_USER",)),
 )
 """The privileges needed to kill sessions. They are not checked beforehand: without them, the
 promotion waits for the sessions to end.

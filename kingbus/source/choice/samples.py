@@ -247,7 +247,7 @@ async def read_shown(
     if payload[:1] == b"\xff":
         shown.refusal = _refusal(payload, connection.address, expected)
     elif reader is None:
-        shown.refusal = "it sent nothing"
+        shown.refusal = "the server sent no such transaction"
     else:
         shown.sample = reader.sample
 

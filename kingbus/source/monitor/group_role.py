@@ -173,6 +173,6 @@ class Following:
         if info is None or not decision.pulls:
             return decision.text_about(address)
         if info.group is None or info.group.role != role:
-            return f"{address} does not say that it is one"
+            return f"{address} does not report that it is a {role} of the group"
         await self._records.follow(examined.known, examined.report, decision)
         return ""

@@ -91,12 +91,12 @@ def stall(
         return None
     if unsent and all(pulse.logging.contains(unsent) for pulse in pulses):
         return problem(
-            "it does not get them into its binary log",
+            "it cannot write them to its binary log",
             "free space on the disk of the source's binary log; its error log has the cause",
         )
     if is_unreleased(pulses) and states[-1].holds_commits:
         return problem(
-            "none has been acknowledged for seconds",
+            "no commit has been acknowledged for seconds",
             "check the members' disks and the network from the source",
         )
     return None
