@@ -1,4 +1,6 @@
-"""A client of the admin API for the command line: one request, and its data or one clear error."""
+"""The command line's client for the admin API. Each request returns data or raises one clear
+error.
+"""
 
 import importlib
 import json
@@ -39,9 +41,10 @@ _AFTER_CONNECTING = (
 
 
 def _import_transport() -> None:
-    """Import httpcore without trio, which it only needs for asynchronous clients.
+    """Import httpcore without trio, which httpcore only needs for asynchronous clients.
 
-    That is a quarter of a command's start, which counts during a failover. A node has trio by now.
+    Importing trio takes a quarter of a command's start-up time, which matters during a failover. In
+    a node, trio is already imported and this function does nothing.
     """
     if "trio" not in sys.modules:
         sys.modules["trio"] = None  # type: ignore[assignment]
@@ -52,7 +55,10 @@ def _import_transport() -> None:
 
 
 class AdminApiError(KingbusError):
-    """The API could not be reached or refused; `status` is 0 when there was no reply."""
+    """The admin API could not be reached, or refused the request.
+
+    `status` is the HTTP status, or 0 if there was no reply.
+    """
 
     def __init__(self, message: str, *, status: int = 0, hint: str = "", code: str = "") -> None:
         super().__init__(message, hint=hint)
@@ -65,7 +71,10 @@ class UntrustedError(AdminApiError):
 
 
 class NoReplyError(AdminApiError):
-    """The node is down or hangs. Unless the request `was_sent`, it certainly had no effect."""
+    """The node did not reply, because it is down or hangs.
+
+    If `was_sent` is false, the request certainly had no effect.
+    """
 
     def __init__(self, message: str, *, hint: str, was_sent: bool, is_slow: bool = False) -> None:
         super().__init__(message, hint=hint)
@@ -85,13 +94,15 @@ class AdminClient(RouteMethods):
         hint: str = "check that the node is running, and that --admin is its admin-url",
         token_hint: str = _TOKEN_HINT,
     ) -> None:
-        """`hint` is shown if nothing answers, and explains the URL's origin.
+        """Create a client for the admin API at `url`.
 
-        `token_hint` is shown if the node needs a token or does not accept it. `tls` is for https;
-        by default the system's authorities are trusted.
+        `hint` is shown if nothing answers, and explains where the URL came from. `token_hint` is
+        shown if the node needs a token or rejects the token. `tls` applies to https URLs; by
+        default the system's certificate authorities are trusted.
         """
         self._tls = tls or ClientTls()
-        self.url = re.sub(r"(?<=://).*@", "", url).rstrip("/")  # messages show it
+        # Credentials are removed, because error messages show this URL.
+        self.url = re.sub(r"(?<=://).*@", "", url).rstrip("/")
         self._hint = hint
         self._token_hint = token_hint
         bearer = f"Bearer {token.reveal()}".strip().encode() if token is not None else b""
@@ -125,7 +136,9 @@ class AdminClient(RouteMethods):
         return self._data(self._request(method, path, body, seconds))
 
     def ask_without_token(self, path: str, *, seconds: float) -> Any:
-        """GET from a public route, at a node that is not trusted with the token yet."""
+        """Send a GET request to a public route without the token, for a node that is not trusted
+        yet.
+        """
         timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
         with self._explained("GET"):
             request = self._client.build_request("GET", path, timeout=timeout)
@@ -161,7 +174,7 @@ class AdminClient(RouteMethods):
         return last
 
     def _parsed(self, text: str | bytes, *, status: int = 200) -> dict[str, Any]:
-        """An object in JSON. Raises AdminApiError for anything else."""
+        """Parse a JSON object. Raises AdminApiError if the text is anything else."""
         try:
             found = json.loads(text)
         except (ValueError, RecursionError):
@@ -179,7 +192,7 @@ class AdminClient(RouteMethods):
     def _explained(self, method: str) -> Iterator[None]:
         try:
             yield
-        except httpx.LocalProtocolError:  # its text would show the token
+        except httpx.LocalProtocolError:  # The text of this exception would reveal the token.
             raise AdminApiError("the token has unprintable characters") from None
         except UnicodeError:
             raise AdminApiError(f"admin API {self.url}: {IMPOSSIBLE_HOST}") from None

@@ -1,44 +1,51 @@
-"""What the generated methods in `client_routes` are built on."""
+"""The base class and helper functions for the generated methods in `client_routes`."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import urlencode
 
-# A source check takes 10 s, and a change without a leader waits for one.
+# The default timeout is long because checking a source takes 10 s, and because a change waits for
+# an election if the cluster has no leader.
 REPLY_SECONDS_MAX = 40.0
 
 
 class BaseClient(ABC):
-    """The three kinds of requests. Each raises AdminApiError with the node's message."""
+    """The three kinds of requests that a client sends: for JSON, for raw bytes, and for JSON lines.
+
+    Each method raises AdminApiError with the node's message if the request fails.
+    """
 
     @abstractmethod
     def ask(
         self, method: str, path: str, body: object = None, *, seconds: float = REPLY_SECONDS_MAX
     ) -> Any:
-        """The reply's data. `seconds` is the timeout of the reply."""
+        """Send a request and return the `data` field of the reply. `seconds` is the timeout."""
 
     @abstractmethod
     def fetch(self, path: str, *, seconds: float = REPLY_SECONDS_MAX) -> bytes:
-        """The reply of a route that does not return JSON."""
+        """Send a GET request to a route that does not return JSON, and return the raw body."""
 
     @abstractmethod
     def ask_lines(
         self, path: str, take: Callable[[Any], object], *, seconds: float = REPLY_SECONDS_MAX
     ) -> Any:
-        """The last line of a reply with one JSON object per line; `take` receives those before it.
+        """Read a reply that has one JSON object per line, and return the last object.
 
-        `seconds` is the timeout of each line. Also raises if the last line is an error.
+        `take` is called with each earlier object. `seconds` is the timeout for each line. Raises
+        AdminApiError also if the last line reports an error.
         """
 
 
 def with_channel(body: Mapping[str, object] | None, channel: str) -> Mapping[str, object] | None:
-    """The body, which names the channel unless it is the default one."""
+    """Add the channel's name to a request body, unless the channel is the default channel."""
     return {**(body or {}), "channel": channel} if channel else body
 
 
 def with_query(path: str, parameters: Mapping[str, object]) -> str:
-    """The path with the parameters that are given; the default channel is not named."""
+    """Append the parameters to the path as a query string, omitting None and the default
+    channel.
+    """
     query = {
         name: str(value).lower() if isinstance(value, bool) else value
         for name, value in parameters.items()

@@ -1,6 +1,7 @@
-"""TLS of a client of the admin API: how a node is verified, and what a failure means.
+"""TLS for clients of the admin API: verifies the node, and explains TLS errors to the user.
 
-A node is always verified: by the authorities that are given, otherwise by the system's.
+A node's certificate is verified against the given certificate authorities, or else against the
+system's authorities.
 """
 
 import ssl
@@ -14,7 +15,7 @@ _UNKNOWN_ISSUER: Final = frozenset({18, 19, 20, 21})
 _EXPIRED: Final = 10
 _NOT_YET_VALID: Final = 9
 _WRONG_HOST: Final = frozenset({62, 64})
-"""Numbers of OpenSSL's `X509_V_ERR_...`."""
+"""The constants above are OpenSSL's `X509_V_ERR_...` error numbers."""
 
 _CERTIFICATE_HINT: Final = "its tls.admin.client-ca, or else the cluster, must have issued it"
 LOGIN_HINT: Final = "name the cluster's authority: --ca, KINGBUS_CA or `kingbus login`"
@@ -22,11 +23,14 @@ LOGIN_HINT: Final = "name the cluster's authority: --ca, KINGBUS_CA or `kingbus 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientTls:
-    """The settings. `authorities` are PEM; if empty, the system's are trusted, which `also_system`
-    adds to others. `origin` describes them in messages.
+    """The TLS settings of an admin API client.
 
-    `certificate` and `key`, both PEM, are for nodes that request a client certificate. Without
-    `verifies` the node is not verified: only for public data that is checked afterwards.
+    `authorities` holds the trusted CA certificates as PEM. The system's authorities are trusted if
+    `authorities` is empty or `also_system` is set. `origin` describes the authorities in messages.
+
+    `certificate` and `key`, both PEM, are for nodes that request a client certificate. If
+    `verifies` is false, the node is not verified; use this only for public data that is checked
+    afterwards.
     """
 
     authorities: str = ""
@@ -37,11 +41,11 @@ class ClientTls:
     verifies: bool = True
 
     def context(self) -> ssl.SSLContext:
-        """For connections; loading the system's authorities takes 0.1 s."""
+        """Build the SSL context for connections. Loading the system's authorities takes 0.1 s."""
         from kingbus.security.certificate_files import load_pem, set_chain_rules
 
         context = ssl.create_default_context(cadata=self.authorities or None)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python sets none
+        context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python sets no minimum.
         set_chain_rules(context)
         if self.authorities and self.also_system:
             context.load_default_certs()
@@ -54,7 +58,7 @@ class ClientTls:
 
 
 def explained(error: BaseException, tls: ClientTls) -> tuple[str, str] | None:
-    """A failed request's TLS problem, and a hint; None if TLS was not the reason."""
+    """Return a message and a hint for a request that failed because of TLS, and otherwise None."""
     cause = next((each for each in _causes(error) if isinstance(each, ssl.SSLError)), None)
     if isinstance(cause, ssl.SSLCertVerificationError):
         return _verification(cause, tls)

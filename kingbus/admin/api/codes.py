@@ -1,4 +1,4 @@
-"""The codes of the refusals on which a client or another member acts."""
+"""Machine-readable codes for the API errors that a client or another member must recognise."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -11,7 +11,10 @@ OTHER_PROMOTION: Final = "other-promotion"
 
 
 def code_in(body: Mapping[str, Any]) -> str:
-    """The code in the body of an error, also of one from a member that sends none."""
-    from kingbus.health.released_texts import code_of_refusal  # slow to load, and seldom needed
+    """Return the code in an error reply. For an older member that sends none, infer it from the
+    text.
+    """
+    # This module is slow to import and seldom needed.
+    from kingbus.health.released_texts import code_of_refusal
 
     return str(body.get("code") or code_of_refusal(str(body.get("message", ""))))

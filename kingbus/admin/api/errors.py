@@ -43,9 +43,9 @@ from kingbus.security.secrets import KeyNotKeptError
 
 
 class AdminError(KingbusError):
-    """A request that is answered with `status` and the message.
+    """An error that the admin API reports with the HTTP status `status` and the error's message.
 
-    `code` names a refusal on which a caller acts, so that it need not read the message.
+    `code` identifies an error that callers must recognise, so that they need not parse the message.
     """
 
     status: ClassVar[int] = 500
@@ -56,7 +56,7 @@ class AdminError(KingbusError):
 
 
 class BadRequestError(AdminError):
-    """The request is malformed; it can never succeed as it is."""
+    """The request is malformed, so repeating it unchanged can never succeed."""
 
     status = 400
 
@@ -68,25 +68,25 @@ class UnauthorizedError(AdminError):
 
 
 class ForbiddenError(AdminError):
-    """The sender of the request may not do this."""
+    """The sender of the request lacks the permission for the operation."""
 
     status = 403
 
 
 class NotFoundError(AdminError):
-    """What the request names does not exist."""
+    """The object that the request names does not exist."""
 
     status = 404
 
 
 class ConflictError(AdminError):
-    """The present state does not allow it."""
+    """The cluster's current state does not allow the request."""
 
     status = 409
 
 
 class GoneError(AdminError):
-    """What the request names existed before."""
+    """The object that the request names once existed, but has been removed."""
 
     status = 410
 
@@ -98,19 +98,25 @@ class TooLargeError(AdminError):
 
 
 class SourceRefusedError(AdminError):
-    """The source refused, with its own message."""
+    """The source server refused the operation. The message is the source's own error text."""
 
     status = 502
 
 
 class UnavailableError(AdminError):
-    """Not possible now: no leader, or the outcome is unknown. Repeating is safe."""
+    """The request failed for now, because there is no leader or the outcome is unknown.
+
+    Repeating the request is safe.
+    """
 
     status = 503
 
 
 class ForwardedError(AdminError):
-    """The leader's refusal, passed on unchanged; `applied_index` is what it had applied then."""
+    """An error that the leader returned for a forwarded request, passed on unchanged.
+
+    `applied_index` is the index up to which the leader had applied the log when it refused.
+    """
 
     def __init__(
         self, status: int, message: str, *, hint: str = "", code: str = "", applied_index: int = 0
@@ -121,7 +127,7 @@ class ForwardedError(AdminError):
 
 
 def no_leader() -> UnavailableError:
-    """The error if a change finds no leader in time."""
+    """Build the error for a change that finds no leader before its timeout."""
     return UnavailableError(
         "no leader", hint="a majority of the members must be up and reach each other"
     )
@@ -162,7 +168,7 @@ _STATUS: tuple[tuple[type[KingbusError], int], ...] = (
 
 
 def status_of(error: KingbusError) -> int:
-    """The HTTP status of an error."""
+    """Return the HTTP status for an error, or 500 for an unknown kind of error."""
     if isinstance(error, ForwardedError):
         return error.forwarded_status
     if isinstance(error, AdminError):
@@ -174,7 +180,9 @@ def status_of(error: KingbusError) -> int:
 
 
 def body_of(error: KingbusError) -> dict[str, str]:
-    """The reply's body: the message, and a hint and a code where there are any."""
+    """Build the body of an error reply: the message, plus the hint and the code if the error has
+    them.
+    """
     message = "no leader" if isinstance(error, NotLeaderError) else str(error)
     body = {"message": message}
     if error.hint:

@@ -1,4 +1,4 @@
-"""Requests between members, whose JSON bodies may be protobuf messages."""
+"""Wraps protobuf messages in the JSON bodies of requests between members."""
 
 import zlib
 from base64 import b64decode, b64encode
@@ -16,7 +16,11 @@ P = TypeVar("P", bound=Message)
 
 
 class Forward(Protocol):
-    """Makes the leader perform an operation. Pass a message as it is: that checks and packs it."""
+    """A function that has the leader perform an operation.
+
+    Pass a protobuf message as `body` without encoding it; the function checks and encodes the
+    message.
+    """
 
     def __call__(
         self, method: str, path: str, body: object, *, wait: bool = True
@@ -24,7 +28,11 @@ class Forward(Protocol):
 
 
 def packed(message: Message) -> dict[str, str]:
-    """The body. A call holds 1 MiB, so a message with a long GTID set is compressed."""
+    """Encode a protobuf message as a JSON request body.
+
+    A call between members is limited to 1 MiB, so a large message, such as one with a long GTID
+    set, is compressed.
+    """
     data = message.SerializeToString()
     if len(data) <= PLAIN_BYTES_MAX:
         return {"message": b64encode(data).decode()}
@@ -32,7 +40,7 @@ def packed(message: Message) -> dict[str, str]:
 
 
 def unpacked(body: object, message: P) -> P:
-    """The message in a body, read into `message`. Raises BadRequestError."""
+    """Decode a request body into `message` and return the message. Raises BadRequestError."""
     try:
         if not isinstance(body, dict):
             raise TypeError

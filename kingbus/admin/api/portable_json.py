@@ -1,6 +1,6 @@
-"""JSON that every reader can read again (I-JSON, RFC 7493).
+"""Restricts JSON to the subset that every parser can read (I-JSON, RFC 7493).
 
-Python's parser accepts more than its writers and other parsers do: halves of surrogate pairs, NaN,
+Python's parser accepts more than JSON writers and other parsers do: halves of surrogate pairs, NaN,
 numbers of any size, and nesting up to the limit of the stack.
 """
 
@@ -11,12 +11,12 @@ from typing import Any, Final
 from kingbus.texts import is_text
 
 DEPTH_MAX: Final = 16
-"""No request has more than three levels."""
+"""The deepest nesting that is accepted. No valid request has more than three levels."""
 _INTEGER_BITS_MAX: Final = 64
 
 
 def portable(value: Any, depth: int = DEPTH_MAX) -> Any:
-    """The value, with a text in place of each part that is not portable."""
+    """Return a copy of the value in which each part that I-JSON forbids is replaced by a string."""
     match value:
         case str():
             return value.encode(errors="backslashreplace").decode()
@@ -35,7 +35,10 @@ def portable(value: Any, depth: int = DEPTH_MAX) -> Any:
 
 
 def read_stored(text: str) -> Any:
-    """The portable value of stored JSON, whatever an earlier version has stored."""
+    """Parse stored JSON into a portable value, even if an earlier version stored non-portable JSON.
+
+    Text that cannot be parsed is returned unchanged.
+    """
     try:
         return portable(json.loads(text))
     except (ValueError, RecursionError):
@@ -43,7 +46,11 @@ def read_stored(text: str) -> Any:
 
 
 def fault_of_body(body: bytes) -> str:
-    """Why a body is refused although it parses, or "". Routes say what else is wrong with it."""
+    """Return why a request body is not portable JSON, or an empty string if it is acceptable.
+
+    A body that does not parse at all also yields an empty string, because the route reports that
+    error.
+    """
     try:
         level = [json.loads(body)]
     except RecursionError:

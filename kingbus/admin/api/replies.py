@@ -1,8 +1,8 @@
-"""The data of replies: the pinned names and types.
+"""The models for the data in admin API replies. Their field names and types must stay compatible.
 
-The spellings here (`peerURLs`, `mysql_addr`, `slaves` ...) are the HTTP interface's own. Ids are
-lower-case hexadecimal text, unknown is null, lists are never null, GTID sets are on one line, times
-are RFC 3339 in UTC.
+Spellings such as `peerURLs`, `mysql_addr` and `slaves` belong to the HTTP interface only. Ids are
+lower-case hexadecimal text, unknown values are null, lists are never null, GTID sets are on one
+line, and times are RFC 3339 in UTC.
 """
 
 from typing import Any, Generic, Literal, TypeAlias, TypeVar
@@ -18,9 +18,9 @@ CandidateVerdict: TypeAlias = Literal[
 
 
 class Data(BaseModel):
-    """The content of `data`."""
+    """The base class for the content of a reply's `data` field."""
 
-    model_config = ConfigDict(defer_build=True)  # a node starts sooner
+    model_config = ConfigDict(defer_build=True)  # Deferring makes a node start faster.
 
 
 class MemberData(Data):
@@ -35,14 +35,14 @@ class MemberData(Data):
 class ClusterMemberData(MemberData):
     is_leader: bool = Field(serialization_alias="isLeader")
     is_up: bool = Field(serialization_alias="isUp")
-    """As seen by the node that answers."""
+    """Whether the member is up, as seen by the node that answers the request."""
 
 
 class ChannelData(Data):
-    """A channel: the default one has no name and the number 0.
+    """A channel. The default channel has an empty name and the number 0.
 
-    `first_file` is the oldest file in the log, and `first_time` the time of its first event.
-    Unless `first_is_complete`, the log lacks a part of that file.
+    `first_file` is the oldest binlog file in the log, and `first_time` is the time of that file's
+    first event. If `first_is_complete` is false, the log lacks a part of that file.
     """
 
     name: str
@@ -58,8 +58,8 @@ class ChannelData(Data):
 
 
 class UserData(Data):
-    """A user. `listener_of` names the nodes whose listener was started with it; a user of the
-    cluster has none.
+    """A user. `listener_of` names the nodes whose listener was started with this user; the list is
+    empty for a cluster-wide user.
     """
 
     name: str
@@ -68,13 +68,15 @@ class UserData(Data):
     channel: str
     listener_of: list[str] = []
     tables: list[str] = []
-    """The only tables that it sees; empty for all."""
+    """The only tables whose changes the user receives. An empty list means all tables."""
     queries_as: str = ""
-    """The account at the source that runs its statements."""
+    """The account on the source that runs this user's queries."""
 
 
 class NewUserData(UserData):
-    """A new user. `password` is shown only here, if it was generated."""
+    """A newly created user. If the password was generated, this reply is the only one that shows
+    it.
+    """
 
     password: str | None
     warnings: list[str] = []
@@ -93,7 +95,9 @@ class SourceLoginData(Data):
 
 
 class AuditData(Data):
-    """A requested change, `done` or refused. `body` contains no secrets."""
+    """An audit log entry for a requested change, which was either `done` or refused. `body`
+    contains no secrets.
+    """
 
     time: str
     who: str
@@ -106,7 +110,9 @@ class AuditData(Data):
 
 
 class JournalData(Data):
-    """An event in the cluster: the state of the `subject` since `time`. Ids rise."""
+    """A journal entry: `subject` has been in `state` since `time`. Later entries have higher
+    ids.
+    """
 
     id: int
     time: str
@@ -115,14 +121,15 @@ class JournalData(Data):
     state: str
     text: str
     code: str | None = None
-    """Of the problem that begins, or is `over`."""
+    """The code of the problem that begins with this entry, or that ends if the state is `over`."""
 
 
 class BackupData(Data):
-    """A registered backup: the GTID set that it contains, and when it was registered.
+    """A registered backup, with the GTID set that it contains and the time of its registration.
 
-    `complete`: the log or the archive has every transaction that the backup lacks.
-    `warning`: only when it is registered, if the archive has not taken note of it yet.
+    `complete` is true if the log or the archive has every transaction that the backup lacks.
+    `warning` is set only in the reply to the registration, if the archive has not recorded the
+    backup yet.
     """
 
     name: str
@@ -154,10 +161,11 @@ class NewTokenData(TokenData):
 
 
 class IntroductionData(Data):
-    """For a node that joins: the members to ask, and how to verify them.
+    """The information that a joining node needs: which members to contact, and how to verify them.
 
-    `address` is where the request came from, `former` proves that the authority is the successor of
-    an older token's: pairs of certificates (PEM).
+    `address` is the address that the request came from. `former` holds pairs of certificates (PEM)
+    which prove that the current certificate authority succeeds the authority named in an older
+    token.
     """
 
     cluster_id: str
@@ -173,9 +181,10 @@ class LeaderData(Data):
 
 
 class ProblemData(Data):
-    """Something that is wrong at the server or member `subject`.
+    """A problem at the server or member named by `subject`.
 
-    `step` is `action` as one command or one short sentence. Each is empty if the code says it all.
+    `action` says what to do, and `step` condenses the action into one command or one short
+    sentence. Either is empty if the code needs no further advice.
     """
 
     code: str
@@ -187,18 +196,22 @@ class ProblemData(Data):
 
 
 class RetiredData(Data):
-    """A former source. It has no address if that leads to its successor."""
+    """A former source. `mysql_addr` is null if the server's old address now leads to its
+    successor.
+    """
 
     mysql_addr: str | None
     server_uuid: str
     semi_sync: dict[str, str] | None
     awaits_rejoin: bool = False
-    """It was lost while its commits were safe, and is no replica yet."""
+    """Whether the server failed while all its confirmed commits were in the relay, and has not
+    rejoined as a replica yet.
+    """
     lost_at: str | None = None
 
 
 class FencedServerData(Data):
-    """How a server was before a promotion made it read-only."""
+    """The read-only settings that a server had before a promotion fenced it."""
 
     address: str
     were_on: list[str]
@@ -218,8 +231,10 @@ class ScheduleData(Data):
 
 
 class PromotionData(Data):
-    """The replacement of the source. `state` is begun, switched, done, calling-off or called-off.
-    `is_cut_off`: the source was lost while its commits were safe.
+    """A promotion, which replaces the source. `state` is begun, switched, done, calling-off or
+    called-off.
+
+    `is_cut_off` is true if the old source failed while all its confirmed commits were in the relay.
     """
 
     id: int
@@ -235,7 +250,9 @@ class PromotionData(Data):
 
 
 class FailoverReadinessData(Data):
-    """The `candidate` that would replace a dead source now, or else the `obstacle`."""
+    """Whether a failover is possible now: the `candidate` that would replace a dead source, or else
+    the `obstacle` that prevents the failover.
+    """
 
     is_guarded: bool
     guards: list[str]
@@ -244,8 +261,10 @@ class FailoverReadinessData(Data):
 
 
 class InstanceData(Data):
-    """A database server. `role` is source, replica, former-source or seeding. `promotable`: a
-    promotion would take it now. `held`: why its own transactions wait for an operator's decision.
+    """A recorded database server. `role` is source, replica, former-source or seeding.
+
+    `promotable` is true if a promotion would accept the server now. `held` says why transactions
+    that only this server has are waiting for an operator's decision.
     """
 
     address: str
@@ -259,23 +278,29 @@ class InstanceData(Data):
     awaits_opening: bool = False
     """A promotion has made this source read-only, so a guard may make it writable again."""
     priority: int = 50
-    """Among the candidates that are ready, a guard takes the one with the highest."""
+    """The failover priority. Among the ready candidates, a guard promotes the server with the
+    highest.
+    """
     is_approved: bool = True
-    """An administrator has named this address, so guards log in there."""
+    """Whether an administrator has approved this address, which allows guards to log in there."""
     awaits_rejoin: bool
     lost_at: int
     lacks: str
-    """The same as `suspect`, or empty."""
+    """The same text as `suspect`, or an empty string."""
     suspect: str | None = None
-    """Why its rows may differ from the source's. Guards neither promote nor open such a server."""
+    """Why the server's rows may differ from the source's. Guards neither promote a suspect server
+    nor make it writable.
+    """
     is_unexamined: bool = False
-    """It has restarted without durable flushing, and nobody could see yet whether it crashed."""
+    """Whether the server has restarted without durable flushing, and has not yet been checked for a
+    crash.
+    """
     suspect_number: int = 0
-    """It rises whenever the server is marked."""
+    """A counter that increases whenever the server is marked as suspect."""
     verified_at: str | None = None
-    """When `instance verify` last found all its tables equal."""
+    """When `instance verify` last found all of the server's tables equal."""
     lax_flushing: str = ""
-    """Its settings with which a crash would make it suspect."""
+    """The server's non-durable flush settings, with which a crash would make the server suspect."""
     promotable: bool = False
     verdict: str = "unchecked"
     code: str = ""
@@ -289,8 +314,10 @@ class InstanceData(Data):
 
 
 class SightingData(Data):
-    """Why the server is suspect, or empty. With `wants_binlog`, send the sighting again with
-    `binlog`, and with the `shutdown` since the file `shutdown_since` unless that is null.
+    """The reply to a report about a server. `suspect` says why the server is suspect, or is empty.
+
+    If `wants_binlog` is true, send the report again with `binlog`. Unless `shutdown_since` is null,
+    also send `shutdown`, which says how the server has shut down since that binlog file.
     """
 
     suspect: str
@@ -302,9 +329,12 @@ class SightingData(Data):
 
 
 class GuardViewData(Data):
-    """What a guard decides by. `reach` is heard, reached, lost or unknown; `reached_by` are the
-    members that reach a source which the leader does not. `obstacle` is the relay's own.
-    `semi_sync`: commits are to wait for the relay. `lost_commits`: what a returned source lacks.
+    """The cluster state on which a guard bases its decisions.
+
+    `reach` is the leader's contact with the source: heard, reached, lost or unknown. `reached_by`
+    lists the members that reach a source which the leader cannot reach. `obstacle` is the relay's
+    own reason against a failover. `semi_sync` is true if commits should wait for the relay.
+    `lost_commits` names the commits that a restarted source lacks.
     """
 
     source: str
@@ -323,16 +353,20 @@ class GuardViewData(Data):
     keeps_instances: bool = False
     maintenance_until: str | None = None
     primary_evidence: str = ""
-    """What shows that the source is a primary: `promoted`, or `wrote` if the last transaction is
-    from it or from a predecessor. `standby` if it has never been seen to take writes."""
+    """The evidence that the source is a primary: `promoted`, or `wrote` if the last transaction
+    came from the source or a predecessor. The value is `standby` if the source has never been seen
+    to accept writes.
+    """
     seconds_since_outage: float | None = None
-    """How long ago the cluster last got a leader after it had none for long, or after a start."""
+    """Seconds since the cluster last elected a leader after a start or after a long time without a
+    leader.
+    """
     approved: list[str] | None = None
     """The addresses at which guards may log in; absent from a leader of 0.4.0."""
 
 
 class SyncerStatusData(Data):
-    """The receiver, as the leader sees it; never a password."""
+    """The status of the receiver, as the leader sees it. The status never contains a password."""
 
     status: str
     error: str
@@ -357,25 +391,29 @@ class SyncerStatusData(Data):
     epoch: int | None = None
     received_until: str | None = None
     tls: str = ""
-    """The configured mode, not the state of the connection."""
+    """The configured TLS mode. `is_encrypted` shows the actual state of the connection."""
     is_encrypted: bool | None = None
-    """Whether the connection uses TLS; null without one."""
+    """Whether the connection to the source uses TLS, or null if there is no connection."""
     error_code: str | None = None
     """The code of the problem that `error` describes."""
     last_received: str | None = None
     """When the newest event was received."""
     clock_difference_seconds: int | None = None
-    """By how much the source's clock was ahead when the session began."""
+    """How far the source's clock was ahead of the leader's when the session began."""
     source_keeps_seconds: int | None = None
-    """How long the source keeps closed files: 0 if not at all; null if for ever, or unknown."""
+    """How long the source keeps closed binlog files: 0 if not at all, and null if forever or
+    unknown.
+    """
     follows: str | None = None
-    """In a replication group: primary, secondary or any."""
+    """Which member of a replication group the receiver reads from: primary, secondary or any."""
     code: str | None = None
-    """Of the last decision on the source."""
+    """The code of the receiver's last decision about the source."""
     hint: str = ""
-    """The ways on from that decision, with which `error` ends."""
+    """The operator's options after the last decision about the source. `error` ends with the same
+    text.
+    """
     chosen_because: str | None = None
-    """named, failover, promoted, moved or peer."""
+    """Why this server became the source: named, failover, promoted, moved or peer."""
     retired: list[RetiredData] = []
     instances: list[InstanceData] = []
     given_up_gtid_set: str = ""
@@ -384,9 +422,11 @@ class SyncerStatusData(Data):
     """Whether a commit that the source confirms now is in the relay; null without semi-sync, and
     while that is unknown."""
     safety_is_stored: bool = False
-    """Whether the log says that commits are safe, which a failover relies on."""
+    """Whether the log records that every confirmed commit is in the relay. A failover relies on
+    this record.
+    """
     source_semi_sync: dict[str, str] | None = None
-    """The source's last known settings."""
+    """The source's last known semi-sync settings."""
     known_loss: str = ""
     """Why the source may have confirmed commits that the relay lacks, if that is known."""
     keeps_promotions: bool = False
@@ -395,21 +435,25 @@ class SyncerStatusData(Data):
     differing: list[str] = []
     """The uuids of the servers whose history differs from the relay's."""
     promotion: PromotionData | None = None
-    """The last one."""
+    """The most recent promotion."""
     failover: FailoverReadinessData | None = None
 
 
 class FailoverData(Data):
-    """From where the cluster now pulls, and what the operator still has to do."""
+    """The result of a failover: the address of the new source, and what the operator still has to
+    do.
+    """
 
     mysql_addr: str
     notes: list[str]
 
 
 class CandidateData(Data):
-    """A server that could be pulled from. It lacks the `missing` transactions of the relay, and has
-    `extra` ones that the relay never received; a set that is too long for the reply is null.
-    `is_next`: a failover without an address uses it.
+    """A server that could become the source.
+
+    The server lacks the relay's `missing` transactions, and has `extra` transactions that the relay
+    never received. A GTID set that is too long for the reply is null. `is_next` is true if a
+    failover without an address would choose this server.
     """
 
     mysql_addr: str
@@ -428,7 +472,7 @@ class CandidateData(Data):
     extra_transactions: int
     seconds_behind: int | None
     suspect: str | None = None
-    """Why its rows may differ from the source's, so that a promotion would refuse it."""
+    """Why the server's rows may differ from the source's. A promotion refuses a suspect server."""
 
 
 class ReplicaData(Data):
@@ -448,7 +492,7 @@ class ReplicaData(Data):
     acknowledged_file: str
     acknowledged_position: int
     tls: str | None = None
-    """The TLS version."""
+    """The TLS version of the replica's connection."""
 
 
 class ServerStatusData(Data):
@@ -464,7 +508,10 @@ class ServerStatusData(Data):
 
 
 class AttachedReplicaData(ReplicaData):
-    """Between members: `seen_as` is the uuid under which the replica is remembered."""
+    """An attached replica, as one member reports it to another.
+
+    `seen_as` is the uuid under which the cluster remembers the replica.
+    """
 
     channel: str
     seen_as: str
@@ -479,10 +526,12 @@ class ClusterReplicaData(ReplicaData):
 
 
 class SeenReplicaData(Data):
-    """A replica that was seen on any member. `seconds_until_cut_off` is at the present rate; null
-    if nothing is written, or for a node that has just started. `is_cut_off` is true once a file
-    that it needs is purged. `refusal` is `purged`, `ahead` or `other` if its last dump ended with
-    error 1236.
+    """A replica that has connected to any member.
+
+    `seconds_until_cut_off` estimates, at the current write rate, when a file that the replica needs
+    will be purged; it is null if nothing is written or the node has just started. `is_cut_off` is
+    true once such a file is purged. `refusal` is `purged`, `ahead` or `other` if the replica's last
+    dump ended with error 1236.
     """
 
     uuid: str
@@ -496,12 +545,13 @@ class SeenReplicaData(Data):
 
 
 class MeasuresData(Data):
-    """The measurements of a member's machine; null if unknown.
+    """Measurements from a member's machine. Unknown values are null.
 
-    In the last five minutes, 99 of 100 writes to its log were on disk within `write_seconds`. Log
-    and index have `held_bytes` of the reserve, and the file system `free_bytes`. At the present
-    rate the reserve lasts for `reserve_seconds`; replicas may be away for `replicas_for_seconds`.
-    The newest event that the member can serve was written at `applied_until`.
+    `write_seconds` is the 99th percentile of the log's disk write latency in the last five minutes.
+    The log and the index use `held_bytes` of the reserve, and the file system has `free_bytes`
+    left. At the current write rate the reserve holds `reserve_seconds` of history, and replicas may
+    be disconnected for `replicas_for_seconds`. The newest event that the member can serve was
+    written at `applied_until`.
     """
 
     open_files: int | None
@@ -516,7 +566,9 @@ class MeasuresData(Data):
 
 
 class CopyData(Data):
-    """A member that copies the files of the member `donor`, instead of replaying the log."""
+    """The progress of a member that copies the files of the member `donor` instead of replaying the
+    log.
+    """
 
     donor: str
     done_bytes: int
@@ -525,12 +577,13 @@ class CopyData(Data):
 
 
 class MemberStatusData(Data):
-    """A member as it describes itself. If it does not answer, `problem` says why.
+    """A member's status, as reported by that member. If the member does not answer, `problem` says
+    why.
 
-    It has been up `since` its start; for one that does not answer this is the time of its last
-    message. `listener` is where replicas of the default channel connect. `log_version` is the
-    latest kind of log entry that it understands. It lacks `behind_bytes` of binary log, the oldest
-    of which the cluster received `behind_seconds` ago; both are null if unknown.
+    `since` is the member's start time, or the time of its last message if it does not answer.
+    `listener` is the address to which replicas of the default channel connect. `log_version` is the
+    newest log format that the member understands. The member lacks `behind_bytes` of binary log,
+    and the cluster received the oldest missing byte `behind_seconds` ago; both are null if unknown.
     """
 
     id: str = Field(serialization_alias="Id")
@@ -547,22 +600,25 @@ class MemberStatusData(Data):
     copying: CopyData | None = None
     listener: str | None
     stopped_listener: str | None = None
-    """Where it listened before it was stopped."""
+    """The address of the member's listener, if that listener has been stopped."""
     listener_user: str | None = None
     has_ended: bool = False
-    """Whether `problem` is what it reported when it exited."""
+    """Whether the member's process has exited, in which case `problem` is the reason that it
+    reported.
+    """
     awaits_promotion: bool = False
-    """Whether it is a learner that becomes a voter as soon as it has caught up."""
+    """Whether the member is a learner that becomes a voter as soon as it has caught up."""
     warnings: list[str]
-    """The texts of `problems`, and those of a member that sends no codes."""
+    """The texts of `problems`, plus the warnings of an older member that sends no problem codes."""
     problems: list[ProblemData] = []
     replicas_left_out: int
     measures: MeasuresData | None = None
 
 
 class ClusterStatusData(Data):
-    """All members and replicas. `away` are those that were seen and are attached to no member that
-    answers.
+    """The status of all members and replicas.
+
+    `away` lists the known replicas that are not attached to any member that answers.
     """
 
     members: list[MemberStatusData]
@@ -571,14 +627,16 @@ class ClusterStatusData(Data):
     removed_members: int = 0
     """How many members have been removed so far."""
     awaited_by: dict[str, str] = {}
-    """By channel, the sources whose commits wait while the relay stores nothing."""
+    """For each channel, the source whose commits are blocked while the relay cannot store
+    transactions.
+    """
 
 
 class SourceNodeData(Data):
-    """A node for replicas.
+    """A node to which replicas can connect.
 
-    `up` is as seen by the node that answers; one that is `leaving` is about to close its listener,
-    or cannot store new transactions.
+    `up` is the view of the node that answers the request. A node that is `leaving` is about to
+    close its listener, or cannot store new transactions.
     """
 
     name: str
@@ -590,9 +648,11 @@ class SourceNodeData(Data):
 
 
 class NewestData(Data):
-    """The newest transaction begins at `position` of `file`, and no other begins before `end`.
+    """The location of the newest transaction, which begins at `position` of `file`. No other
+    transaction begins before `end`.
 
-    Without a transaction, `end` is null and the place is the start of the last file, if any.
+    If there is no transaction, `end` is null, and `file` and `position` give the start of the last
+    file, if any.
     """
 
     file: str | None
@@ -600,7 +660,7 @@ class NewestData(Data):
     end: int | None
     gtid: str | None
     is_current: bool
-    """Whether a leader has confirmed that this node had everything."""
+    """Whether a leader has confirmed that this node had applied the whole log."""
 
 
 class ReplicaSourcesData(Data):
@@ -612,7 +672,9 @@ class ReplicaSourcesData(Data):
     by_position: bool
     """Whether replicas can only attach by file and position."""
     primary_ids: list[int]
-    """MariaDB: the server ids of all sources so far, and of those who wrote their transactions."""
+    """For MariaDB: the server ids of all sources so far, and of the servers where their
+    transactions originated.
+    """
     nodes: list[SourceNodeData]
     purged_gtid_set: str = ""
     """The transactions that a replica must already have, because neither the log nor the archive
@@ -622,8 +684,8 @@ class ReplicaSourcesData(Data):
 class FileData(Data):
     """A binlog file. `previous_gtids` is null if the request excluded it.
 
-    `first_time` and `last_time` are of events, `last_received` is when the last of them was
-    received.
+    `first_time` and `last_time` are the timestamps of the file's first and last events.
+    `last_received` is the time at which the cluster received the last event.
     """
 
     name: str
@@ -661,17 +723,17 @@ class ArchivedFileData(Data):
 
 
 class ArchivedSizeData(Data):
-    """A file to check."""
+    """The name and size of an archived file that is to be verified."""
 
     name: str
     size: int
 
 
 class ArchiveData(Data):
-    """This node's view of the archive; only the leader knows failed attempts.
+    """This node's view of the archive. Only the leader knows about failed uploads.
 
-    `backup_after_gap` names a registered backup that needs none of the missing files.
-    `unreadable` says why the list of files may be incomplete.
+    `backup_after_gap` names a registered backup that needs none of the missing files. `unreadable`
+    says why the list of files may be incomplete.
     """
 
     target: str
@@ -693,14 +755,16 @@ class ArchiveData(Data):
 
 
 class ArchiveFaultData(Data):
-    """A fault of the archive, and the file or object."""
+    """A problem in the archive, with the name of the affected file or object."""
 
     file: str
     problem: str
 
 
 class AcceptedGapData(Data):
-    """Transactions that were never received, and the file after them."""
+    """An accepted gap: the transactions that were never received, and the file that follows the
+    gap.
+    """
 
     file: str
     missing_before: str
@@ -715,7 +779,9 @@ class ArchiveToVerifyData(Data):
 
 
 class VerifiedPartData(Data):
-    """The part of a file that was read; `next_chunk` is null at the file's end."""
+    """The result of verifying one part of an archived file. `next_chunk` is null at the file's
+    end.
+    """
 
     size: int
     next_chunk: int | None
@@ -732,7 +798,9 @@ class EventData(Data):
 
 
 class CatchUpData(Data):
-    """A node that began from a snapshot and has not yet applied what the leader retains."""
+    """The progress of a node that started from a snapshot and is still applying the leader's
+    log.
+    """
 
     installing: bool
     from_index: int
@@ -741,11 +809,12 @@ class CatchUpData(Data):
 
 
 class AtRestData(Data):
-    """How this node's disk holds the log.
+    """The compression and encryption of the log on this node's disk.
 
-    `data_bytes`, `stored_bytes`, their `ratio` and the processor's `seconds` are of what was
-    written since the start; null if nothing is transformed. Of all `segments` held some may have
-    compressed or sealed entries, and some of those are sealed.
+    `data_bytes`, `stored_bytes`, their `ratio` and the CPU time in `seconds` cover the data written
+    since the node started; they are null if compression and encryption are off. Of all stored
+    `segments`, `transformed_segments` may contain compressed or encrypted entries, and
+    `sealed_segments` may contain encrypted entries.
     """
 
     compress: str
@@ -762,7 +831,9 @@ class AtRestData(Data):
 
 
 class LogEndData(Data):
-    """A place right after a transaction: its time and end, and everything executed until then."""
+    """The point in the log right after a transaction: its time, the executed GTID set, and its file
+    position.
+    """
 
     time: str | None
     gtid_set: str
@@ -771,7 +842,9 @@ class LogEndData(Data):
 
 
 class RecoveryData(Data):
-    """A recovery. With its user, a server sees the log up to `end` at one of the `addresses`."""
+    """A recovery. A server that connects to one of the `addresses` as `user` sees the log only up
+    to `end`.
+    """
 
     name: str
     user: str
@@ -785,7 +858,7 @@ class RecoveryData(Data):
 
 
 class NewRecoveryData(RecoveryData):
-    """A new recovery. The password is shown only here.
+    """A newly created recovery. This reply is the only one that shows the password.
 
     For `certain` and `received_until` see `recovery.ends`.
     """
@@ -796,9 +869,8 @@ class NewRecoveryData(RecoveryData):
 
 
 class PeerTlsData(Data):
-    """If certificates are `required`, members must have them.
-
-    `without` names the members that have none yet.
+    """The state of TLS between members: whether certificates are `required`, and which members are
+    still `without` a certificate.
     """
 
     required: bool
@@ -806,9 +878,10 @@ class PeerTlsData(Data):
 
 
 class CertificateData(Data):
-    """`use` is admin, peer, server or source; `file` is null for one that the cluster renews.
+    """A certificate of this node. `use` is admin, peer, server or source.
 
-    If it, or the files that should replace it, cannot be used, `problem` says why.
+    `file` is null for a certificate that the cluster renews. `problem` says why the certificate, or
+    the files that should replace it, cannot be used.
     """
 
     use: str
@@ -818,10 +891,11 @@ class CertificateData(Data):
 
 
 class AuthorityData(Data):
-    """The cluster's authority: the SHA-256 of its public key, and its certificates (PEM).
+    """The cluster's certificate authority: the SHA-256 of its public key, and its certificates
+    (PEM).
 
-    `former` are the certificates of earlier authorities, the latest first. `identity` is random,
-    and stays when the key changes; it is null in a cluster that has not drawn one.
+    `former` holds the certificates of earlier authorities, newest first. `identity` is a random
+    value that survives key changes; it is null in a cluster that has not generated one yet.
     """
 
     fingerprint: str
@@ -857,7 +931,7 @@ class NodeStatusData(Data):
 
 
 class HashData(Data):
-    """A hash over entries. `next_index` is the index after the last one."""
+    """A hash of a range of log entries. `next_index` is the index after the last hashed entry."""
 
     from_index: int
     next_index: int
@@ -872,7 +946,7 @@ class StateHashData(Data):
 
 
 class EntryData(Data):
-    """`data` is in base64."""
+    """An entry of the Raft log. `data` is encoded in base64."""
 
     index: int
     term: int
@@ -897,9 +971,9 @@ class ClusterKeyData(BaseModel):
 
 
 class RotatedKeyData(BaseModel):
-    """The present cluster key, and the names of the members that do not have it yet.
+    """The current cluster key, and the names of the members that do not have the key yet.
 
-    `clients` have certificates that the next change ends.
+    `clients` names the clients whose certificates the next rotation will invalidate.
     """
 
     key_id: str
@@ -908,9 +982,9 @@ class RotatedKeyData(BaseModel):
 
 
 class RotatedAuthorityData(BaseModel):
-    """The generation of the authority that now issues the members' certificates.
+    """The generation of the certificate authority that now issues the members' certificates.
 
-    `clients` have certificates that the next change ends.
+    `clients` names the clients whose certificates the next rotation will invalidate.
     """
 
     generation: int
@@ -926,10 +1000,11 @@ class IssuedCertificateData(BaseModel):
 
 
 class ClientCertificateData(BaseModel):
-    """The client certificates of a name.
+    """The state of the client certificates that were issued to one name.
 
-    `expires` is null if none is valid. They are `outdated` if the next change of the authority ends
-    them. Those that were issued before `revoked` are refused.
+    `expires` is null if no certificate is valid. `outdated` is true if the next rotation of the
+    authority will invalidate the certificates. Certificates issued before the time `revoked` are
+    refused.
     """
 
     name: str
@@ -939,7 +1014,7 @@ class ClientCertificateData(BaseModel):
 
 
 class Reply(BaseModel, Generic[T]):
-    """Every successful reply."""
+    """The envelope of every successful reply."""
 
     model_config = ConfigDict(defer_build=True)
 
@@ -948,7 +1023,7 @@ class Reply(BaseModel, Generic[T]):
 
 
 class Failure(BaseModel):
-    """Every other reply."""
+    """The body of every error reply."""
 
     message: str
     hint: str | None = None

@@ -1,7 +1,7 @@
-"""The bodies of admin requests: the pinned names and types.
+"""The models for the bodies of admin requests. Their field names and types must stay compatible.
 
-The spellings here (`peer_url`, `mysql_addr` ...) are the HTTP interface's own; they stay in this
-module, in `replies` and in `routes` strings.
+Spellings such as `peer_url` and `mysql_addr` belong to the HTTP interface only. They appear in this
+module, in `replies` and in the strings of routes.
 """
 
 import ipaddress
@@ -39,14 +39,16 @@ from kingbus.state.backups import BACKUP_NAME
 from kingbus.state.configuration import CHANNEL_NAME, CHANNEL_NAME_IN_WORDS
 from kingbus.texts import UUID, matching
 
-# As MySQL limits them; longer ones could never log in.
+# These are MySQL's limits. A user with a longer name or password could never log in.
 USER_CHARACTERS_MAX = 32
 PASSWORD_CHARACTERS_MAX = 256
 CHANNEL_CHARACTERS_MAX = 32
-ADDRESSES_MAX = 16  # candidates for one source; more would hide a mistake
-EVENTS_MAX = 2000  # scheduled events of one source; they are part of every choice in the log
-REPLICAS_MAX = 100  # replicas that are compared as candidates
-GTID_SET_CHARACTERS_MAX = 512 << 10  # a request body has at most 1 MiB
+# The most candidate addresses for one source. A longer list is probably a mistake.
+ADDRESSES_MAX = 16
+# The most scheduled events of one source. Every choice of source in the log includes them.
+EVENTS_MAX = 2000
+REPLICAS_MAX = 100  # The most replicas that one request compares as candidates.
+GTID_SET_CHARACTERS_MAX = 512 << 10  # A request body has at most 1 MiB.
 TOKEN_SECONDS = 3600
 TOKEN_SECONDS_MAX = 365 * 86400
 CERTIFICATE_SECONDS = 365 * 86400
@@ -54,19 +56,23 @@ CERTIFICATE_SECONDS_MAX = 3650 * 86400
 
 
 def member_id_text(member_id: int) -> str:
-    """How an id is shown everywhere: lower-case hexadecimal; `""` for nobody."""
+    """Format a member id as lower-case hexadecimal. The id 0, meaning no member, becomes `""`."""
     return f"{member_id:x}" if member_id else ""
 
 
 def time_text(seconds: float | None) -> str | None:
-    """A time in RFC 3339 and UTC; None for an unknown time (None or 0)."""
+    """Format a Unix time as RFC 3339 in UTC. Return None for an unknown time (None or 0)."""
     if not seconds:
         return None
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
 def _host_port(value: object, info: ValidationInfo, *, listens: bool = False) -> str:
-    """The context, if any, has addresses that are stored already, and so may have any host."""
+    """Validate and normalise a `host:port` value.
+
+    The validation context, if any, lists addresses that are already stored. Their host names are
+    not checked again.
+    """
     if not isinstance(value, str):
         raise ValueError("must be host:port")  # noqa: TRY004 - pydantic collects ValueErrors
     try:
@@ -117,7 +123,7 @@ HttpUrl = Annotated[str, BeforeValidator(_url)]
 AdminUrl = Annotated[str, BeforeValidator(partial(_url, secure=True))]
 StoredUrl = Annotated[str, BeforeValidator(partial(_url, stored=True))]
 JoinUrl = Annotated[str, BeforeValidator(partial(_url, wildcard=True))]
-# These take the spellings of the configuration file as well as JSON's own.
+# These validators accept the configuration file's spellings as well as plain JSON values.
 _INTEGER = BeforeValidator(parse_integer)
 _SECONDS = BeforeValidator(parse_seconds)
 _LIST = BeforeValidator(parse_list)
@@ -139,13 +145,14 @@ class Body(BaseModel):
 
 
 class AddMember(Body):
-    """A member to add; it is started with `initial-cluster-state: existing` afterwards.
+    """A request to add a member. Start the new node with `initial-cluster-state: existing`
+    afterwards.
 
-    It becomes a voter if that is safe; with `promote` it is a learner until it has caught up. With
-    `dial_back` the leader first dials `peer_url`, where the joining node must answer with that
-    token; its host may then be a wildcard, which stands for the address that the request comes
-    from. `key_id` names the cluster key that the node is configured with; another one than the
-    cluster's is refused.
+    The member becomes a voter if that is safe; with `promote` it is a learner until it has caught
+    up. With `dial_back` the leader first connects to `peer_url`, where the joining node must answer
+    with that token. The host of `peer_url` may then be a wildcard, which stands for the address
+    that the request comes from. `key_id` names the cluster key that the node is configured with;
+    the request is refused if the cluster uses another key.
     """
 
     name: Annotated[str, Field(min_length=1, max_length=64)]
@@ -177,19 +184,20 @@ class AddMember(Body):
 
 
 class UpdateMember(Body):
-    """Another address for a member."""
+    """A request to change a member's peer URL."""
 
     name: Annotated[str, Field(min_length=1, max_length=64)]
     new_peer_url: HttpUrl
 
 
 class ReplaceMember(Body):
-    """A voter to remove, and the member that replaces it in the same step.
+    """A request to remove a voter and add its replacement in the same step.
 
-    With `peer_url` that is a new member, otherwise the learner of that name. Without `new_name` a
-    member that is down is replaced by one of the same name, for a node with an empty directory;
-    `peer_url` is then only needed for another address, or if the member was removed already. Of a
-    removed member, `id` says whose listeners the new one gets, and `learner` that it does not vote.
+    With `peer_url` the replacement is a new member; otherwise it is the learner named `new_name`.
+    Without `new_name`, a member that is down is replaced by a member of the same name, for a node
+    with an empty data directory. `peer_url` is then only needed if the address changes or the
+    member was already removed. For a member that was already removed, `id` says whose listeners the
+    replacement inherits, and `learner` makes the replacement a learner.
     """
 
     name: Annotated[str, Field(min_length=1, max_length=64)]
@@ -209,13 +217,15 @@ class ReplaceMember(Body):
 
 
 class NameMember(Body):
-    """A member by its name or its id in hexadecimal."""
+    """A request that identifies a member by its name or by its hexadecimal id."""
 
     name: Annotated[str, Field(min_length=1, max_length=64)]
 
 
 class RemoveMember(NameMember):
-    """The member to remove. With `id`, the name may have another owner by now."""
+    """A request to remove a member. If `id` is given, the name may meanwhile belong to another
+    member.
+    """
 
     peer_url: StoredUrl | None = None
     id: Annotated[str, Field(pattern=r"^[0-9a-f]{1,16}$")] | None = None
@@ -229,7 +239,9 @@ SourceTlsMode = Annotated[str, BeforeValidator(partial(parse_choice, choices=SOU
 
 
 class SourceTls(Body):
-    """TLS towards the source; the files are PEM and must exist on every member."""
+    """The TLS settings for connections to the source. The files are PEM and must exist on every
+    member.
+    """
 
     mode: SourceTlsMode = "preferred"
     ca: str = ""
@@ -255,25 +267,30 @@ class ChangedTls(Body):
 
 
 class OfChannel(Body):
-    """A request that concerns one channel; the default one has no name."""
+    """A request that concerns one channel. The default channel's name is empty."""
 
     channel: Annotated[str, Field(max_length=CHANNEL_CHARACTERS_MAX)] = ""
 
 
 class AddChannel(Body):
-    """A channel for another source."""
+    """A request to add a channel for another source."""
 
     name: Annotated[str, AfterValidator(matching(CHANNEL_NAME.pattern, CHANNEL_NAME_IN_WORDS))]
 
 
 class RemoveChannel(AddChannel):
-    """A channel to remove, with `force` even if replicas are attached."""
+    """A request to remove a channel. With `force`, the channel is removed even if replicas are
+    attached.
+    """
 
     force: bool = False
 
 
 class BindUser(Body):
-    """The only channel that a user may read; without a name, that of the port it uses."""
+    """A request to restrict a user to one channel.
+
+    If `name` is empty, the user reads the channel of the port to which the user connects.
+    """
 
     user: Annotated[str, Field(min_length=1, max_length=USER_CHARACTERS_MAX)]
     name: Annotated[str, Field(max_length=CHANNEL_CHARACTERS_MAX)] = ""
@@ -327,7 +344,10 @@ class CaptureOptions(Body):
 
 
 class CreateUser(CaptureOptions, OfChannel):
-    """A user for API, command line and SQL; with a channel it reaches only that one."""
+    """A request to create a user for the API, the command line and SQL.
+
+    If a channel is given, the user can access only that channel.
+    """
 
     name: UserName
     host: AccountHost | None = None
@@ -337,7 +357,9 @@ class CreateUser(CaptureOptions, OfChannel):
     @model_validator(mode="before")
     @classmethod
     def _takes_host_from_name(cls, body: object) -> object:
-        """Unless all of it is a valid name, as `ana@example.com` is."""
+        """Split `name@host` into two fields, unless the whole text is a valid name like
+        `ana@example.com`.
+        """
         if not isinstance(body, dict) or body.get("host") is not None:
             return body
         name = body.get("name")
@@ -349,16 +371,20 @@ class CreateUser(CaptureOptions, OfChannel):
 
 
 class NameUser(OfChannel):
-    """A user, also as `name@host`; if a channel is given, the user must be bound to it."""
+    """A request that identifies a user by name or as `name@host`.
+
+    If a channel is given, the user must be bound to that channel.
+    """
 
     name: Annotated[str, Field(min_length=1, max_length=_ACCOUNT_CHARACTERS_MAX)]
     host: AccountHost | None = None
 
 
 class ChangeUser(CaptureOptions, NameUser):
-    """Changes to a user; what is not given stays. `new_password` asks for a random password.
+    """A request to change a user. Omitted fields keep their values.
 
-    `all_tables` removes `tables`, and `no_queries` removes `queries_as`.
+    `new_password` asks for a random password. `all_tables` removes `tables`, and `no_queries`
+    removes `queries_as`.
     """
 
     role: RoleName | None = None
@@ -399,20 +425,21 @@ class SourceSettings(OfChannel):
 
     @model_validator(mode="after")
     def _has_only_a_name(self, info: ValidationInfo) -> Self:
-        # With a context it is merged with the stored source, whose user comes without a password.
+        # A validation context means that these settings were merged with the stored source. The
+        # stored user name comes without its password, so this check does not apply.
         if info.context is None and has_password(self.mysql_user, self.mysql_password):
             raise ValueError(f"mysql_user {HAS_PASSWORD}")
         return self
 
     @property
     def addresses(self) -> list[str]:
-        """The candidates in order, each once."""
+        """The candidate addresses in order, without duplicates."""
         first = [self.mysql_addr] if self.mysql_addr is not None else []
         return list(dict.fromkeys([*first, *self.mysql_addrs]))
 
 
 class StartSource(SourceSettings):
-    """A source to pull from. An empty body starts the stored one."""
+    """A request to start replicating from a source. An empty body starts the stored source."""
 
     tls: SourceTls | None = None
 
@@ -424,8 +451,10 @@ class ChangeStoredSource(SourceSettings):
 
 
 class RotateKey(Body):
-    """`key_id` is the key to be replaced; if the cluster no longer uses it, nothing changes. With
-    `force` also if this ends certificates of clients.
+    """A request to replace the cluster key.
+
+    `key_id` names the key to replace; if the cluster no longer uses that key, nothing changes. With
+    `force`, the key is replaced even if this invalidates client certificates.
     """
 
     key_id: Annotated[str, Field(pattern=r"^[0-9a-f]{0,64}$")] = ""
@@ -433,8 +462,10 @@ class RotateKey(Body):
 
 
 class RotateAuthority(Body):
-    """`generation` is the one to be replaced; if it is no longer in use, nothing changes. With
-    `force` also if this ends certificates of clients.
+    """A request to replace the cluster's certificate authority.
+
+    `generation` names the authority to replace; if that generation is no longer in use, nothing
+    changes. With `force`, the authority is replaced even if this invalidates client certificates.
     """
 
     generation: Annotated[StrictInt, Field(ge=0, le=0xFFFFFFFF), _INTEGER] = 0
@@ -445,7 +476,7 @@ CertificateName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.@-]{1,64}$")]
 
 
 class IssueCertificate(Body):
-    """A certificate for a client's key, which is valid for `ttl` seconds."""
+    """A request to issue a certificate for a client's public key, valid for `ttl` seconds."""
 
     name: CertificateName
     public_key: Annotated[str, Field(max_length=4096)]
@@ -455,7 +486,10 @@ class IssueCertificate(Body):
 
 
 class RevokeCertificate(Body):
-    """The certificates' common name; with `force` also one to which none is known to be issued."""
+    """A request to revoke the client certificates with this common name.
+
+    With `force`, the name is revoked even if no certificate is known to have been issued to it.
+    """
 
     name: CertificateName
     force: bool = False
@@ -468,7 +502,9 @@ class SourcePassword(OfChannel):
 
 
 class ChangeSource(Body):
-    """Between members: changes of the stored source; null keeps a value."""
+    """An internal request between members to change the stored source. A null field keeps its
+    value.
+    """
 
     host: Annotated[str | None, Field(max_length=255)] = None
     port: Annotated[StrictInt | None, Field(ge=1, le=65535)] = None
@@ -482,7 +518,9 @@ class ChangeSource(Body):
 
 
 class ChangedUser(Body):
-    """Between members: a user, with verifiers (base64) where it gets a password."""
+    """A user in an internal request between members, with base64 verifiers if the password is
+    set.
+    """
 
     name: Annotated[str, Field(min_length=1, max_length=USER_CHARACTERS_MAX)]
     sha2: str = ""
@@ -499,7 +537,7 @@ class ChangedUser(Body):
 
 
 class Require(Body):
-    """Between members: REQUIRE of users."""
+    """The users' SQL `REQUIRE` clause, in an internal request between members."""
 
     kind: Literal["", "ANY", "X509", "SPECIFIED"] = ""
     subject: str = ""
@@ -508,7 +546,9 @@ class Require(Body):
 
 
 class ChangeUsers(Body):
-    """Between members: a change of the cluster's users; see `sql.administration`."""
+    """An internal request between members to change the cluster's users; see
+    `sql.administration`.
+    """
 
     action: Literal["create", "password", "drop", "grant", "revoke"]
     users: Annotated[list[ChangedUser], Field(min_length=1)]
@@ -522,22 +562,26 @@ class ChangeUsers(Body):
     tables: list[str] | None = None
     """With `create` and `password`: the users' tables afterwards; empty for all."""
     queries: str | None = None
-    """Likewise their `SourceAccount`, in base64; empty for none."""
+    """With `create` and `password`: the users' `SourceAccount` afterwards, in base64; empty for
+    none.
+    """
     has_wildcards: StrictBool = False
-    """Set if `tables` has wildcards or exclusions, so that a leader of 0.4.0 refuses the order.
+    """Set if `tables` has wildcards or exclusions, so that a leader of 0.4.0 refuses the request.
 
-    Such a leader would store the patterns unchecked, but refuses a key that it does not know.
+    Such a leader would store the patterns unchecked, but refuses a field that it does not know.
     """
 
     @property
     def names(self) -> list[str]:
-        """The users' names."""
         return [user.name for user in self.users]
 
 
 class Accepting(OfChannel):
-    """What an operator accepts of a failover: these errant transactions of the new source, the loss
-    of what only other servers have, a new source whose transactions cannot be compared.
+    """The risks that an operator accepts in a failover.
+
+    `accept_errant` lists the accepted errant transactions of the new source. `accept_loss` accepts
+    the loss of transactions that only other servers have. `accept_unproven` accepts a new source
+    whose transactions cannot be compared with the relay's.
     """
 
     accept_errant: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
@@ -546,8 +590,10 @@ class Accepting(OfChannel):
 
 
 class Failover(Accepting):
-    """The source to change to; by default the candidate after the present one. With `promotion`,
-    only while the promotion of that id is begun.
+    """A request to change to the source `to`, by default the candidate after the current source.
+
+    With `promotion`, the change is made only while the promotion with that id is in the state
+    `begun`.
     """
 
     to: HostPort | None = None
@@ -555,9 +601,11 @@ class Failover(Accepting):
 
 
 class BeginPromotion(OfChannel):
-    """`replaces` is the source as the sender has seen it. `is_lost`: that does not answer the
-    sender. `had_semi_sync`: it is on at the candidate already. `abandons`: the id of a switched
-    promotion whose candidate cannot be opened.
+    """A request to record the start of a promotion.
+
+    `replaces` is the current source as the sender has seen it, and `is_lost` means that this source
+    does not answer the sender. `had_semi_sync` means that semi-sync is already enabled on the
+    candidate. `abandons` is the id of a switched promotion whose candidate cannot be made writable.
     """
 
     candidate: HostPort
@@ -569,7 +617,9 @@ class BeginPromotion(OfChannel):
 
 
 class FencedServer(Body):
-    """How a server was before it is made read-only; `persisted` is its super_read_only."""
+    """A server's settings before it is made read-only. `persisted` is its persisted
+    super_read_only.
+    """
 
     address: HostPort
     were_on: Annotated[
@@ -600,7 +650,9 @@ class Schedule(Body):
 
 
 class AdvancePromotion(OfChannel):
-    """The next state of the promotion with this id, and what it has found at the old source."""
+    """A request to move the promotion with this id to its next state, with the settings found on
+    the old source.
+    """
 
     id: Annotated[int, Field(ge=1)]
     state: Literal["begun", "switched", "done", "calling-off", "called-off"]
@@ -609,7 +661,10 @@ class AdvancePromotion(OfChannel):
 
 
 class ExpectGuard(OfChannel):
-    """Whether a guard is to run. `schedule` is that of the server at `source`."""
+    """A request to record whether a guard is expected to run.
+
+    `schedule` describes the scheduled events of the server at `source`.
+    """
 
     is_guarded: bool
     source: Annotated[str, Field(max_length=300)] = ""
@@ -617,14 +672,18 @@ class ExpectGuard(OfChannel):
 
 
 class UnsafeCommits(OfChannel):
-    """Why the server at `source` may confirm commits that the relay lacks."""
+    """A report that the server at `source` may confirm commits that the relay lacks, with the
+    reason.
+    """
 
     source: Annotated[str, Field(min_length=1, max_length=300)]
     reason: Annotated[str, Field(min_length=1, max_length=1000)]
 
 
 class GuardReport(OfChannel):
-    """The `candidate` that a guard would promote in place of `source`, or its `obstacle`."""
+    """A guard's report: the `candidate` that the guard would promote in place of `source`, or the
+    `obstacle` that prevents a failover.
+    """
 
     name: Annotated[str, Field(min_length=1, max_length=300)]
     source: Annotated[str, Field(max_length=300)] = ""
@@ -632,27 +691,34 @@ class GuardReport(OfChannel):
     obstacle: Annotated[str, Field(max_length=4000)] = ""
     is_leaving: bool = False
     facts: Annotated[dict[str, dict[str, Any] | None], Field(max_length=256)] = {}
-    """What it has just read at each address; null for a server that did not answer."""
+    """The state that the guard has just read at each address, or null for a server that did not
+    answer.
+    """
 
 
 class ListInstances(OfChannel):
-    """Between members. With `compare`, the leader first logs in to every instance."""
+    """An internal request between members to list the instances.
+
+    With `compare`, the leader first logs in to every instance.
+    """
 
     compare: bool = True
 
 
 class NameInstance(OfChannel):
-    """A recorded database server."""
+    """A request that identifies a recorded database server by its address."""
 
     address: HostPort
 
 
 class ApproveInstance(NameInstance):
-    """An address at which guards may log in. It need not be recorded yet."""
+    """A request to allow guards to log in at an address. The server need not be recorded yet."""
 
 
 class ChangeApprovals(OfChannel):
-    """Between members: the arguments of `change_approvals` in `state/approvals.py`."""
+    """An internal request between members, with the arguments of `change_approvals` in
+    `state/approvals.py`.
+    """
 
     add: Annotated[list[str], Field(max_length=ADDRESSES_MAX + 1)] = []
     drop: Annotated[list[str], Field(max_length=1)] = []
@@ -660,7 +726,8 @@ class ChangeApprovals(OfChannel):
 
 
 def _tls_option(name: str) -> str:
-    if not re.fullmatch(r"(SSL|TLS)[A-Z_]{0,40}", name):  # it becomes part of a statement
+    # The option's name becomes part of an SQL statement.
+    if not re.fullmatch(r"(SSL|TLS)[A-Z_]{0,40}", name):
         raise ValueError("must be the name of a TLS option, such as SSL_CA")
     return name
 
@@ -675,8 +742,10 @@ _Settings = Annotated[str, Field(max_length=255)]
 
 
 class EditInstance(NameInstance):
-    """Fields that are not given keep their values. `if_role`: only if it has this role now.
-    `inherits`: at the end of a seed, why the server that was copied is suspect.
+    """A request to change a recorded server. Omitted fields keep their values.
+
+    With `if_role`, the change is made only if the server currently has that role. `inherits` is
+    sent at the end of a seed, and says why the server that was copied is suspect.
     """
 
     identity: _Identity | None = None
@@ -693,9 +762,11 @@ class EditInstance(NameInstance):
 
 
 class ServerSighting(OfChannel):
-    """What a login at a server has shown. `lax_flushing` and `omissions` list the settings with
-    which a crash loses rows, and with which replication leaves rows out. `binlog` is its newest
-    file. `shutdown` says how its runs since the recorded one have ended.
+    """A report of what a client observed when it logged in to a server.
+
+    `lax_flushing` lists the settings with which a crash loses rows, and `omissions` lists the
+    settings with which replication skips rows. `binlog` is the server's newest binlog file.
+    `shutdown` says how the server has shut down since its recorded start.
     """
 
     address: HostPort
@@ -708,8 +779,10 @@ class ServerSighting(OfChannel):
 
 
 class RecordVerification(OfChannel):
-    """The server `identity` was compared with the server `against`. `suspect_number` is that of its
-    entry before the comparison. `is_complete`: every table was compared.
+    """A report that the server `identity` was compared with the server `against`.
+
+    `suspect_number` is the value in the server's record before the comparison. `is_complete` is
+    true if every table was compared.
     """
 
     identity: _Identity
@@ -720,13 +793,17 @@ class RecordVerification(OfChannel):
 
 
 class Maintenance(OfChannel):
-    """For how long guards leave all servers alone, at most 30 days; 0 ends it."""
+    """A request that guards change no server for `seconds`, at most 30 days. The value 0 ends the
+    maintenance.
+    """
 
     seconds: Annotated[int, Field(ge=0, le=30 * 86400)]
 
 
 class ExplainChoice(OfChannel):
-    """Why a guard promotes `candidate`, and then why not each other server, in sentences."""
+    """A guard's explanation, in sentences, of why it promotes `candidate` and why it rejected each
+    other server.
+    """
 
     candidate: Annotated[str, Field(max_length=300)]
     replaces: Annotated[str, Field(max_length=300)]
@@ -734,7 +811,9 @@ class ExplainChoice(OfChannel):
 
 
 class Rewound(OfChannel):
-    """The transactions that were taken back at a server, and the `file` with a copy of them."""
+    """A report of the transactions that were undone on a server, and of the `file` that holds a
+    copy of them.
+    """
 
     address: HostPort
     transactions: Annotated[int, Field(ge=1, lt=1 << 63)]
@@ -743,7 +822,10 @@ class Rewound(OfChannel):
 
 
 class CompareCandidates(Accepting):
-    """The stored candidates, or one address alone. `replicas` are only listed."""
+    """A request to compare the relay with the stored candidates, or only with the server `to`.
+
+    The servers in `replicas` are only listed.
+    """
 
     to: HostPort | None = None
     send_password: bool = False
@@ -751,42 +833,55 @@ class CompareCandidates(Accepting):
 
 
 class AcceptGap(OfChannel):
-    """Transactions that the relay will never have, exactly as an error named them."""
+    """A request to accept that the relay will never have these transactions.
+
+    `gtid_set` must be exactly the set that the error message named.
+    """
 
     gtid_set: Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
 
 
 class GiveUp(OfChannel):
-    """Transactions that the relay has and the next source lacks, exactly as an error named them."""
+    """A request to give up transactions that the relay has and the next source lacks.
+
+    `gtid_set` must be exactly the set that the error message named.
+    """
 
     gtid_set: Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
 
 
 class LeftOut(OfChannel):
-    """All that a restored server has left out. For MariaDB its uuid is `mariadb-server-ID`."""
+    """A report of all transactions that a restored server has skipped.
+
+    For MariaDB, `server_uuid` is `mariadb-server-ID`.
+    """
 
     server_uuid: Annotated[str, Field(pattern=r"^[0-9A-Za-z-]{1,64}$")]
     gtid_set: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)]
     only: Tables | None = None
-    """It also leaves out all tables but these, and so cannot become the source."""
+    """The only tables that the server restores. Such a server cannot become the source."""
     since: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
-    """With `only`: the GTID set that it had before."""
+    """With `only`: the GTID set that the server had before it began to skip the other tables."""
 
 
 class NameServer(OfChannel):
-    """A server. For MariaDB its uuid is `mariadb-server-ID`."""
+    """A request that identifies a server by its uuid. For MariaDB the uuid is
+    `mariadb-server-ID`.
+    """
 
     server_uuid: Annotated[str, Field(pattern=r"^[0-9A-Za-z-]{1,64}$")]
 
 
 class FilteredReplica(NameServer):
-    """Between members: a server that reads as this user, which has tables."""
+    """An internal report between members that a server replicates as a user who sees only some
+    tables.
+    """
 
     user: Annotated[str, Field(min_length=1)]
 
 
 class ForgetCandidate(OfChannel):
-    """An address that is no longer to be asked."""
+    """A request to remove an address from the source's candidates."""
 
     mysql_addr: HostPort
 
@@ -801,7 +896,10 @@ BackupName = Annotated[str, BeforeValidator(_backup_name)]
 
 
 class NoteBackup(Body):
-    """A backup to register, and the GTID set that it contains; one of the same name is replaced."""
+    """A request to register a backup and the GTID set that it contains.
+
+    A registered backup of the same name is replaced.
+    """
 
     name: BackupName
     gtids: Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
@@ -814,16 +912,16 @@ class ForgetBackup(Body):
 
 
 class ForgetReplica(OfChannel):
-    """A replica that will not return, by its uuid."""
+    """A request to forget a replica that will not return, identified by its uuid."""
 
     uuid: Annotated[str, Field(min_length=1, max_length=255)]
 
 
 class CreateToken(Body):
-    """A token with which one node may join, for `ttl` seconds.
+    """A request for a token with which one node may join within `ttl` seconds.
 
-    A client that has created the secret sends its hash (SHA-256). Otherwise the node creates one,
-    and the reply has the whole token.
+    A client that has created the secret itself sends the secret's SHA-256 hash. Otherwise the node
+    creates a secret, and the reply contains the whole token.
     """
 
     learner: StrictBool = False
@@ -832,34 +930,43 @@ class CreateToken(Body):
 
 
 class NameToken(Body):
-    """A join token by its id."""
+    """A request that identifies a join token by its id."""
 
     id: Annotated[str, Field(min_length=1, max_length=64)]
 
 
 class AskToJoin(Body):
-    """A joining node's request to a member, over TLS: its token's secret, and its description."""
+    """A joining node's request to a member, sent over TLS: the join token's secret and the new
+    member's details.
+    """
 
     secret: Annotated[str, Field(min_length=1, max_length=256)]
     member: AddMember
 
 
 class AdmitMember(Body):
-    """Between members: a joining node's request, with only the hash of the secret."""
+    """A joining node's request as a member forwards it to the leader, with only the hash of the
+    secret.
+    """
 
     secret_hash: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
     member: AddMember
 
 
 class VerifyArchivedFile(Body):
-    """A part of an archived file: `chunk` is the previous reply's `next_chunk`."""
+    """A request to verify one part of an archived file. `chunk` is the previous reply's
+    `next_chunk`.
+    """
 
     file: Annotated[str, Field(min_length=1, max_length=512)]
     chunk: Annotated[StrictInt, Field(ge=0)] = 0
 
 
 class StartServer(OfChannel):
-    """The replica-facing listener of the node asked; `admin`: the user may also PURGE and KILL."""
+    """A request to start the listener for replicas on the node that receives the request.
+
+    With `admin`, the user may also run PURGE and KILL.
+    """
 
     addr: ListenAddress
     user: Annotated[str, Field(min_length=1, max_length=USER_CHARACTERS_MAX)]
@@ -874,9 +981,9 @@ class StartServer(OfChannel):
 
 
 class BeginRecovery(OfChannel):
-    """The end of the log for a server that is recovered.
+    """A request to begin a recovery, which shows a restored server the log only up to a chosen end.
 
-    It is right before or after one transaction, or at a time (UTC by default).
+    The end is right `before` or `after` one transaction, or at the time `until` (UTC by default).
     """
 
     before: Annotated[str | None, AfterValidator(_gtid)] = None
@@ -887,7 +994,7 @@ class BeginRecovery(OfChannel):
     )
     """The transactions that the server omits by itself, although its log has them."""
     empties: StrictBool = False
-    """For MariaDB: the server is sent empty transactions in their place."""
+    """For MariaDB: send the server empty transactions in place of the transactions in `without`."""
     only: Tables | None = None
     """The server is sent only the changes of these tables."""
 
@@ -901,7 +1008,7 @@ class BeginRecovery(OfChannel):
 
     @property
     def until_seconds(self) -> float:
-        """`until` in seconds since 1970. Raises ValueError."""
+        """The time `until` as Unix time. Raises ValueError if the text is not a time."""
         try:
             return parse_moment(self.until or "", zone=UTC).timestamp()
         except KingbusError as error:
@@ -909,13 +1016,15 @@ class BeginRecovery(OfChannel):
 
 
 class NameRecovery(Body):
-    """A recovery by its name."""
+    """A request that identifies a recovery by its name."""
 
     name: Annotated[str, Field(min_length=1, max_length=USER_CHARACTERS_MAX)]
 
 
 class RenewRecovery(NameRecovery):
-    """Between members: a recovery is in use and expires at this time (s)."""
+    """An internal request between members to extend a recovery that is in use until the Unix time
+    `expires`.
+    """
 
     expires: Annotated[StrictInt, Field(gt=0)]
 
@@ -926,7 +1035,9 @@ class ReadEntries(Body):
 
 
 class PurgeBinlogs(OfChannel):
-    """The files before `to`, or those that were last written before the time `before`."""
+    """A request to purge the binlog files before the file `to`, or the files last written before
+    the time `before`.
+    """
 
     to: Annotated[str | None, Field(min_length=1, max_length=512)] = None
     before: str | None = None
@@ -944,5 +1055,5 @@ class PurgeBinlogs(OfChannel):
 
     @property
     def before_seconds(self) -> float:
-        """`before` in seconds since 1970."""
+        """The time `before` as Unix time."""
         return parse_time(self.before or "")

@@ -37,7 +37,9 @@ class TokenText:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Raises MalformedTokenError, which does not show the text."""
+        """Parse a join token. Raises MalformedTokenError, whose message does not reveal the
+        text.
+        """
         found = _TEXT.fullmatch(text.strip())
         if found is None:
             what = "a whole join token" if text.strip().startswith(_PREFIX) else "a join token"
@@ -50,20 +52,22 @@ class TokenText:
         return id_of(hash_of(self.secret))
 
     def reveal(self) -> str:
-        """The text itself."""
+        """Return the token's full text, including the secret."""
         return f"{_PREFIX}1_{self.fingerprint}_{self.secret.reveal()}"
 
 
 def new_secret() -> Secret:
-    """A secret for a new token."""
+    """Generate a random secret for a new token."""
     return Secret(secrets.token_hex(SECRET_BYTES))
 
 
 def hash_of(secret: Secret) -> str:
-    """The stored hash of a secret. The secret is random, so a plain hash cannot be reversed."""
+    """Return the hash under which a secret is stored. The secret is random, so a plain hash is
+    safe.
+    """
     return hashlib.sha256(secret.reveal().encode()).hexdigest()
 
 
 def id_of(secret_hash: str) -> str:
-    """The id of the token with this hash."""
+    """Return the id of the token whose secret has this hash."""
     return secret_hash[:ID_DIGITS]

@@ -11,7 +11,7 @@ M = TypeVar("M", bound=BaseModel)
 
 
 def validated(model: type[M], body: object) -> M:
-    """The body as its model. Raises BadRequestError with one sentence that contains no values."""
+    """Parse a request body into `model`. Raises BadRequestError, whose message quotes no values."""
     try:
         return model.model_validate({} if body is None else body)
     except ValidationError as error:
@@ -19,7 +19,9 @@ def validated(model: type[M], body: object) -> M:
 
 
 def sentence(details: Any) -> str:
-    """Pydantic's errors as one sentence: field and reason, never the value."""
+    """Format Pydantic's errors as one sentence that names each field and reason, but never the
+    value.
+    """
     parts = []
     for detail in details:
         location = [str(part) for part in detail["loc"] if part not in {"body", "query"}]
@@ -31,7 +33,7 @@ def sentence(details: Any) -> str:
                 reason = "must be a JSON object"
             case _:
                 reason = invalid_value(detail)
-        # Errors about several fields together name them themselves.
+        # An error that concerns several fields already names those fields in its text.
         together = detail["type"] == "value_error" and not location
         parts.append(reason if together else f"{field} {reason}")
     return "; ".join(parts)

@@ -1,6 +1,7 @@
-"""Keeps the approved addresses of `state/approvals.py` in step with the requests that name servers.
+"""Updates the approved addresses of `state/approvals.py` when a request names database servers.
 
-Only the node that was asked knows the sender's role, so this runs there, around the request.
+Only the node that received the request knows the sender's role, so this code runs on that node,
+before and after the request.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -26,7 +27,7 @@ class NamedServers:
 
 
 def servers_named_in(request: object) -> NamedServers | None:
-    """Find the servers in a request's body; None if the request records and removes no address."""
+    """Return the addresses that a request adds or removes, or None if it does neither."""
     add: list[str] = []
     drop: list[str] = []
     match request:
@@ -37,7 +38,7 @@ def servers_named_in(request: object) -> NamedServers | None:
         case schema.AdvancePromotion(fenced=schema.FencedServer(address=address)):
             add = [address]
         case schema.EditInstance():
-            # A priority, or a guard's note about a server, is no decision to trust an address.
+            # Setting a priority, or a guard's note about a server, does not approve the address.
             is_bare = request.model_fields_set <= {"address", "channel"}
             if is_bare or request.role is not None or request.may_promote is not None:
                 add = [request.address]
@@ -57,7 +58,7 @@ async def approving(
     *,
     is_admin: bool,
 ) -> AsyncIterator[None]:
-    """Surround a request, so that its addresses become approved only if `is_admin`."""
+    """Wrap a request so that the addresses that it names become approved only if `is_admin`."""
     if named is None:
         yield
         return
@@ -66,7 +67,7 @@ async def approving(
         try:
             await forward("PUT", CHANGE_APPROVALS, {"channel": named.channel, **fields})
         except UnavailableError as error:
-            if error.code != NO_SUCH_OPERATION:  # a leader of 0.4.0 keeps no approvals
+            if error.code != NO_SUCH_OPERATION:  # A leader of 0.4.0 stores no approvals.
                 raise
 
     if not is_admin:
@@ -75,5 +76,6 @@ async def approving(
     if is_admin and named.drop:
         await change(drop=list(named.drop))
     elif is_admin and named.add:
-        with suppress(KingbusError):  # the request is done; the status reports a missing approval
+        # The request itself has succeeded. If the approval fails, the status reports it as missing.
+        with suppress(KingbusError):
             await change(add=list(named.add))

@@ -28,16 +28,20 @@ from kingbus.state.contents import copy_of
 from kingbus.texts import and_more
 
 DETACHING_SECONDS: Final = 2.0
-"""A replica that was just stopped may still appear for a moment."""
+"""How long a channel's removal waits for replicas to detach, because a replica that was just
+stopped may still be listed for a moment.
+"""
 NAMED_MAX: Final = 3
-"""How many replicas an error names."""
+"""The most replicas that an error message lists by name."""
 
 _log = get_logger("admin")
 
 
 class ChannelOperations:
-    """`channels` returns those that this node serves, by name. `purger` knows the replicas of all
-    members.
+    """The admin operations that list, add and remove channels.
+
+    `channels` returns the channels that this node serves, by name. `purger` knows the replicas of
+    all members.
     """
 
     TAG = "channels"
@@ -56,15 +60,16 @@ class ChannelOperations:
         self._served = channels
         self._purger = purger
         self._users = users
-        self._lock = trio.Lock()  # two requests must not decide with the same state
+        # The lock keeps two requests from both deciding on the same, soon outdated, state.
+        self._lock = trio.Lock()
 
     def names(self) -> list[str]:
-        """The channels' names, starting with the default one's, which is empty."""
+        """Return the sorted channel names. The default channel's empty name comes first."""
         return sorted(self._served())
 
     @Route("GET", "/channels", role=Role.READ, summary="The channels on this node")
     def list_channels(self) -> list[replies.ChannelData]:
-        """The default one first."""
+        """List the channels on this node, beginning with the default channel."""
         held = {name: each.relay.state for name, each in self._served().items()}
         return views.channels(self._relays.state, held)
 
@@ -78,7 +83,9 @@ class ChannelOperations:
         reply_from=list_channels,
     )
     async def add(self, request: schema.AddChannel) -> list[dict[str, Any]]:
-        """Add a channel. An existing one is not an error, but may come from an earlier attempt."""
+        """Add a channel. An existing channel is not an error, because an earlier attempt may have
+        added it.
+        """
         name = request.name
         async with self._lock:
             state = self._relays.state
@@ -96,7 +103,10 @@ class ChannelOperations:
         return self._channels()
 
     def _channels(self) -> list[dict[str, Any]]:
-        """For members of earlier versions. Without GTID sets, which may be too long for a call."""
+        """List the channels in the reply format that members of earlier versions expect.
+
+        GTID sets are omitted, because they may be too long for a call between members.
+        """
         return [each.model_dump() for each in views.channels(self._relays.state, {})]
 
     @LeaderRoute(
@@ -162,7 +172,7 @@ class ChannelOperations:
     async def _check_unread(self, name: str, number: int) -> None:
         attached = await self._purger.replicas.replicas_now(
             number
-        )  # this takes seconds if a member hangs
+        )  # This call takes seconds if a member hangs.
         deadline = trio.current_time() + DETACHING_SECONDS
         while attached:
             if trio.current_time() >= deadline:

@@ -1,6 +1,6 @@
-"""The interface of a channel for the admin API.
+"""The interface through which the admin API uses a running channel.
 
-The class itself belongs to the daemon, which this layer must not know.
+The implementation belongs to the daemon. This layer must not depend on the daemon.
 """
 
 from collections.abc import Awaitable, Sequence
@@ -33,14 +33,18 @@ class Channel(Protocol):
     def properties(self) -> ServedProperties: ...
     @property
     def archive(self) -> "Archiver | None":
-        """Copies its closed files to a store outside the cluster."""
+        """The archiver that copies the channel's closed binlog files to a store outside the
+        cluster, if any.
+        """
 
     def events(
         self, file: str, position: int, offset: int, limit: int
     ) -> Awaitable[Sequence[BinlogEventRow] | None]:
-        """Events of a file; None if this node does not hold the file."""
+        """List events of a binlog file, or return None if this node does not store the file."""
         ...
 
     def content(self, file: str, offset: int, size_max: int) -> Awaitable[FileChunk | None]:
-        """Bytes of a file; None if this node does not hold the file. Raises KingbusErrors."""
+        """Read bytes of a binlog file, or return None if this node lacks the file. Raises
+        KingbusError.
+        """
         ...

@@ -1,11 +1,12 @@
-"""Failover to another source on an operator's request.
+"""Fails over to another source at an operator's request.
 
-Owns the order of the steps, which makes them safe: drain the old source, hold the receiver so that
-nothing more arrives, let the new source catch up, store the choice. `source.choice.decision`
-decides whether each step is complete.
+This module owns the order of the steps, which makes the failover safe: drain the old source, pause
+the receiver so that nothing more arrives, let the new source catch up, and store the choice of the
+new source. `source.choice.decision` decides whether each step is complete.
 
-The choice is one entry of the log; the hold exists only in this process. So if this leader dies,
-the next one pulls from the old source before that entry, and from the new one after it.
+The choice is a single log entry, while the pause exists only in this process. So if this leader
+dies, the next leader replicates from the old source if that entry is not committed, and from the
+new source if it is.
 """
 
 import contextlib
@@ -53,27 +54,35 @@ _log = get_logger("admin")
 CHECK_SECONDS_MAX: Final = 5.0
 DRAIN_SECONDS_MAX: Final = 3.0
 WAIT_SECONDS_MAX: Final = 5.0
-"""How long the receiver is held until the new source has everything that the relay has. All limits
-together must be shorter than the time that another member waits for the leader's answer."""
+"""How long the receiver stays paused while the new source catches up with the relay.
+
+The timeouts of all steps together must be shorter than the time for which another member waits for
+the leader's reply.
+"""
 HALT_SECONDS_MAX: Final = 2.0
-"""The limit until the receiver has closed its connection to a source."""
+"""How long to wait for the receiver to close its connection to the old source."""
 TAKE_SECONDS_MAX: Final = 5.0
-"""How long the answer waits for events from the new source."""
+"""How long the reply to a failover waits for the first events from the new source."""
 ANSWER_SECONDS_MAX: Final = 18.0
-"""The limit from the start of the request, after which the member that asked gives up."""
+"""The deadline for the reply, from the start of the request. After that the forwarding member gives
+up.
+"""
 ALIVE_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
-"""A source that sends no heartbeat for this long, and accepts no login, is lost."""
+"""A source counts as lost if it sends no heartbeat for this long and accepts no login."""
 GONE_SECONDS: Final = 0.5
 """The timeout for logging in to a source that is already silent."""
 QUIET_SECONDS: Final = 1.0
-"""An old source that is writable must not have committed for this long."""
+"""An old source that is still writable must not have committed anything for this long."""
 _POLL_SECONDS: Final = 0.05
 _GOES_ON: Final = frozenset({BEGUN, SWITCHED})
 _MAY_PASS: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
 
 
 class SourceFailover:
-    """Changes one channel's source. `propose` returns when the command is applied here."""
+    """Switches one channel to another source.
+
+    `propose` replicates a command and returns once this node has applied the command.
+    """
 
     def __init__(
         self,
@@ -89,7 +98,7 @@ class SourceFailover:
     async def compare(
         self, stored: SourceConfig, password: str, request: schema.CompareCandidates
     ) -> list[Judgement]:
-        """The outcome of a failover to each stored candidate, or to `request.to` alone."""
+        """Predict the outcome of a failover to each stored candidate, or only to `request.to`."""
         context = _context(request)
         addresses = candidates_of(stored, self._relay.state.source)
         logins = [
@@ -103,11 +112,13 @@ class SourceFailover:
     async def fail_over(
         self, stored: SourceConfig, password: str, request: schema.Failover, *, loss: str = ""
     ) -> tuple[str, list[str]]:
-        """Pull from `request.to`; without it, from the candidate after the present source.
+        """Switch to the source `request.to`, or by default to the candidate after the current
+        source.
 
         Returns the new address, and notes about what the operator still has to do. The other
-        candidates stay, after the new one. If the decision is not to change, nothing changes, and
-        SourceRefusedError says why. `loss` is why the relay may lack commits of the old source.
+        candidates remain stored, after the new source. If the new source is refused, nothing
+        changes and SourceRefusedError says why. `loss` says why the relay may lack commits of the
+        old source.
         """
         if stored.mode == POSITION:
             raise ConflictError(
@@ -140,11 +151,14 @@ class SourceFailover:
             assert info is not None
             _refuse_other_role(stored, info)
             if self._relay.state.source_config is not mark:
-                # Another member was the leader meanwhile, and its settings may have been changed.
+                # Another member was the leader meanwhile, and may have changed the source's
+                # settings.
                 raise ConflictError("the source's settings were changed meanwhile")
             await self._receiver.records.settle(info.server_uuid)
             _check_promotion(examined.known.choice, address, request)
-            try:  # by compare-and-set, so the promotion has not been called off since
+            # This is a compare-and-set, so it fails if the promotion has been called off since the
+            # check.
+            try:
                 await self._receiver.records.choose(_choice(examined, request))
             except ChoiceChangedError as error:
                 raise UnavailableError(str(error), hint="repeating is safe") from error
@@ -168,7 +182,9 @@ class SourceFailover:
         return address, notes + await self._wait_until_pulled(address, answer_at)
 
     def _is_done(self, stored: SourceConfig, examined: Examined) -> bool:
-        """Whether the receiver pulls from this server, and there is nothing to store."""
+        """Return whether the receiver already replicates from this server, so that nothing needs
+        storing.
+        """
         status, address = self._receiver.status(), examined.report.address
         is_stored = stored.started and stored.addresses[0] == address == status.address
         if not is_stored or status.status != "running":
@@ -179,7 +195,9 @@ class SourceFailover:
     # -- the old source -----------------------------------------------------------------------
 
     async def _with_others(self, login: Login, context: Context) -> Context:
-        """The context with what the old source and the other stored candidates have."""
+        """Add to `context` the transactions that the old source and the other stored candidates
+        have.
+        """
         chosen = self._receiver.records.choice(login.config).address
         others: list[SourceInfo] = []
 
@@ -196,11 +214,17 @@ class SourceFailover:
         return replace(context, former=former, others=tuple(others))
 
     async def _former(self, login: Login) -> Former:
-        """What the source has. If it cannot be asked, its dump shows whether it is alive."""
+        """Ask the old source which transactions it has.
+
+        If the old source cannot be queried, the receiver's dump shows whether the source is still
+        alive.
+        """
         receiver, link = self._receiver, self._receiver.link()
         seconds = ALIVE_SECONDS
         if not (link.is_running or link.failures):
-            seconds = seconds_to_wait(login.config, CHECK_SECONDS_MAX) / 2  # nothing else is known
+            # The receiver has not tried this source, so only this login can show whether it is
+            # alive.
+            seconds = seconds_to_wait(login.config, CHECK_SECONDS_MAX) / 2
         refusal = ""
         async with trio.open_nursery() as nursery:
             nursery.cancel_scope.deadline = trio.current_time() + seconds
@@ -230,14 +254,17 @@ class SourceFailover:
         return Former(address=login.address, doubt=refusal)
 
     async def _cancel_once_silent(self, scope: trio.CancelScope) -> None:
-        """The silence before the request counts, so a frozen source is waited for only once."""
+        """Cancel `scope` once the source's dump has been silent for `ALIVE_SECONDS`.
+
+        Silence from before the request counts too, so a frozen source is waited for only once.
+        """
         await trio.sleep(GONE_SECONDS)
         while self._receiver.link().silent_seconds < ALIVE_SECONDS:  # noqa: ASYNC110 - no event
             await trio.sleep(_POLL_SECONDS)
         scope.cancel()
 
     async def _asked_again(self, login: Login, context: Context) -> Context:
-        """Updated with what the old source has now, if it answered before."""
+        """Query the old source again if it answered before, and return the updated context."""
         before = context.former
         if before is None or before.info is None:
             return context
@@ -250,7 +277,10 @@ class SourceFailover:
         return replace(context, former=replace(now, is_written_to=is_written_to))
 
     async def _drain(self, login: Login, context: Context) -> None:
-        """Wait a moment until nothing is left at the old source; raises if something is."""
+        """Wait briefly until the old source has no transactions that a failover would leave behind.
+
+        Raises SourceRefusedError or ConflictError if such transactions remain.
+        """
         former, began = context.former, trio.current_time()
         if former is not None and former.info is not None and not former.info.read_only:
             await trio.sleep(QUIET_SECONDS)
@@ -274,7 +304,9 @@ class SourceFailover:
             await trio.sleep(_POLL_SECONDS)
 
     def _left_behind(self, former: Former | None, info: SourceInfo) -> list[str]:
-        """What an operator has accepted to lose."""
+        """Return a note that lists the old source's transactions whose loss the operator has
+        accepted.
+        """
         if former is None or former.info is None or (info.group is not None and info.group.role):
             return []
         left = sets_of(former.info).never_received(
@@ -303,11 +335,11 @@ class SourceFailover:
             ) from None
 
     async def _wait_for_receiver(self, stored: SourceConfig) -> SourceConfig | None:
-        """Wait until everything that the held receiver proposed is applied; returns the present
+        """Wait until all proposals of the paused receiver are applied, and return the current
         configuration.
 
-        The configuration is proposed again, unchanged: in the log it follows everything that was
-        pending.
+        The unchanged configuration is proposed again as a barrier, because it enters the log after
+        all pending proposals.
         """
         try:
             with trio.fail_after(HALT_SECONDS_MAX):
@@ -322,7 +354,9 @@ class SourceFailover:
         return self._relay.state.source_config
 
     async def _wait_until_fit(self, login: Login, context: Context) -> Examined:
-        """Wait until the server has everything in the relay, which receives nothing more."""
+        """Wait until the new source has every transaction of the relay, whose receiver is
+        paused.
+        """
         give_up_at = trio.current_time() + WAIT_SECONDS_MAX
         while True:
             examined = await self._examine(login, context)
@@ -334,8 +368,11 @@ class SourceFailover:
                 and info is not None
                 and not suspects_of(examined.known, info)
             ):
-                return examined  # it is slow to search; the receiver compares before it pulls
-            # Only a server that replicates from the old source can get more of it now.
+                # The server is slow to search its binary log. The receiver compares the histories
+                # before it replicates.
+                return examined
+            # Only a server that replicates directly from the old source can still receive the
+            # remaining transactions.
             is_late = trio.current_time() >= give_up_at or (
                 decision.code == Code.UNDRAINED and examined.report.is_attached
             )
@@ -343,7 +380,9 @@ class SourceFailover:
             await trio.sleep(_POLL_SECONDS)
 
     async def _wait_until_pulled(self, address: str, answer_at: float) -> list[str]:
-        """Wait until events come from the new source; returns a note if they do not."""
+        """Wait until events arrive from the new source. Return a note for the operator if none
+        arrive.
+        """
         with trio.move_on_at(min(answer_at, trio.current_time() + TAKE_SECONDS_MAX)):
             while self._receiver.status().status != "running":  # noqa: ASYNC110 - it has no event
                 await trio.sleep(_POLL_SECONDS / 5)
@@ -378,7 +417,9 @@ def _context(request: schema.Accepting) -> Context:
 
 
 def _check_promotion(choice: SourceChoice, address: str, request: schema.Failover) -> None:
-    """Raise ConflictError if the change crosses a promotion, or its own was called off."""
+    """Raise ConflictError if the failover conflicts with an open promotion, or its own promotion
+    was called off.
+    """
     record = choice.promotion
     if request.promotion and (record.id != request.promotion or record.state not in _GOES_ON):
         raise ConflictError("the promotion was called off", code=OTHER_PROMOTION)
@@ -392,7 +433,9 @@ def _refuse_unless(decision: Decision, codes: Iterable[Code]) -> None:
 
 
 def _choice(examined: Examined, request: schema.Accepting) -> SourceChoice:
-    """The choice of a server that an operator has named, also if it was the source before."""
+    """Build the record that chooses the server which an operator named, even if it is a former
+    source.
+    """
     named = Decision(action="change", code=Code.FAILOVER)
     choice = choice_after(examined.known, examined.report, named)
     choice.accepted = encoded(examined.known.accepted)
@@ -401,14 +444,14 @@ def _choice(examined: Examined, request: schema.Accepting) -> SourceChoice:
 
 
 def next_candidate(addresses: list[str], present: str) -> str:
-    """The candidate after the present one; "" if there is no other."""
+    """Return the candidate after the current source, or an empty string if there is no other."""
     others = [each for each in addresses if each != present]
     behind = addresses[addresses.index(present) + 1 :] if present in addresses else []
     return (behind or others or [""])[0]
 
 
 def with_addresses(config: SourceConfig, addresses: list[str]) -> SourceConfig:
-    """The configuration with these candidates."""
+    """Return a copy of the configuration with `addresses` as the candidates."""
     copy = copy_of(config)
     del copy.addresses[:]
     copy.addresses.extend(addresses)
@@ -416,7 +459,9 @@ def with_addresses(config: SourceConfig, addresses: list[str]) -> SourceConfig:
 
 
 def _refuse_other_role(stored: SourceConfig, info: SourceInfo) -> None:
-    """Raise ConflictError for a member of a group that the receiver would leave again."""
+    """Raise ConflictError if a group member has the wrong role, so that the receiver would leave it
+    again.
+    """
     role = fixed_role(stored)
     better = better_members(info.group, role, stored)
     if better:
@@ -427,7 +472,9 @@ def _refuse_other_role(stored: SourceConfig, info: SourceInfo) -> None:
 
 
 def _promotion(address: str, info: SourceInfo) -> list[str]:
-    """How to make a server a source, if it does not look like one."""
+    """Return advice for the operator if the new source is read-only or has left its replication
+    group.
+    """
     if info.group is not None and info.group.is_outside:
         return [f"{address}: {OUTSIDE}. The relay follows it alone from now on"]
     if not info.read_only or (info.group is not None and info.group.members):

@@ -14,7 +14,7 @@ from kingbus.texts import shell_word
 
 _ATTEMPTS: Final = 3
 _BYTES_MAX: Final = 512 << 10
-"""The record is part of every stored relay state."""
+"""The size limit for the list of filtered replicas, which is part of every stored relay state."""
 
 _log = get_logger("admin")
 
@@ -27,7 +27,10 @@ async def add(
     tables: Sequence[str] = (),
     since: bytes = b"",
 ) -> None:
-    """Put a server on record. Only a recovery, which names `tables`, replaces an entry."""
+    """Record that a server replicates only some tables, so that it cannot become the source.
+
+    An existing entry is replaced only by a recovery, which passes `tables`.
+    """
     choice = records.choice(config)
     if filtered_as(choice, key) and not tables:
         return
@@ -49,7 +52,7 @@ async def add(
 
 
 async def remove(records: SourceRecords, config: SourceConfig, key: str) -> None:
-    """Take a server off the record."""
+    """Remove a server from the list of filtered replicas."""
     await _store(records, config, key, "")
 
 
@@ -63,12 +66,12 @@ async def _store(
 ) -> None:
     for attempts_left in reversed(range(_ATTEMPTS)):
         choice = records.choice(config)
-        if not choice.address:  # there is no source yet, and none is chosen by this
+        if not choice.address:  # No source is chosen yet, and this change must not choose one.
             approved = choice.approved if choice.HasField("approved") else None
             choice = SourceChoice(number=choice.number, filtered=choice.filtered, approved=approved)
         try:
             return await records.choose(with_filtered(choice, key, user, tables, since))
-        except ChoiceChangedError:  # the receiver amends the choice too
+        except ChoiceChangedError:  # The receiver also changes this record, so retry.
             if not attempts_left:
                 raise
     return None

@@ -1,7 +1,8 @@
-"""What the leader tells guards, and what it knows of them for the status.
+"""The leader's replies to guards (the automatic failover processes), and its record of their
+reports.
 
-Guards report every second or more often, so the leader keeps their reports in memory. The log only
-says whether one is expected, which lets a new leader notice that it is missing.
+Guards report at least once a second, so the leader keeps their reports in memory. The log only says
+whether a guard is expected, which lets a new leader notice that the guard is missing.
 """
 
 import time
@@ -37,14 +38,16 @@ from kingbus.state.promotion import cool_down_in, last_failover, open_promotion
 GUARDS_MAX: Final = 32
 GONE_SECONDS: Final = 5.0
 REACH_SECONDS: Final = 0.5
-"""A guard's report waits so long for the members' logins."""
+"""How long the reply to a guard's report waits for the members to try logging in to the source."""
 QUIET_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
 _UNCHECKED: Final = "the candidates are being checked"
 _NO_GUARD: Final = "no guard runs (`kingbus source guard --as USER`)"
 
 Presence: TypeAlias = Literal["down", "read-only", ""]
-"""What is known of a former source now; empty if neither applies for certain."""
+"""The current state of a former source. The value is empty unless one of the two states is
+certain.
+"""
 
 
 class Guards:
@@ -101,7 +104,8 @@ class Guards:
             seconds_since_failover=max(0, int(time.time()) - failed_over_at)
             if failed_over_at
             else None,
-            # All that a guard of 0.3.0 changes outside a promotion.
+            # Outside a promotion, a guard of 0.3.0 changes only the servers in this list, so an
+            # empty list pauses such a guard.
             awaiting_rejoin=[] if is_paused else to_rejoin(choice),
             is_guarded=choice.is_guarded,
             schedule=views.schedule(choice),
@@ -138,7 +142,8 @@ class Guards:
         def change(choice: SourceChoice) -> None:
             choice.is_guarded = request.is_guarded
             if not request.is_guarded:
-                choice.ClearField("schedule")  # nobody keeps it up to date
+                # Without a guard, nobody keeps the schedule up to date.
+                choice.ClearField("schedule")
             elif request.schedule is not None and request.source == choice.address:
                 choice.schedule.CopyFrom(schedule_of(request.schedule))
 
@@ -165,7 +170,9 @@ class Guards:
         return ""
 
     def readiness(self) -> replies.FailoverReadinessData:
-        """Whether a dead source would be replaced now."""
+        """Report whether a guard would replace the source if it died now, and with which
+        candidate.
+        """
         choice = self._relay.state.choice or SourceChoice()
         reports = [report for _, report in self._present().values()]
         current = [each for each in reports if each.source == choice.address]
@@ -183,7 +190,9 @@ class Guards:
         )
 
     def problems(self, address: str, found: replies.FailoverReadinessData) -> Iterator[Problem]:
-        """Report why a guard that is expected would not fail over, as one problem."""
+        """Yield a problem if a guard is expected but would not fail over, with the reason and the
+        remedy.
+        """
         if not found.is_guarded or found.candidate:
             return
         if not found.guards:
@@ -212,7 +221,9 @@ class Guards:
         yield Problem(code="failover-unready", subject=address, text=text, action=action)
 
     def former_sources(self) -> dict[str, Presence]:
-        """Tell by address which former sources are down, and which are read-only."""
+        """Return the state of each former source by address: down, read-only, or empty if neither
+        is certain.
+        """
         entries = [each for each in self._records.instances() if each.role == FORMER_SOURCE]
         return {each.address: self._presence(each) for each in entries}
 
@@ -221,9 +232,11 @@ class Guards:
         reports = [report.facts for _, report in self._present().values()]
         answers = [each[entry.address] for each in reports if entry.address in each]
         if not any(answers):
-            # The leader's own login tells a dead server from one that only refuses the guards.
+            # The leader's own login distinguishes a dead server from a server that only refuses the
+            # guards.
             return "down" if watch.judged(entry).verdict == "unreachable" else ""
-        # Facts that show the server writable may be from before its death, so they say nothing.
+        # A report that shows the server as writable may date from before its crash, so it proves
+        # nothing.
         facts = watch.facts(entry.address)
         is_same = facts is not None and entry.identity in {"", facts.uuid}
         return "read-only" if facts is not None and is_same and not facts.is_writable else ""

@@ -1,7 +1,8 @@
-"""What the leader knows about the recorded servers now. It is kept in memory only.
+"""Keeps in memory the leader's current knowledge about the recorded database servers.
 
-Nodes lack the operator's login, so guards report the facts. The leader itself logs in with the
-source's user, to compare histories and to notice a dead server without a guard.
+Nodes do not have the operator's login, so guards report each server's state (`Facts`). The leader
+itself logs in with the source's user, to compare histories and to notice a dead server when no
+guard runs.
 """
 
 import contextlib
@@ -42,19 +43,21 @@ from kingbus.state.suspects import record_of
 from kingbus.texts import add_command, plain, shell_word, verify_command
 
 FACTS_SECONDS: Final = 5.0
-"""Older facts count as unknown."""
+"""A guard's report about a server is ignored once it is older than this."""
 ASK_SECONDS: Final = 3.0
 COMPARE_SECONDS: Final = 30.0
-"""The pause between comparisons of a fit server, which may read a binlog file for each."""
+"""The interval between history comparisons of a healthy candidate. Each comparison may make the
+server read a binlog file.
+"""
 OBSERVE_SECONDS: Final = 5.0
 SOURCE_SECONDS: Final = 60.0
-"""The pauses between the leader's sightings of a replica, and of the source."""
+"""The intervals at which the leader observes a replica (`OBSERVE_SECONDS`) and the source."""
 REFUSED_SECONDS: Final = 60.0
-"""The pause after a refused login, since many of them may lock the account."""
+"""The pause after a refused login, because many refused logins may lock the account."""
 DOWN_SECONDS: Final = 10.0
-"""A server is reported once it has been silent or unfit for this long."""
+"""A server is reported as a problem once it has been unreachable or unfit for this long."""
 REPLACED_SECONDS: Final = 30.0
-"""For this long after a promotion, a source that was replaced as lost is down until it answers."""
+"""For this long after a promotion, the failed source counts as down unless it answers."""
 _TICK_SECONDS: Final = 1.0
 _SILENT: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
 _PASSING: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
@@ -63,7 +66,9 @@ _PASSING: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
 
 @dataclass(slots=True, kw_only=True)
 class _Seen:
-    """The leader's last login at a server. It counts only while `key` stays the same."""
+    """The result of the leader's last login to a server. It is valid only while `key` stays the
+    same.
+    """
 
     key: object
     found: Judgement | None = None
@@ -83,7 +88,7 @@ class _Seen:
 
 
 class InstanceWatch:
-    """Watches and judges the recorded servers of one channel."""
+    """Monitors the recorded servers of one channel, and judges whether each could be promoted."""
 
     def __init__(
         self, *, relay: ChannelLog, receiver: Receiver, identity: Identity, suspects: Suspects
@@ -99,10 +104,14 @@ class InstanceWatch:
         self._comparing = trio.Lock()
 
     def note_facts(self, reported: Mapping[str, Mapping[str, Any] | None]) -> None:
-        """Keep a guard's facts. One that reaches no server does not erase those of another."""
+        """Store the server states that a guard reported.
+
+        A guard that cannot reach a server does not erase another guard's report about that server.
+        """
         for entry in self._receiver.records.instances():
             if data := reported.get(entry.address):
-                with contextlib.suppress(ValueError):  # of another version: they stay unknown
+                # A report in another version's format is ignored.
+                with contextlib.suppress(ValueError):
                     self._facts[entry.address] = trio.current_time(), Facts.from_json(data)
 
     def facts(self, address: str) -> Facts | None:
@@ -110,9 +119,10 @@ class InstanceWatch:
         return facts if trio.current_time() - at < FACTS_SECONDS else None
 
     def is_replicating(self, address: str) -> bool | None:
-        """Tell whether a channel of the server receives and applies; None without a guard's facts.
+        """Return whether one of the server's channels is receiving and applying, or None without a
+        report.
 
-        A judgement cannot tell that, because it names only the first obstacle to a promotion.
+        A `Judgement` cannot answer this, because it names only the first obstacle to a promotion.
         """
         facts = self.facts(address)
         if facts is None:
@@ -127,7 +137,11 @@ class InstanceWatch:
     def judged(
         self, entry: Instance, decision: Judgement | None = None, *, waived: Collection[Flaw] = ()
     ) -> Judgement:
-        """Judge a server by the latest facts, and by this comparison or else the last one."""
+        """Judge whether a server could be promoted, from the guards' latest report and a history
+        comparison.
+
+        `decision` is the comparison to use; by default it is the leader's last comparison.
+        """
         decision = decision or self._seen_at(entry).found
         facts = self.facts(entry.address)
         if self._is_still_lost(entry, decision):
@@ -137,10 +151,11 @@ class InstanceWatch:
         return judge(self._identified(entry), facts, decision, ours=self._ours(), waived=waived)
 
     def _is_still_lost(self, entry: Instance, found: Judgement | None) -> bool:
-        """Tell whether a former source is down, which needs no further waiting after a failover.
+        """Return whether a former source is still down, so that it can be reported without the
+        usual delay.
 
-        `found` is the leader's last login since the failover. A guard's facts do not count just
-        after a promotion, because they may date from before the loss.
+        `found` is the result of the leader's last login since the failover. Guards' reports are
+        ignored just after a promotion, because they may date from before the server failed.
         """
         if entry.role != FORMER_SOURCE:
             return False
@@ -158,13 +173,17 @@ class InstanceWatch:
         return found.code == Code.UNREACHABLE and (is_just_lost or has_no_facts)
 
     def _has_answered_since(self, entry: Instance, unix_time: float) -> bool:
-        """Tell whether a guard has reported facts too late for them to be from before that time."""
+        """Return whether a guard has reported on the server so recently that it answered after
+        `unix_time`.
+        """
         reported_at, _ = self._facts.get(entry.address, (-math.inf, None))
         age = trio.current_time() - reported_at
         return age < FACTS_SECONDS and time.time() - age > unix_time + FACTS_SECONDS
 
     def _identified(self, entry: Instance) -> Instance:
-        """Give a suspect entry that has no identity the one of the server last seen there."""
+        """Fill in a suspect entry's missing identity from the server that was last seen at its
+        address.
+        """
         choice = self._relay.state.choice or SourceChoice()
         record = record_of(choice, entry.identity, entry.address)
         return replace(entry, identity=record.identity) if entry.doubt else entry
@@ -183,7 +202,9 @@ class InstanceWatch:
         return frozenset(ours - {""})
 
     def problems(self) -> Iterator[Problem]:
-        """What is wrong with the servers other than the source, and which ones are suspect."""
+        """Yield the problems of all servers other than the source, and a problem for each suspect
+        server.
+        """
         entries = [self._identified(each) for each in self._receiver.records.instances()]
         yield from filter(None, (problem_of(each, entries) for each in entries))
         choice = self._relay.state.choice
@@ -195,10 +216,12 @@ class InstanceWatch:
             is_down = facts is None and seen.at - seen.silent_since >= DOWN_SECONDS
             if self._is_still_lost(entry, seen.found):
                 yield _down(entry, seen.found or _lost(entry), guards_act=guards_act)
-            # A configured address that was never logged in to may get the account later.
+            # A refused login is not reported for a configured address that never accepted one,
+            # because that server may get the account later.
             elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
                 yield _down(entry, found, guards_act=guards_act)
-            # A guard that has the address as a --candidate reports facts without an approval.
+            # A guard that was given the address with --candidate reports on the server even without
+            # an approval.
             if is_guarded and facts is None and entry.address not in approved:
                 yield _unapproved(entry.address)
             identity = facts.uuid if facts else found.server_uuid.lower()
@@ -207,7 +230,9 @@ class InstanceWatch:
                 yield from self._unfit(entry, seen)
 
     def _unfit(self, entry: Instance, seen: _Seen) -> Iterator[Problem]:
-        """Report a candidate that stays unfit, which nobody would notice while another is fit."""
+        """Report a candidate that stays unfit for promotion, which nobody would notice while
+        another is fit.
+        """
         found, now = self.judged(entry, waived=_PASSING), trio.current_time()
         is_unfit = entry.role == REPLICA and found.verdict == "unfit"
         seen.unfit_since = min(seen.unfit_since, now) if is_unfit else math.inf
@@ -219,7 +244,7 @@ class InstanceWatch:
             )
 
     async def compare(self) -> None:
-        """Compare all servers with the relay now. Requests that arrive meanwhile share that."""
+        """Compare all servers with the relay now. Concurrent requests share one comparison."""
         began = trio.current_time()
         async with self._comparing, trio.open_nursery() as nursery:
             for entry in self._watched():
@@ -229,7 +254,9 @@ class InstanceWatch:
                     nursery.start_soon(self._ask, entry.address, seen, True)
 
     async def observe(self, addresses: Iterable[str]) -> None:
-        """Record a sighting of each of these servers now."""
+        """Log in to each of these servers now, and record its start time, flush settings and
+        filters.
+        """
         config = self._relay.state.source_config or SourceConfig()
         async with trio.open_nursery() as nursery:
             for address in addresses:
@@ -237,7 +264,9 @@ class InstanceWatch:
                 nursery.start_soon(self._suspects.observe, login, self._ours())
 
     def _source_to_observe(self) -> list[str]:
-        """Return the source's address if a new session has begun there, or after a long time."""
+        """Return the source's address if it is due for observation: after a new session, or after a
+        long time.
+        """
         state, now = self._relay.state, trio.current_time()
         session, at = self._source_observed
         is_due = session != state.session or now - at >= SOURCE_SECONDS
@@ -247,7 +276,9 @@ class InstanceWatch:
         return [state.choice.address]
 
     async def run(self) -> None:
-        """Ask the servers while this node pulls, each in a task of its own. Never returns."""
+        """Poll the servers, each in a separate task, while this node runs the receiver. Never
+        returns.
+        """
         async with trio.open_nursery() as nursery:
             while True:
                 await trio.sleep(_TICK_SECONDS)
@@ -260,7 +291,8 @@ class InstanceWatch:
                         self._seen.clear()
                     continue
                 self._seen = {each.address: self._seen_at(each) for each in entries}
-                # A changed password has been replicated to the others, and so has a lock's limit.
+                # If the source refuses the login, do not try the replicas. They have replicated the
+                # changed password, and also the limit of failed logins that locks the account.
                 is_denied = any(each.code in LOGIN_REFUSALS for each in status.problems)
                 if is_denied or open_promotion(self._relay.state.choice):
                     continue
@@ -292,7 +324,7 @@ class InstanceWatch:
         try:
             if compares and login.config.mode != POSITION:
                 context = Context(is_failover=True, is_operator=True)
-                with contextlib.suppress(KingbusError):  # the relay's own log could not be read
+                with contextlib.suppress(KingbusError):  # The relay's own log could not be read.
                     seen.note((await self._receiver.candidates.compare([login], context))[0])
             else:
                 seen.note(await self._identify(login))
@@ -304,7 +336,7 @@ class InstanceWatch:
             seen.is_asked = False
 
     async def _identify(self, login: Login) -> Judgement:
-        """Find out who answers at an address, without comparing histories."""
+        """Find out which server answers at an address, without comparing histories."""
         inquiry, address = self._receiver.inquiry, login.address
         info, failure = None, None
         if address in login.config.addresses and (poll := self._receiver.last_poll(address)):
@@ -344,7 +376,7 @@ def _unapproved(address: str) -> Problem:
 
 
 def _lost(entry: Instance) -> Judgement:
-    """Judge a lost source at which the leader has not tried to log in since the failover."""
+    """Judge a failed source as unreachable when the leader has not tried it since the failover."""
     reason = f"{entry.address} has not answered since it was lost"
     return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
 
@@ -370,9 +402,10 @@ def _down(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
 
 
 def _undecided(entry: Instance, identity: str) -> Iterator[Problem]:
-    """The problems of a server that guards leave to an operator.
+    """Yield the problems of a server that guards do not repair, because an operator must decide.
 
-    `identity` is that of the server at the entry's address, or "" if unknown.
+    `identity` identifies the server that now answers at the entry's address, and is empty if
+    unknown.
     """
     address, word = entry.address, shell_word(entry.address)
     seed, remove = f"kingbus instance seed {word} --as USER", f"kingbus instance remove {word}"

@@ -75,7 +75,9 @@ class Instances:
         self._records = records
 
     def rows(self) -> list[replies.InstanceData]:
-        """The entries, each with its judgement by what is known now."""
+        """List the recorded servers, each with the current judgement of whether it could be
+        promoted.
+        """
         entries, channel = self._records.instances(), self._stored.channel_name()
         judged = {each.address: each for each in ranked(map(self.watch.judged, entries))}
         approved, choice = self.watch.approved(), self._relay.state.choice or SourceChoice()
@@ -110,9 +112,11 @@ class Instances:
     async def edit(self, request: schema.EditInstance) -> str:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
         if self._records.lowest_version() < CANDIDATES_VERSION:
-            changes.pop("awaits_opening", None)  # an operator opens such a source meanwhile
+            # Until all members are upgraded, an operator must make such a source writable.
+            changes.pop("awaits_opening", None)
             if request.inherits:
-                changes["may_promote"] = False  # in place of the mark, which cannot be stored yet
+                # This stands in for the suspect mark, which older members cannot store.
+                changes["may_promote"] = False
             if request.priority not in {None, PRIORITY_DEFAULT}:
                 raise ConflictError(
                     "a member is too old to store priorities: upgrade every member first",
@@ -140,7 +144,7 @@ class Instances:
         self._check_kept()
         for each in self._records.instances():
             if (each.address, each.role, request.role) == (request.address, SEEDING, REPLICA):
-                # A clone keeps its identity, but not the history that differed.
+                # A cloned server keeps its identity, but no longer has the history that differed.
                 await self._records.settle(request.identity or each.identity)
         await self._records.amend(change)
         return ""
@@ -185,7 +189,9 @@ class Instances:
         return ""
 
     async def _begin_choice(self, change: Callable[[SourceChoice], None]) -> None:
-        """Store the log's first choice, if it needs one for approvals before the relay pulls."""
+        """Store the log's first `SourceChoice`, if approvals must be recorded before replication
+        has begun.
+        """
         state = self._relay.state
         if state.choice is not None:
             return
@@ -193,7 +199,8 @@ class Instances:
         first = copy_of(implied) if implied.address else SourceChoice()
         change(first)
         if first.HasField("approved"):
-            with suppress(ChoiceChangedError):  # the receiver was first; that choice is amended
+            # If the receiver stored a choice first, the caller amends that choice.
+            with suppress(ChoiceChangedError):
                 await self._records.choose(first)
 
     @LeaderRoute(
@@ -221,7 +228,7 @@ class Instances:
         def change(choice: SourceChoice) -> None:
             promotion = open_promotion(choice)
             if until and promotion is not None and promotion.by_guard:
-                raise under_way(promotion)  # stopping it halfway would leave no primary
+                raise under_way(promotion)  # Stopping a promotion halfway would leave no primary.
             choice.maintenance_until = until
 
         self._check_kept()
@@ -240,7 +247,8 @@ class Instances:
         found = await self._failover.compare(
             stored if request.to else asked, self._stored.password(), request
         )
-        if not request.to:  # with it, a promotion asks for the bare comparison
+        # With `to`, the caller is a promotion, which wants only the history comparison.
+        if not request.to:
             await self.watch.observe(each.address for each in found if each.is_promotable)
             entries = {each.address: each for each in self._records.instances()}
             found = ranked(self._for_operator(entries.get(each.address), each) for each in found)
@@ -257,10 +265,10 @@ class Instances:
         return with_replicas(rows, request.replicas, self._stored.channel_name())
 
     def _for_operator(self, entry: Instance | None, compared: Judgement) -> Judgement:
-        """Judge a server for a promotion by hand.
+        """Judge a server for a manual promotion.
 
-        An operator needs no permission in the record. Nor are a guard's facts needed, since the
-        command reads them itself.
+        An operator does not need the record's `may_promote` permission. A guard's report is not
+        needed either, because the command reads the server's state itself.
         """
         if entry is None or entry.role == SOURCE or not compared.is_promotable:
             return compared
@@ -283,7 +291,8 @@ class Instances:
                     f"{chosen} is the source", hint="kingbus source failover --to HOST:PORT"
                 )
             if request.mysql_addr in stored.addresses:
-                # The chosen one goes first: putting another there would name it as the source.
+                # The current source must stay first, because another address in first position
+                # would name that server as the source.
                 left = dict.fromkeys([chosen, *stored.addresses])
                 del left[request.mysql_addr]
                 await self._stored.propose(
@@ -309,7 +318,9 @@ class Instances:
 
     @LeaderCall("PUT", NOTE_FILTERED)
     async def note_filtered(self, request: schema.FilteredReplica) -> str:
-        """Keep a server from becoming the source, before it gets its first filtered event."""
+        """Record that a server must not become the source, before it receives its first filtered
+        event.
+        """
         async with self._stored.lock:
             config = self._relay.state.source_config or SourceConfig()
             await filtered_replicas.add(self._records, config, request.server_uuid, request.user)
@@ -324,7 +335,7 @@ class Instances:
 
 
 def _refusing_mark(choice: SourceChoice, found: Judgement) -> str | None:
-    """Say why a candidate is suspect, if a promotion by hand would refuse it for that."""
+    """Return why a candidate is suspect, if a manual promotion would refuse it for that reason."""
     reason = doubt_of(choice, found.server_uuid.lower())
     return None if reason in {"", suspects.LEFT_OUT} else reason
 
@@ -366,7 +377,7 @@ def _row(
         promotable=found.is_promotable,
         verdict=found.verdict,
         code=found.code,
-        reason=plain(reason, 2000),  # it may quote a GTID set of any length
+        reason=plain(reason, 2000),  # The reason may quote a GTID set of any length.
         hint=for_channel(hint, channel) if len(hint) <= 2000 else "",
         version=found.version or None,
         seconds_behind=found.seconds_behind,
@@ -378,7 +389,9 @@ def _row(
 def with_replicas(
     rows: list[dict[str, Any]], replicas: list[str], channel: str
 ) -> list[dict[str, Any]]:
-    """The compared candidates, and as unchecked ones the replicas that are not among them."""
+    """Return the compared candidates, plus an unchecked row for each replica that is not among
+    them.
+    """
     listed = {each["mysql_addr"] for each in rows}
     others = [
         views.candidate(with_advice(unnamed(each), channel), stored=(), following="").model_dump()

@@ -1,4 +1,4 @@
-"""The leader's part of a source's status; `source_status` completes it."""
+"""The part of a source's status that only the leader knows. `source_status` adds the rest."""
 
 from dataclasses import dataclass
 from typing import Any, Final
@@ -14,7 +14,9 @@ from kingbus.source.receiver import Receiver
 
 SOURCE_STATUS: Final = "/binlog/syncer/status"
 WITHOUT_SETS: Final = {"gtids": False}
-"""The body of `SOURCE_STATUS` between members: GTID sets may be too long for a call."""
+"""The request body with which a member asks for `SOURCE_STATUS` without GTID sets, which may be too
+long for a call between members.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +31,9 @@ class LeaderStatus:
 
     @LeaderCall("GET", SOURCE_STATUS)
     async def status(self, body: object) -> dict[str, Any]:
-        """The status of the receiver."""
+        """Return the receiver's status, with the problems of the recorded servers and of the
+        guards.
+        """
         state, status = self.relay.state, self.receiver.status()
         with_sets = body != WITHOUT_SETS
         found = views.syncer_status(state, status, self.identity, with_sets=with_sets)
@@ -39,7 +43,8 @@ class LeaderStatus:
         found.known_loss = self.known_loss()
         if found.mysql_addr:
             found.failover = self.guards.readiness()
-            # A server that can be mended comes before the lack of a failover, which may follow.
+            # List the servers' problems first, because they may be the reason why no failover is
+            # possible.
             found.problems += views.problems(list(self.instances.watch.problems()))
             found.problems += views.problems(self.guards.problems(status.address, found.failover))
             found.instances = self.instances.rows()

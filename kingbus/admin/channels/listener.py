@@ -1,9 +1,9 @@
-"""Opens and closes this node's listener for replicas, as stored in the log.
+"""Opens and closes this node's listener for replicas, according to the configuration in the log.
 
-The log stores address, users, and whether the listener is on. `start` binds before it proposes, so
-that a port in use changes nothing. `reconcile` follows the log, after a restart and whenever the
-applied state changes. The users are set before the port opens, or a replica that connects at once
-would be refused.
+The log stores the address, the users, and whether the listener is started. `start` binds the port
+before it proposes, so that a port in use changes nothing. `reconcile` applies the stored
+configuration after a restart and whenever the applied state changes. The users are set before the
+port opens, because a replica that connects immediately would otherwise be refused.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -39,11 +39,14 @@ _log = get_logger("admin")
 
 
 OWN_USERS_MAX: Final = 15
-"""How many earlier users a listener keeps."""
+"""How many users from earlier starts a listener keeps."""
 
 
 class ListenerControl:
-    """`store` replicates a configuration and returns when it is applied here."""
+    """Starts and stops this node's listener for one channel, and keeps it in step with the log.
+
+    `store` replicates a configuration and returns once this node has applied it.
+    """
 
     def __init__(
         self,
@@ -57,8 +60,11 @@ class ListenerControl:
         neighbours: Neighbours | None = None,
         catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
-        """`state` is that of the served channel, `users` returns the cluster's users, and
-        `neighbours` accept its replicas when it closes. `catch_up` waits for the present state.
+        """Set up the control for the listener of `server`.
+
+        `state` returns the served channel's state, and `users` returns the cluster's users.
+        `neighbours` are the nodes that take over the replicas when the listener closes. `catch_up`
+        waits until this node has applied the current log.
         """
         self._catch_up = catch_up
         self._is_provisional = False
@@ -77,39 +83,41 @@ class ListenerControl:
 
     @property
     def is_running(self) -> bool:
-        """Whether it accepts connections."""
+        """Whether the listener accepts connections."""
         return self._server.is_running
 
     @property
     def address(self) -> Address | None:
-        """The address, with the real port."""
+        """The listener's address, with the port that was actually bound."""
         return self._server.address
 
     @property
     def source_access(self) -> SourceAccess | None:
-        """How its users' statements reach the source."""
+        """The means by which the queries of this listener's users reach the source."""
         return self._server.source_access
 
     def replicas(self) -> Sequence[ReplicaStatus]:
-        """The attached replicas."""
+        """List the attached replicas."""
         return list(self._server.replicas())
 
     @property
     def stored(self) -> ServerConfig | None:
-        """This node's listener in the log."""
+        """The configuration of this node's listener in the log, if there is one."""
         return self._state().servers.get(self._member_id)
 
     async def start(self, address: str, user: str, password: str, *, admin: bool = False) -> None:
-        """Bind the address, store the configuration, and serve.
+        """Bind the address, store the configuration, and begin to serve replicas.
 
-        Raises ConflictError if the address cannot be used, and the errors of `store`. Then the
-        listener is unchanged.
+        Raises ConflictError if the address cannot be used, and passes on the errors of `store`.
+        After an error the listener is unchanged.
         """
         requested = Address.parse(address)
         async with self._lock:
             before = self._server.address
             config = await self._config(address, user, password, admin=admin)
-            opens = before != requested  # until then, the stored password would be valid
+            # A port that is already open keeps the stored password until the new one is stored. A
+            # new port gets the new users before it opens.
+            opens = before != requested
             try:
                 if opens:
                     self._set_users(config)
@@ -117,7 +125,8 @@ class ListenerControl:
                 if config != self.stored:
                     await self._store(config)
             except BaseException:
-                # Also when cancelled: a listener that is not stored must not stay open.
+                # Undo the bind even after a cancellation, because a listener that is not stored
+                # must not stay open.
                 with trio.CancelScope(shield=True):
                     await self._restore(before)
                 self.apply_users()
@@ -127,12 +136,14 @@ class ListenerControl:
 
     @property
     def is_leaving(self) -> bool:
-        """Whether it is about to close, and sends its replicas to other nodes."""
+        """Whether the listener is about to close, and is sending its replicas to other nodes."""
         channel, neighbours = self._state().channel, self._neighbours
         return neighbours is not None and neighbours.is_leaving(self._member_id, channel)
 
     async def stop(self) -> None:
-        """Send replicas to other nodes, store that it is stopped, then close it and its dumps."""
+        """Send the replicas to other nodes, store the listener as stopped, and close it and its
+        dumps.
+        """
         if self._neighbours is None:
             await self._close()
             return
@@ -154,16 +165,21 @@ class ListenerControl:
             await self._server.stop()
 
     async def end(self) -> None:
-        """Close it because the node stops. It stays started in the log, but is not opened again."""
+        """Close the listener because the node is shutting down.
+
+        The listener stays started in the log, but this process does not open it again.
+        """
         self._has_ended = True
         await self._server.stop()
 
     async def reconcile(self) -> None:
-        """Open or close the listener as stored. Raises KingbusErrors of binding."""
+        """Open or close the listener to match the log. Raises KingbusError if binding fails."""
         async with self._lock:
             stored = self.stored
             if stored is None or not stored.started:
-                self.apply_users()  # the default channel's port passes on bound users
+                # The default channel's port hands over users who are bound to this channel, so they
+                # need to be set even now.
+                self.apply_users()
             if stored is None or self._has_ended:
                 return
             if not stored.started:
@@ -174,11 +190,13 @@ class ListenerControl:
             await self._server.start(Address.parse(stored.address))
 
     async def open(self, address: Address, user: str, password: str) -> None:
-        """Serve as configured before that is in the log; `settle` stores it later.
+        """Open the listener before its configuration is in the log. `settle` stores the
+        configuration later.
 
-        Raises KingbusErrors of binding.
+        Raises KingbusError if binding fails.
         """
-        is_first = self.stored is None  # the log may arrive during the following steps
+        # Read this now, because the log may arrive during the following steps.
+        is_first = self.stored is None
         async with self._lock:
             pending = await self._config(str(address), user, password)
             self._set_users(pending)
@@ -187,7 +205,9 @@ class ListenerControl:
             self._is_provisional = is_first
 
     async def move(self, address: Address) -> None:
-        """Like `open`, for the stored users."""
+        """Open the listener at another address with its stored users. `settle` stores the address
+        later.
+        """
         async with self._lock:
             pending = copy_of(self.stored or ServerConfig())
             pending.started, pending.address = True, str(address)
@@ -206,15 +226,16 @@ class ListenerControl:
             if user is None:
                 raise NotFoundError(f"{name} is not a user of this node's listener")
             made = await self._new_user(name, password, user.rights)
-            made.ClearField("rights")  # otherwise MergeFrom would duplicate them
+            made.ClearField("rights")  # Otherwise MergeFrom would duplicate the rights.
             user.MergeFrom(made)
             await self._store(config)
             self._set_users(config)
 
     async def settle(self) -> None:
-        """Store what `open` started, then follow the stored configuration.
+        """Store the configuration that `open` used, and then apply the stored configuration.
 
-        A member that replaces another one finds that one's listener in the log, and keeps it.
+        A member that replaces another member finds its predecessor's listener in the log, and keeps
+        that listener.
         """
         if self._is_provisional:
             await self._catch_up()
@@ -247,10 +268,10 @@ class ListenerControl:
     async def _config(
         self, address: str, user: str, password: str, *, admin: bool = False
     ) -> ServerConfig:
-        """The configuration for the log. The stored verifier is kept if user and password are
-        unchanged.
+        """Build the listener's configuration for the log.
 
-        Earlier users of this listener stay, because replicas may log in as them.
+        The stored password verifier is kept if the user and the password are unchanged. Earlier
+        users of this listener are kept, because replicas may still log in as those users.
         """
         earlier = list(self.stored.users) if self.stored is not None else []
         users = [each for each in earlier if each.name == user]
@@ -264,7 +285,9 @@ class ListenerControl:
             )
         rights = (REPLICATION, ADMIN) if admin else (REPLICATION,)
         if users and (tuple(users[0].rights) != rights or fast_digest_of(users[0]) is None):
-            users = []  # one from an earlier version has no digest yet
+            # Create the user anew if the rights changed, or if an earlier version stored the user
+            # without a digest.
+            users = []
         if has_options(self._cluster_users().get(user, User())):
             _log.warning("the cluster's user of this name replaces the listener's", user=user)
         elif user in self._cluster_users():
@@ -290,7 +313,7 @@ class ListenerControl:
             raise BadRequestError(f"password: {error}") from error
 
     def own_user(self, name: str) -> User | None:
-        """The stored user of that name that this listener was started with."""
+        """Return the stored user of this name that the listener was started with, or None."""
         users = self.stored.users if self.stored is not None else ()
         return next((each for each in users if each.name == name), None)
 
@@ -301,13 +324,13 @@ class ListenerControl:
         return config.users if config is not None else ()
 
     def apply_users(self) -> None:
-        """Use the present users of the log."""
+        """Give the binlog server the users that the log currently has."""
         self._apply(self.own_users)
 
     def follow_users(self) -> None:
         """Apply the users if they have changed, so that a login need not wait for `reconcile`."""
         users, own = self._applied
-        # Whoever holds the lock may have set users that are not stored yet.
+        # The task that holds the lock may have set users that are not stored yet.
         present = own if self._lock.locked() else list(self.own_users)
         if users is not self._cluster_users() or present != own:
             self._apply(present)

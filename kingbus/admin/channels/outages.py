@@ -16,15 +16,19 @@ _TICK_SECONDS: Final = 0.5
 
 
 class Outages:
-    """`has_leader` says whether this node knows a leader now."""
+    """Tracks when the cluster last had no leader for a long time.
+
+    `has_leader` returns whether this node currently knows a leader.
+    """
 
     def __init__(self, has_leader: Callable[[], bool]) -> None:
         self._has_leader = has_leader
-        self._led_at = -math.inf  # a node cannot know what happened before its start
+        # A node cannot know what happened before it started, so a start counts as an outage.
+        self._led_at = -math.inf
         self._ended_at = math.inf
 
     async def run(self) -> None:
-        """Watch the leadership. Never returns."""
+        """Check regularly whether there is a leader. Never returns."""
         while True:
             self._note()
             await trio.sleep(_TICK_SECONDS)

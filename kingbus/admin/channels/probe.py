@@ -1,8 +1,9 @@
-"""One member's attempt to get an answer from the source: over its spare connection, or by a login.
+"""One member's check of whether the source answers, over a spare connection or with a new login.
 
-A bare TCP connection would be cheaper, but the source counts it towards `max_connect_errors`, and a
-frozen server accepts it. MySQL does not greet either while a commit that waits for the relay holds
-the lock on its accounts. Only an existing session tells these two apart.
+A bare TCP connection would be cheaper, but the source counts it towards `max_connect_errors`, and
+even a frozen server accepts it. A healthy MySQL server also sends no greeting while a commit that
+waits for the relay holds the lock on its accounts. Only an existing session can distinguish that
+case from a frozen server.
 """
 
 from typing import Final, Literal, TypeAlias
@@ -18,9 +19,11 @@ from kingbus.source.receiver import Receiver
 from kingbus.state.promotion import SWITCHED
 
 LOGIN_SECONDS: Final = 3.0
-"""A source that answers no member within this is lost, unless `connect-timeout` allows more."""
+"""A source that answers no member within this time is lost, unless `connect-timeout` allows
+more.
+"""
 SPARE_SECONDS: Final = 0.25
-"""A login is tried as well if the spare connection takes longer."""
+"""If the spare connection has not answered within this time, the probe also tries a new login."""
 WITNESS_SECONDS: Final = 60.0
 """How long later probes remember that a session had fallen silent."""
 _NO_SUCH_ACCOUNT: Final = frozenset((1045, 1130, 1698))
@@ -37,12 +40,13 @@ Answer: TypeAlias = Literal[
     "locked-out",
     Doubt,
 ]
-"""What one member finds.
+"""The result of one member's probe of the source.
 
-`silent`: the source accepts a connection and does not greet, perhaps because it waits for the
-relay. `frozen`: the same, but a session has fallen silent too. `unknown`: the member cannot try, or
-does not answer the leader. `locked-out`: a semi-sync source was down, and the server that is there
-now refuses the login, as a wiped one does.
+`silent` means that the source accepts a connection but sends no greeting, perhaps because it waits
+for the relay. `frozen` is the same, except that an existing session has also stopped answering.
+`unknown` means that the member cannot try, or does not answer the leader. `locked-out` means that a
+semi-sync source was down, and the server now at its address refuses the login, as a wiped server
+would.
 """
 
 
@@ -93,7 +97,9 @@ class Probe:
             self.ended.set()
 
     def finding(self) -> Answer:
-        """The `answer`, unless there is a doubt about the server that has given it."""
+        """Return the probe's `answer`, or a more cautious one if the server has restarted or been
+        replaced.
+        """
         if self._process is not None:
             doubt = self._restarts.doubt(self._process)
             if doubt and (doubt, self.answer) != ("restarted", "read-only"):
@@ -132,7 +138,8 @@ class Probe:
         except SourceBusyError:
             return "busy"
         except SourceUnreachableError:
-            await trio.lowlevel.checkpoint_if_cancelled()  # a cancellation closes the socket
+            # A cancellation also closes the socket, and must not count as an unreachable source.
+            await trio.lowlevel.checkpoint_if_cancelled()
             return None if 0 < self.login.config.connect_timeout <= self._seconds() else "none"
         except SourceRefusedError as error:
             self._refusal = error.code
@@ -141,7 +148,8 @@ class Probe:
             return "unknown"
 
     def _after_timeout(self, *, has_silent_dump: bool) -> Answer:
-        # A candidate takes no writes before its promotion ends, so nothing waits there.
+        # A candidate accepts no writes before its promotion ends, so no commit there can be waiting
+        # for the relay.
         promotion = self._receiver.records.choice(self.login.config).promotion
         spare = self._receiver.spare
         has_failed = spare.were_ended or (self.is_spare_silent and not spare.can_be_blocked)
@@ -156,8 +164,11 @@ class Probe:
 def after_timeout(
     progress: LoginProgress, *, may_wait: bool, has_failed_spare: bool, has_silent_dump: bool
 ) -> Answer:
-    """What a login that hangs means. `may_wait`: the source's commits may wait for the relay."""
-    if progress.is_greeted and not has_failed_spare:  # a proxy greets for a dead server too
+    """Classify a login that timed out. `may_wait` says that the source's commits may wait for the
+    relay.
+    """
+    # A proxy sends a greeting even for a dead server.
+    if progress.is_greeted and not has_failed_spare:
         return "busy"
     if not (progress.is_connected and may_wait):
         return "none"

@@ -1,7 +1,7 @@
-"""Keeps in memory what the leader has seen of the latest promotions, for the journal.
+"""Keeps in memory what the leader has observed of the latest promotions, for the journal.
 
-The routes of a promotion only leave notes here, so they never wait for the journal. A new leader
-begins without notes, and goes by the record of the promotion and by the lines written so far.
+The promotion routes only leave notes here, so they never wait for the journal. A new leader begins
+without notes, and relies on the promotion's record and on the journal entries written so far.
 """
 
 import time
@@ -24,7 +24,9 @@ from kingbus.state.promotion import BEGUN, CALLED_OFF, DONE
 KEPT_MAX: Final = 8
 """How many promotions, guards' explanations and rewinds are remembered."""
 EXPLANATION_SECONDS: Final = 5.0
-"""A guard repeats its explanation while it promotes, so an older one is of another attempt."""
+"""A guard repeats its explanation while it promotes, so an explanation older than this belongs to
+another attempt.
+"""
 REWIND_SECONDS: Final = 600.0
 _UNREACHED: Final = "a majority of the members cannot reach it"
 
@@ -36,7 +38,7 @@ class Evidence:
     record: Promotion
     noticed_at: float
     is_witnessed: bool = False
-    """This leader has recorded the beginning itself."""
+    """Whether this leader itself recorded the start of the promotion."""
     loss: str = ""
     """Why the old source counts as lost; empty in a switchover."""
     alive_at: float = 0.0
@@ -45,11 +47,11 @@ class Evidence:
     ended_at: float = 0.0
     guards_reasons: Sequence[str] = ()
     leaders_reasons: Sequence[str] = ()
-    """These stand in for the reasons of a guard of 0.4.0, which sends none."""
+    """The leader's own reasons for the candidate, used when a guard of 0.4.0 sends no reasons."""
 
 
 class PromotionEvidence:
-    """Collects the evidence of one channel. No method waits."""
+    """Collects the leader's observations of one channel's promotions. No method blocks."""
 
     def __init__(self, *, relay: ChannelLog, receiver: Receiver, watch: InstanceWatch) -> None:
         self._relay = relay
@@ -62,12 +64,14 @@ class PromotionEvidence:
         self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=KEPT_MAX)
 
     def note_rewind(self, report: schema.Rewound) -> None:
-        """Keep the report of a rewind until the journal has had time to tell it."""
+        """Keep the report of a rewind until the journal has had time to record it."""
         self._rewinds.append((time.time(), report))
 
     @property
     def rewinds(self) -> list[schema.Rewound]:
-        """The recent rewinds. An older one would be told again once its line leaves the journal."""
+        """The recent rewinds. An older rewind would be recorded again once its entry has left the
+        journal.
+        """
         return [report for at, report in self._rewinds if time.time() - at < REWIND_SECONDS]
 
     def latest(self) -> Sequence[Evidence]:
@@ -79,7 +83,9 @@ class PromotionEvidence:
         return self._promotions
 
     def note_begin(self, record: Promotion, reach: Reach | None, *, is_lost: bool) -> None:
-        """Note why a promotion has begun. `is_lost` says that its sender cannot ask the source."""
+        """Note why a promotion has begun. `is_lost` means that the requester cannot reach the
+        source.
+        """
         self._note_sign_of_life()
         found = self._of(record)
         if found.is_witnessed or record.state != BEGUN:
@@ -95,12 +101,16 @@ class PromotionEvidence:
             found.leaders_reasons = reasons_for(record.candidate, judgements, {})
 
     def note_step(self, record: Promotion, request: schema.AdvancePromotion) -> None:
-        """Note the time of a fence, which is recorded before it is made, or of the end."""
+        """Note the time at which the old source was fenced, or at which the promotion ended.
+
+        A fence is recorded just before the server is actually made read-only.
+        """
         self._of(record)
         for found in self._promotions:
             if found.record.id != request.id:
                 continue
-            found.record.state = request.state  # a call-off may have restored an earlier record
+            # Calling off a promotion may have restored an earlier promotion's record.
+            found.record.state = request.state
             if request.fenced is not None and len(record.fenced) == 1:
                 found.fenced_at = found.fenced_at or time.time()
             if request.state in {DONE, CALLED_OFF}:
@@ -116,7 +126,8 @@ class PromotionEvidence:
         found = next((each for each in self._promotions if each.record.id == record.id), None)
         if found is None:
             found = Evidence(record=record, noticed_at=now, loss=_recorded_loss(record))
-            if record.state == BEGUN:  # later, the relay's last events are the new source's
+            # In later states, the relay's last events already come from the new source.
+            if record.state == BEGUN:
                 found.alive_at = self._alive_at(record.replaces)
             self._promotions.append(found)
         found.record = copy_of(record)
@@ -133,7 +144,7 @@ class PromotionEvidence:
 
     def _alive_at(self, address: str) -> float:
         if self._receiver.link().read_only:
-            return 0.0  # its writes have stopped at some earlier time
+            return 0.0  # A read-only source stopped accepting writes at some unknown earlier time.
         files = self._relay.state.files
         received_at = max((each.last_received for each in files[-2:]), default=0)
         return max(received_at, self._heard[1] if self._heard[0] == address else 0.0)

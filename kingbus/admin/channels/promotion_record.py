@@ -1,6 +1,6 @@
-"""Decides whether a promotion may begin or advance, and edits its record. Pure.
+"""Pure functions that decide whether a promotion may begin or advance, and edit its record.
 
-Each function changes a copy of the choice of the source, which the leader then proposes.
+Each function changes a copy of the `SourceChoice`, which the leader then proposes.
 """
 
 from typing import Final
@@ -38,7 +38,7 @@ FENCED_MAX: Final = 8
 
 
 def under_way(record: Promotion) -> ConflictError:
-    """The refusal of whatever would cross an open promotion."""
+    """Build the error for a request that conflicts with an open promotion."""
     finish = f"kingbus source failover --to {shell_word(record.candidate)} --promote USER"
     call_off = "kingbus source call-off --as USER"
     ways = {BEGUN: f"finish it: {finish}; or call it off: {call_off}", SWITCHED: finish}
@@ -55,10 +55,10 @@ def schedule_of(given: schema.Schedule) -> Schedule:
 
 
 def needs_reach(choice: SourceChoice | None, request: schema.BeginPromotion) -> bool:
-    """Tell whether the leader must find out if the source is lost before it calls `begin`."""
+    """Return whether the leader must check if the source is lost before it calls `begin`."""
     present = open_promotion(choice)
     if present is not None and present.state == SWITCHED:
-        # A candidate that died after the switch must not block the next one for ever.
+        # A candidate that died after the switch must not block the next promotion forever.
         return present.candidate != request.candidate
     return request.by_guard
 
@@ -132,18 +132,22 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
         record.time = int(now)
     record.state = request.state
     if request.state == DONE:
-        choice.is_replica = False  # it has been made writable, even if it dies at once
+        # The candidate has been made writable, even if it dies immediately.
+        choice.is_replica = False
     if request.state == CALLED_OFF and record.HasField("unfinished"):
-        record.CopyFrom(copy_of(record.unfinished))  # its candidate has yet to be opened
+        # The earlier promotion's candidate still has to be made writable.
+        record.CopyFrom(copy_of(record.unfinished))
     if request.state in {CALLING_OFF, CALLED_OFF}:
         return
     fenced = request.fenced
-    # The first note counts: a repeated command finds the server read-only already.
+    # Keep the first record of each server, because a repeated command finds the server already
+    # read-only.
     if fenced is not None and all(each.address != fenced.address for each in record.fenced):
         if len(record.fenced) >= FENCED_MAX:
             raise ConflictError(f"a promotion makes at most {FENCED_MAX} servers read-only")
         record.fenced.append(FencedServer(**fenced.model_dump()))
-        # Events never ran at a candidate that was not opened.
+        # Scheduled events never ran on a candidate that was not made writable, so its schedule is
+        # ignored.
         if request.schedule is not None and not record.HasField("unfinished"):
             record.schedule.CopyFrom(schedule_of(request.schedule))
 
@@ -162,7 +166,10 @@ def _check_entry(choice: SourceChoice, request: schema.BeginPromotion) -> None:
 
 
 def _last_schedule(choice: SourceChoice) -> Schedule | None:
-    """The source's events. One that dies before a guard has asked it has those it was given."""
+    """Return the source's last known scheduled events, or None.
+
+    If the source died before a guard queried it, use the events that its own promotion enabled.
+    """
     if choice.HasField("schedule"):
         return choice.schedule
     last = choice.promotion

@@ -1,6 +1,7 @@
 """The leader's side of a promotion: its record in the log, and which server is the primary.
 
-Nodes never write to a server. A command or a guard does, and has each step recorded here first.
+Nodes never write to a database server. A command or a guard does that, and first has the leader
+record each step.
 """
 
 import time
@@ -32,11 +33,13 @@ REACH_SECONDS: Final = 4.0
 OPEN_SECONDS: Final = 10
 PRIMARY_SECONDS: Final = 1.0
 UNCERTAIN: Final = "may or may not take writes"
-"""Sent between members in place of a reason, so that those of 0.3.0 still answer 503."""
+"""The reason that members exchange when the source's state is unknown. It is not empty, so that
+members of 0.3.0 still answer 503.
+"""
 
 
 def check_kept(records: SourceRecords) -> None:
-    """Raise UnavailableError unless the log can hold a promotion."""
+    """Raise UnavailableError unless the log can record a promotion."""
     if not records.keeps_promotions:
         raise UnavailableError(
             "the relay has not pulled from a source yet, or a member is too old for this",
@@ -64,7 +67,9 @@ class Promotions:
         self._receiver = receiver
         self._reach = reach
         self._doubted = (0, 0.0)
-        """The promotion that somebody wants to abandon, and since when."""
+        """The id of the promotion that a client wants to abandon, and the time of the first such
+        request.
+        """
 
     @LeaderRoute(
         "POST",
@@ -93,9 +98,11 @@ class Promotions:
         return views.promotion(stored.promotion).model_dump()
 
     def _is_abandoned(self, present: Promotion, request: schema.BeginPromotion) -> bool:
-        """Whether the request may replace a promotion that switched but did not finish.
+        """Return whether the request may replace a promotion that switched the source but did not
+        finish.
 
-        A sender that cannot ask the candidate must leave others the time to open it.
+        A sender that cannot reach the candidate must first give others time to make the candidate
+        writable.
         """
         if present.state != SWITCHED or request.abandons != present.id:
             return False
@@ -154,13 +161,16 @@ class Promotions:
         body_is_optional=True,
     )
     async def clear_incident(self, request: schema.OfChannel) -> str:
-        del request  # it only names the channel
+        del request  # The request only names the channel.
         if self._receiver.records.keeps_promotions:
             await self._receiver.records.amend(lambda choice: choice.ClearField("incident"))
         return ""
 
     async def chosen(self) -> str:
-        """The source's address, by a quorum read on any member. Raises UnavailableError."""
+        """Return the source's address, using a quorum read that works on any member.
+
+        Raises UnavailableError if there is no leader.
+        """
         try:
             await self._node.wait_applied(await self._node.read_index())
         except KingbusError as error:
@@ -172,7 +182,9 @@ class Promotions:
 
     @LeaderCall("GET", PRIMARY)
     async def primary(self) -> dict[str, str]:
-        """The chosen source, and why it takes no writes; confirmed by a majority."""
+        """Return the source's address and, if it accepts no writes, the reason. A majority confirms
+        the reply.
+        """
         config = self._relay.state.source_config
         if config is None or not config.addresses:
             return {"address": "", "closed": "no source is stored"}

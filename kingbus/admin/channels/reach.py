@@ -1,6 +1,8 @@
-"""Whether the members reach the source: for guards, for `/primary`, and for choosing who leads.
+"""Determines whether the members can reach the source, for guards, `/primary` and the choice of
+leader.
 
-While the receiver hears the source, that is the answer. Otherwise every voter makes a `probe`.
+While the receiver gets events or heartbeats, the source is reachable. Otherwise every voter runs a
+`probe`.
 """
 
 import json
@@ -27,25 +29,27 @@ from kingbus.transport.transport import Transport
 CALL_METHOD: Final = "reach"
 SILENT_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
 DOUBT_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
-"""After this silence the leader finds out whether another member would do better."""
+"""After the source has been silent for this long, the leader checks whether another member has a
+better connection to the source.
+"""
 START_SECONDS: Final = 0.2
 """With semi-sync, the leader also looks for a better member if a dump takes this long to begin."""
 CALL_SECONDS: Final = 0.5
 """Added to the timeout of a probe for the round trip between two members."""
 FRESH_SECONDS: Final = 2.0
-"""How long a result counts after the time that the next round may take."""
+"""How long a result stays valid, in addition to the time that the next round of probes may take."""
 PAUSE_SECONDS: Final = 0.3
 REFUSED_PAUSE_SECONDS: Final = 60.0
-"""The pause after a refused login, since many of them may lock the account."""
+"""The pause after a refused login, because many refused logins may lock the account."""
 _REPEAT_SECONDS: Final[Mapping[Answer | None, float]] = {
     "refuses": REFUSED_PAUSE_SECONDS,
     "busy": 10.0,
     "silent": 10.0,
     "frozen": 10.0,
 }
-"""The pause between unrequested logins, by the last answer.
+"""The pause between background logins to the source, depending on the last probe's answer.
 
-Each login that hangs costs the source a connection.
+The pauses are long because each login that hangs uses up one of the source's connections.
 """
 
 LOST_COMMITS: Final = "does not have all transactions that the relay has received"
@@ -73,33 +77,40 @@ _FOR_OLD_LEADERS: Final[Mapping[Answer, Answer]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reach:
-    """Whether the cluster reaches the source.
+    """Whether the cluster can reach the source.
 
-    `heard`: the receiver gets its events. `lost`: neither the leader nor a majority reach it.
+    `heard` means that the receiver gets the source's events. `lost` means that neither the leader
+    nor a majority of the voters can reach the source.
     """
 
     state: Literal["heard", "reached", "lost", "unknown"]
     is_read_only: bool = False
     reached_by: tuple[str, ...] = ()
-    """The members that reach it, if they are a majority and the leader does not."""
+    """The members that can reach the source although the leader cannot."""
     lacks: str = ""
-    """Why it is lost although a server answers at its address. Follows "the source"."""
+    """Why the source counts as lost although a server answers at its address. The text completes a
+    sentence that begins with "the source".
+    """
     is_unverified: bool = False
-    """It is reached after a restart, and the receiver has yet to compare its history."""
+    """Whether the source answers after a restart, but the receiver has not compared its history
+    yet.
+    """
     is_unidentified: bool = False
-    """A semi-sync source only refuses logins, so it may be any server."""
+    """Whether a semi-sync source only refuses logins, so that it could be any server."""
 
 
 UNKNOWN: Final = Reach(state="unknown")
 
 
 def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reach:
-    """What the answers so far show, by the members' names. An absent member counts for nothing."""
+    """Combine the probe answers received so far, keyed by member name. Missing members are not
+    counted.
+    """
     alive = tuple(sorted(name for name, answer in answers.items() if answer in _ALIVE))
     is_read_only = "read-only" in answers.values()
     gone = [name for name, answer in answers.items() if answer in _GONE]
     silent = [name for name, answer in answers.items() if answer == "silent"]
-    # A member whose log lags may not know yet that a start is verified.
+    # A member whose log lags may not know yet that the source's restart has been verified.
     is_unverified = answers.get(leader) in {"restarted", "stranger", "lacking"} or (
         "writable" not in answers.values() and not _UNVERIFIED.isdisjoint(answers.values())
     )
@@ -109,7 +120,8 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reac
         return reached if is_reached else UNKNOWN
     is_complete = len(answers) >= voters
     if is_complete and not alive and "frozen" in answers.values():
-        gone, silent = gone + silent, []  # one member's session speaks for those that have none
+        # One member's frozen session also counts for the members that have no session.
+        gone, silent = gone + silent, []
     if 2 * len(gone) > voters:
         return Reach(state="lost", lacks=_LACKS.get(answers[leader], ""))
     if 2 * len(alive) > voters or (is_complete and (alive or silent)):
@@ -118,9 +130,10 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reac
 
 
 class SourceReach:
-    """Finds out which members reach the source of one channel.
+    """Finds out which members can reach the source of one channel.
 
-    `ask_member` takes a member's id, an address and a limit in seconds.
+    `ask_member` has another member run a probe. It takes the member's id, the source's address and
+    a timeout in seconds.
     """
 
     def __init__(
@@ -143,10 +156,14 @@ class SourceReach:
         self._probe: Probe | None = None
         self._nursery: trio.Nursery | None = None
         self._without_dump = 0, math.inf
-        """In which term and since when this leader has had no dump."""
+        """The Raft term, and the time since which this leader has had no dump from the source in
+        that term.
+        """
 
     async def now(self, *, seconds: float) -> Reach:
-        """What the leader knows now. If it knows nothing, wait up to `seconds` for a result."""
+        """Return whether the source is reachable. If that is unknown, wait up to `seconds` for
+        probes.
+        """
         with trio.move_on_after(seconds):
             while (found := self._known()) is None:
                 self._wanted.set()
@@ -155,13 +172,17 @@ class SourceReach:
         return UNKNOWN
 
     def is_heard(self) -> bool:
-        """Whether the receiver gets the source's events."""
+        """Return whether the receiver has recently received events or heartbeats from the
+        source.
+        """
         link = self._receiver.link()
         return link.is_running and link.silent_seconds < SILENT_SECONDS
 
     @property
     def is_pulled(self) -> bool:
-        """Whether a leader has to pull from this source, and this member could try."""
+        """Whether the receiver is started, and this member has the cluster key that it needs to log
+        in.
+        """
         config = self._relay.state.source_config
         return config is not None and config.started and self._receiver.inquiry.has_key
 
@@ -171,19 +192,25 @@ class SourceReach:
         return config is not None and config.semi_sync
 
     def is_in_doubt(self) -> bool:
-        """Whether this leader may have lost its way to the source. Call it at every tick."""
+        """Return whether this leader may have lost its connection to the source. Call this at every
+        tick.
+        """
         link, term, now = self._receiver.link(), self._node.leadership.term, trio.current_time()
         if link.is_running or term != self._without_dump[0]:
             self._without_dump = term, now
         if not (link.is_running or link.unanswered) and self._has_lost_commits():
-            return False  # no member would pull from it, and an election would delay the failover
+            # No member would replicate from a source that has lost commits, and an election would
+            # delay the failover.
+            return False
         is_late = self.has_semi_sync and now > self._without_dump[1] + START_SECONDS
         return bool(term) and (
             is_late or link.unanswered > 0 or link.silent_seconds >= DOUBT_SECONDS
         )
 
     async def access(self, seconds: float) -> Access:
-        """How far this member gets at the source within that time."""
+        """Measure how far this member gets with the source within `seconds`: greeting, login or
+        session.
+        """
         if self._has_dump():
             return Access.SESSION
         if self._receiver.link().is_refused:
@@ -198,22 +225,26 @@ class SourceReach:
             return Access.SESSION
         link, leads = self._receiver.link(), self._node.leadership.is_ready
         is_greeted = probe.answer in _ALIVE if probe.answer else probe.progress.is_greeted
-        if leads and probe.is_spare_silent:  # as when a firewall has forgotten its connections
+        # The spare connection is silent, for example because a firewall has dropped its state.
+        if leads and probe.is_spare_silent:
             return Access.GREETING if is_greeted else Access.NONE
         if probe.answer in _LOGGED_IN:
             return Access.LOGIN
         if leads and not link.failures and probe.progress.is_connected and probe.answer != "none":
-            # It needs no login if it has used its spare connection, for a dump that is about to
-            # begin or that waits while the source writes a large transaction.
+            # The leader needs no new login if it has used its spare connection for a dump. That
+            # dump is either about to begin, or is waiting while the source writes a large
+            # transaction.
             is_waiting = link.is_running and is_greeted
             if is_waiting or link.silent_seconds < DOUBT_SECONDS:
                 return Access.LOGIN
         return Access.GREETING if is_greeted and (leads or not recent) else Access.NONE
 
     async def access_of(self, member_id: int, seconds: float) -> Access:
-        """As `access`, for a member of an earlier version."""
+        """Measure the access to the source, like `access`, for a member that runs an earlier
+        version.
+        """
         if self._probe is not None and self._probe.answer == "refuses" and not self._has_dump():
-            return Access.NONE  # it would log in every time
+            return Access.NONE  # That member would try the refused login every time.
         answer = await self._ask_member(member_id, self._address(), seconds)
         return Access.LOGIN if answer in _LOGGED_IN else Access.NONE
 
@@ -248,7 +279,7 @@ class SourceReach:
         return max(LOGIN_SECONDS, 0 if config is None else config.connect_timeout)
 
     async def run(self) -> None:
-        """Ask the members whenever an answer is wanted. Never returns."""
+        """Run a round of probes on the members whenever a result is wanted. Never returns."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
@@ -269,9 +300,9 @@ class SourceReach:
                     await trio.sleep(PAUSE_SECONDS / 6)
 
     async def _round(self, address: str) -> tuple[Reach, float]:
-        """Ask all voters.
+        """Have all voters probe the source.
 
-        Returns the result once it is certain, and the pause before the next round.
+        Returns the result as soon as it is certain, together with the pause before the next round.
         """
         voters = [member for member in self._node.cluster if not member.learner]
         own_id, seconds = self._node.status().member_id, self._seconds()
@@ -293,13 +324,15 @@ class SourceReach:
                 nursery.start_soon(ask, member.id, member.name)
         found = reach_of(answers, leader=leader, voters=len(voters))
         if found.state == "reached" and "writable" not in answers.values():
-            # One that is busy or refuses the login has not said, so its last word counts.
+            # A source that is busy or refuses the login has not reported read_only, so use the last
+            # known value.
             was_read_only = self._receiver.link().read_only
             found = replace(found, is_read_only=found.is_read_only or was_read_only)
         doubts = _UNVERIFIED.intersection(answers.values())
         is_idle = not self.is_pulled or self._receiver.link().has_error
         if is_idle and not self.has_semi_sync and doubts == {"restarted"}:
-            # Nothing will be compared, and applications do not depend on the relay: GTIDs suffice.
+            # The histories will not be compared, and applications do not depend on the relay, so
+            # the check of the GTIDs is enough.
             found = replace(found, is_unverified=False)
         if answers.get(leader) in _REFUSALS or _REFUSALS.issuperset(answers.values()):
             is_unidentified = self.has_semi_sync and "writable" not in answers.values()
@@ -307,7 +340,9 @@ class SourceReach:
         return found, PAUSE_SECONDS if answers.get(leader) in _GONE else 1.0
 
     async def probe(self, address: str) -> Answer:
-        """Ask the source from this member, if that is its address here too."""
+        """Probe the source from this member. Answer `unknown` if this member knows another source
+        address.
+        """
         probe = self._begin_probe() if address == self._address() else None
         if probe is None:
             return "unknown"
@@ -317,14 +352,16 @@ class SourceReach:
         return probe.finding()
 
     def _last_probe(self) -> Probe | None:
-        """The latest probe, unless the source or its configuration has changed."""
+        """Return the latest probe, or None if the source or its configuration has changed since."""
         probe, config = self._probe, self._relay.state.source_config
         if probe is None or (probe.login.address, probe.login.config) != (self._address(), config):
             return None
         return probe
 
     def _recent_probe(self, seconds: float) -> Probe | None:
-        """A finished probe to reuse, if a new one would do harm or take more than `seconds`."""
+        """Return a finished probe to reuse, if a new probe would do harm or take more than
+        `seconds`.
+        """
         probe = self._last_probe()
         if probe is None or not probe.ended.is_set() or self._receiver.spare.is_ready:
             return None
@@ -348,7 +385,10 @@ class SourceReach:
 
 
 class ReachCalls:
-    """Both sides of the leader's question to another member. `of` takes a channel's name."""
+    """Both sides of the call in which the leader has another member probe the source.
+
+    `of` returns the `SourceReach` for a channel's name.
+    """
 
     def __init__(self, transport: Transport, of: Callable[[str], SourceReach]) -> None:
         self._transport = transport
@@ -368,6 +408,6 @@ class ReachCalls:
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
         question = json.loads(body)
         answer = await self._of(question["channel"]).probe(question["address"])
-        if not question.get("knows_frozen"):  # a leader of 0.3.0
+        if not question.get("knows_frozen"):  # A leader of 0.3.0 knows fewer answers.
             return _FOR_OLD_LEADERS.get(answer, answer).encode()
         return answer.encode()

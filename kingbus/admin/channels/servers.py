@@ -1,4 +1,4 @@
-"""The routes for this node's listeners; `listener` runs each of them."""
+"""The admin routes for this node's listeners. The module `listener` runs each listener."""
 
 import contextlib
 from collections.abc import Callable
@@ -35,7 +35,7 @@ SET_SERVER: Final = "/internal/server"
 
 
 class ServerRecords:
-    """The configuration of all members' listeners in the log."""
+    """Stores the configuration of the members' listeners in the log."""
 
     def __init__(self, *, node: RaftDriver, relays: Relays, forward: Forward) -> None:
         self._node = node
@@ -81,7 +81,7 @@ class ServerOperations:
         failures=CHANGE,
     )
     async def start(self, request: schema.StartServer, call: Call) -> str:
-        """Bind here, then replicate the configuration."""
+        """Bind the listener's port on this node, and then replicate the configuration."""
         await self._check_user(request, call.caller)
         check_unshadowed(self._relays.state.users.values(), request.user)
         listener = (await self._present_channel(request.channel)).listener
@@ -94,11 +94,12 @@ class ServerOperations:
             if request.admin:
                 raise ForbiddenError("only an administrator can create one", hint="omit `admin`")
             if self._users.administers(request.user):
-                # The listener's own user would replace the present one here.
+                # On this node, the listener's own user would take precedence over the
+                # administrator.
                 raise ForbiddenError(
                     f"user {request.user} is an administrator", hint="start it with another user"
                 )
-        # These callers cannot list the cluster's users, so they would not notice.
+        # These callers cannot list the cluster's users, so they would not notice the conflict.
         if (caller.role < Role.ADMIN or caller.channel) and await self._replaces_user(request):
             raise ForbiddenError(
                 f"the listener's user would replace the cluster's user {request.user} at this node",
@@ -106,7 +107,9 @@ class ServerOperations:
             )
 
     async def _replaces_user(self, request: schema.StartServer) -> bool:
-        """Whether the listener's user would newly take precedence over one of the cluster."""
+        """Return whether the listener's user would newly take precedence over a cluster user of
+        that name.
+        """
         accounts = [(each.name, each.host, each.listener_of) for each in self._users.all()]
         if (request.user, ANY_HOST, []) not in accounts:
             return False
@@ -126,7 +129,9 @@ class ServerOperations:
         return ""
 
     async def _present_channel(self, name: str) -> Channel:
-        """The channel, even if it was just added or removed through another node."""
+        """Return the channel after catching up, because another node may just have added or removed
+        it.
+        """
         if name:
             with contextlib.suppress(KingbusError):
                 await catch_up(self._node)
@@ -158,7 +163,9 @@ class ServerOperations:
         failures=(404,),
     )
     async def newest(self, channel: ChannelName = "") -> replies.NewestData:
-        """What `kingbus server check` reads from each listener."""
+        """Locate the newest transaction, which `kingbus server check` then reads from each
+        listener.
+        """
         log, is_current = self._channel(channel).relay, False
         with contextlib.suppress(UnavailableError):
             await catch_up(self._node)
@@ -191,7 +198,7 @@ class ServerOperations:
         failures=(404,),
     )
     def nodes(self, channel: ChannelName = "") -> replies.ReplicaSourcesData:
-        """The settings with which a replica follows the whole cluster."""
+        """List the nodes and the settings that a replica needs to follow the whole cluster."""
         properties = self._channel(channel).properties
         return replies.ReplicaSourcesData(
             group_name=properties.group_name,
@@ -210,6 +217,7 @@ class ServerOperations:
                     leaving=node.is_leaving,
                 )
                 for node in properties.source_nodes()
-                if self._relays.state.has_identity  # before that, the group name may change
+                # Until the cluster has an identity, the group name may still change.
+                if self._relays.state.has_identity
             ],
         )

@@ -58,7 +58,8 @@ FORGET_SOURCE: Final = "/internal/source/forget"
 _ADDRESS_FIELDS: Final = ("mysql_addr", "mysql_addrs")
 _CHANGE_OR_REFUSED: Final = (*CHANGE, 502)
 
-SOURCE_CHECK_SECONDS_MAX = 10.0  # pinned: an operator waits for the answer
+# This documented limit is short because an operator waits for the reply.
+SOURCE_CHECK_SECONDS_MAX = 10.0
 _FIRST_HINT = "kingbus source set --addr HOST:PORT --user USER"
 _START_FROM_WORDS = frozenset({"earliest", "now"})
 
@@ -69,9 +70,9 @@ def _has_failed_over(applied: Applied, body: Any) -> bool:
 
 
 def _failover_hint(body: Any) -> str:
-    """Advise checking the status before a failover without an address is repeated.
+    """Advise checking the status before repeating a failover that names no address.
 
-    If the first one succeeded, the second would move on to yet another candidate.
+    If the first attempt succeeded, a second attempt would move on to yet another candidate.
     """
     names_source = bool(body and body.get("to"))
     return "" if names_source else "kingbus source status shows the present source"
@@ -94,9 +95,10 @@ class SourceOperations:
         ask_member: Callable[[int, str, float], Awaitable[Answer]],
         begins_trial: bool = False,
     ) -> None:
-        """`begins_trial`: this node was restored, and the original may still pull.
+        """Assemble the operations for one channel's source.
 
-        For `ask_member` see `SourceReach`.
+        `begins_trial` means that this node was restored as a trial, while the original cluster may
+        still replicate from the source. For `ask_member` see `SourceReach`.
         """
         self._begins_trial = begins_trial
         self._channel = channel
@@ -145,7 +147,7 @@ class SourceOperations:
         )
 
     def receiver_status(self) -> ReceiverStatus:
-        """The status without the GTID sets."""
+        """Return the receiver's status, without the GTID sets."""
         return self._receiver.status()
 
     @LeaderRoute(
@@ -160,7 +162,7 @@ class SourceOperations:
         dials=_ADDRESS_FIELDS,
     )
     async def start(self, request: schema.StartSource) -> str:
-        """Check a source, and pull from it."""
+        """Check a source, and start replicating from it."""
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if not request.model_fields_set and stored is not None and stored.addresses:
@@ -208,7 +210,7 @@ class SourceOperations:
         return await self._store(lambda stored: merged_source(stored, request))
 
     async def _switch_semi_sync(self, *, is_on: bool) -> None:
-        """Store the semi-sync setting. The receiver then connects again with it."""
+        """Store the semi-sync setting. The receiver then reconnects with the new setting."""
         config = self.stored.config()
         if not is_on and self._receiver.status().commits_are_safe:
             raise ConflictError(
@@ -237,7 +239,7 @@ class SourceOperations:
         "PUT", STOP_SOURCE, role=Role.OPERATE, summary="Stop pulling", body_is_optional=True
     )
     async def stop(self, request: schema.OfChannel) -> str:
-        del request  # it only names the channel
+        del request  # The request only names the channel.
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
@@ -249,7 +251,9 @@ class SourceOperations:
 
     @LeaderCall("PUT", CHANGE_SOURCE)
     async def change(self, request: schema.ChangeSource) -> str:
-        """Store other settings, and keep those that are not given."""
+        """Change the stored source's settings. Settings that the request omits keep their
+        values.
+        """
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
@@ -260,9 +264,9 @@ class SourceOperations:
 
     @LeaderCall("PUT", FORGET_SOURCE)
     async def forget(self) -> str:
-        """Forget the source.
+        """Remove the stored source.
 
-        A record remains, so that the configuration file does not store it again.
+        An empty record remains, so that the source in the configuration file is not stored again.
         """
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
@@ -377,23 +381,28 @@ class SourceOperations:
             if not self.is_unset:
                 return
             await self._propose_source(config, password)
-        if self._channel_log.state.choice is not None:  # it may have a list of approvals already
+        # The log may already have a list of approved addresses.
+        if self._channel_log.state.choice is not None:
             await self.instances.change_approvals(schema.ChangeApprovals(add=config.addresses[:]))
 
     @property
     def is_unset(self) -> bool:
-        """Whether the log has no source, apart from the record of a trial."""
+        """Whether no source has ever been stored. The record of a trial restore does not count."""
         stored = self._channel_log.state.source_config
         return stored is None or bool(stored.trial and not stored.addresses)
 
     @property
     def is_trial(self) -> bool:
-        """Whether the cluster is a restore that is only tried."""
+        """Whether the cluster is a trial restore, which must not stand in for the original
+        cluster.
+        """
         default = self._relays.state.source_config
         return self._begins_trial if default is None else bool(default.trial)
 
     async def record_trial(self) -> None:
-        """Put a trial into the log, for the members that join later."""
+        """Record in the log that this cluster is a trial restore, for the members that join
+        later.
+        """
         if self._begins_trial and not self._channel and self._relays.state.source_config is None:
             async with self.stored.lock:
                 if self.is_unset:
@@ -402,7 +411,9 @@ class SourceOperations:
                     )
 
     async def record_flavor(self) -> None:
-        """Store a detected MariaDB flavor: older leaders take a source without one for MySQL."""
+        """Store the flavor if MariaDB was detected, because older leaders assume MySQL if no flavor
+        is stored.
+        """
         if self._lacks_flavor():
             async with self.stored.lock:
                 if self._lacks_flavor():
@@ -418,7 +429,10 @@ class SourceOperations:
         return is_open and state.flavor == MARIADB
 
     def _restricted(self, config: SourceConfig) -> SourceConfig:
-        """A copy as it may be stored: a trial must not stand in for the original at the source."""
+        """Return a copy of the configuration for storing. In a trial restore, the copy is marked as
+        a trial and semi-sync is off, so that the trial cannot stand in for the original cluster at
+        the source.
+        """
         config, stored = copy_of(config), self._channel_log.state.source_config
         if self.is_trial:
             config.trial = (stored.trial if stored is not None else "") or str(uuid.uuid4())
@@ -426,10 +440,12 @@ class SourceOperations:
         return config
 
     async def replace(self, config: SourceConfig, password: str) -> None:
-        """Replace the stored source with the one on the command line, unless they are equal.
+        """Replace the stored source with the source given on the command line, unless they are
+        equal.
 
-        The stored password of the same user is kept; see `daemon.configured.given_password`. So are
-        the stored addresses if the command line still names one from before a failover.
+        The stored password is kept if the user is the same; see `daemon.configured.given_password`.
+        The stored addresses are kept if the command line still names an address from before a
+        failover.
         """
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
@@ -442,7 +458,10 @@ class SourceOperations:
                 await self._propose_source(config, password if kept is None else kept.reveal())
 
     def is_stored(self, config: SourceConfig, password: str | None) -> bool:
-        """Whether the log holds this configuration (started or not); None leaves out passwords."""
+        """Return whether the log already has this configuration, whether started or not.
+
+        If `password` is None, the passwords are not compared.
+        """
         stored = self._channel_log.state.source_config
         if stored is None:
             return False
@@ -452,7 +471,7 @@ class SourceOperations:
         mine.flavor = mine.flavor or other.flavor
         for each in (other, mine):
             each.ClearField("password")
-            each.ClearField("channel")  # it belongs to this channel
+            each.ClearField("channel")  # Both configurations belong to this channel.
             each.started = False
             each.tls.mode = each.tls.mode or "preferred"
         return bool(other == mine) and (password is None or self.stored.password() == password)
@@ -477,7 +496,9 @@ class SourceOperations:
         mode = request.mode or stored.mode or self._mode_begun()
         start_from = request.start_from
         if not start_from and mode == (stored.mode or GTID):
-            start_from = stored.start_from  # the start is written differently in each mode
+            # The stored start is kept only in the same mode, because each mode writes it
+            # differently.
+            start_from = stored.start_from
         config = SourceConfig(
             addresses=request.addresses,
             user=user,
@@ -507,7 +528,9 @@ class SourceOperations:
         return config, self.stored.password() if password is None else password
 
     def _mode_begun(self) -> str:
-        """The relay's mode, which remains after a source was forgotten."""
+        """Return the mode in which the relay's log was begun, which remains after a source is
+        forgotten.
+        """
         state = self._channel_log.state
         begun = "" if state.is_empty or state.source is None else state.source.mode
         return begun or GTID
@@ -543,9 +566,10 @@ def _gtid_set(text: str) -> GtidSet:
 
 
 def checked_start(start_from: str, mode: str) -> str:
-    """`earliest`, `now` or a GTID set on one line; BadRequestError otherwise.
+    """Validate and normalise `start_from`: `earliest`, `now` or a GTID set. Raises BadRequestError.
 
-    Without GTIDs it may be a file; its name is checked later with the whole configuration.
+    In position mode the value may be a file name, which is checked later with the whole
+    configuration.
     """
     word = start_from.strip().lower()
     if word in _START_FROM_WORDS:

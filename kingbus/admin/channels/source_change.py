@@ -15,11 +15,14 @@ from kingbus.admin.api.validation import sentence
 from kingbus.pb.command_pb2 import SourceConfig
 
 PORT = 3306
-"""If no port was ever set."""
+"""The source's port if none was ever set."""
 
 
 def changed_source(stored: SourceConfig | None, change: schema.ChangeSource) -> schema.StartSource:
-    """All settings of the source after the change. Raises BadRequestError."""
+    """Apply CHANGE REPLICATION SOURCE to the stored source and return all settings.
+
+    Raises BadRequestError.
+    """
     with _explained():
         return _changed(stored, change)
 
@@ -27,10 +30,10 @@ def changed_source(stored: SourceConfig | None, change: schema.ChangeSource) -> 
 def merged_source(
     stored: SourceConfig | None, change: schema.ChangeStoredSource
 ) -> schema.StartSource:
-    """All settings of the source after the change, as one request would give them.
+    """Merge a partial change with the stored source, and return the result as one complete request.
 
-    Fields with a default in `StartSource` are taken from the stored source here; the others are
-    kept when the result is stored. Raises BadRequestError.
+    Fields that have a default in `StartSource` are taken from the stored source here. The other
+    fields are kept when the result is stored. Raises BadRequestError.
     """
     before = stored if stored is not None else SourceConfig()
     given = change.model_dump(exclude_unset=True, exclude={"tls", "channel"})
@@ -48,7 +51,9 @@ def merged_source(
 
 
 def _source(before: SourceConfig, **fields: object) -> schema.StartSource:
-    """A mistyped candidate that is stored must not prevent other changes."""
+    """Validate the settings, but accept the stored addresses, so that a stored typo blocks no
+    change.
+    """
     return schema.StartSource.model_validate(fields, context=tuple(before.addresses))
 
 
@@ -58,7 +63,7 @@ def _merged_tls(before: SourceConfig, change: schema.ChangedTls | None) -> schem
     given = change if change is not None else schema.ChangedTls()
     mode = given.mode or before.tls.mode or "preferred"
     if given.mode is None and given.ca and not mode.startswith("verify"):
-        mode = "verify-ca"  # an authority is named so that it is used
+        mode = "verify-ca"  # Naming a CA file implies that it should be used.
     elif given.mode is None and given.cert and mode == "disabled":
         mode = "required"
     return schema.SourceTls(
@@ -116,7 +121,7 @@ def _tls(before: SourceConfig, change: schema.ChangeSource) -> schema.SourceTls 
             mode=stored.mode or "preferred", ca=stored.ca, cert=stored.cert, key=stored.key
         )
     ca = change.ssl_ca if change.ssl_ca is not None else stored.ca
-    # Named files are meant to be used, unless TLS was switched off.
+    # Naming certificate files implies that they should be used, unless TLS was switched off.
     is_on = change.ssl if change.ssl is not None else stored.mode != "disabled"
     verifies = change.ssl_verify
     if verifies is None:

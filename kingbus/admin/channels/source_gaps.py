@@ -1,7 +1,9 @@
-"""How an operator continues when relay and source do not have the same transactions.
+"""The operations with which an operator continues when the relay and the source have different
+transactions.
 
-`accept_gap` continues without what only a source had, `give_up` without what only the relay has.
-Each takes exactly the set that an error named, and checks the server again before any change.
+`accept_gap` continues without transactions that only a source had. `give_up` continues without
+transactions that only the relay has. Each takes exactly the GTID set that an error named, and
+checks the server again before any change.
 """
 
 import contextlib
@@ -34,7 +36,10 @@ _NOTES_BYTES_MAX: Final = 4 << 20
 
 
 class SourceGaps:
-    """For one channel. `propose` returns when the command is applied here."""
+    """Accepts gaps and gives up transactions for one channel.
+
+    `propose` replicates a command and returns once this node has applied the command.
+    """
 
     def __init__(
         self,
@@ -48,8 +53,10 @@ class SourceGaps:
         self._propose = propose
 
     def _logins(self, stored: SourceConfig, password: str) -> list[Login]:
-        """The servers that an error may have been about: one that was refused as the next source,
-        which may not be stored, then the source and the candidates.
+        """List logins for the servers that an error may have been about.
+
+        First comes the server that was last refused as the next source, which may not be stored.
+        The source and the candidates follow.
         """
         refused = self._receiver.candidates.refused
         found = {} if refused is None else {refused.address: refused}
@@ -60,7 +67,9 @@ class SourceGaps:
         return list(found.values())
 
     async def _retry(self, stored: SourceConfig) -> None:
-        """The receiver waits for an operator, who has now asked for another attempt."""
+        """Wake a receiver that waits for an operator's decision, by proposing its configuration
+        again.
+        """
         if stored.started and self._receiver.status().status != "running":
             await self._propose(Command(source_config=stored))
 
@@ -75,19 +84,25 @@ class SourceGaps:
         return self._receiver.records
 
     async def note_left_out(self, stored: SourceConfig, server_uuid: str, gtids: GtidSet) -> None:
-        """Remember what a recovery leaves out. It is given up if its server becomes the source."""
+        """Record the transactions that a recovery skips. They are given up if that server becomes
+        the source.
+        """
         records = self._logged_records()
         if unknown := gtids.subtract(self._relay.state.executed):
             raise ConflictError(f"{unknown} is not in the log")
         if left_out_at(records.choice(stored), server_uuid) != gtids:
             choice = with_restored(records.choice(stored), server_uuid, gtids)
-            notes = choice.restored  # the newest first; all are part of every stored state
+            # The newest record is first. The size is limited because every stored state contains
+            # all records.
+            notes = choice.restored
             while len(notes) > 1 and sum(len(each.left_out) for each in notes) > _NOTES_BYTES_MAX:
                 del notes[-1]
             await records.choose(choice)
 
     async def give_up(self, stored: SourceConfig, password: str, gtids: GtidSet) -> None:
-        """Let the next source lack exactly this set. Replicas that have applied it keep it."""
+        """Allow the next source to lack exactly this GTID set. Replicas that have applied the set
+        keep it.
+        """
         records = self._logged_records()
         choice = records.choice(stored)
         done = decoded(choice.given_up).union(decoded(choice.giving_up))
@@ -102,7 +117,8 @@ class SourceGaps:
             )
         examined, info = await self._lacker(stored, password, gtids)
         choice = amended(records.choice(stored))
-        if info.gtid_executed.contains(gtids):  # as empty transactions
+        # The server has these GTIDs only as empty transactions.
+        if info.gtid_executed.contains(gtids):
             before = records.choice(stored)
             left_out = left_out_at(before, info.server_uuid).union(gtids)
             choice = with_restored(before, info.server_uuid, left_out)
@@ -122,7 +138,9 @@ class SourceGaps:
     async def _lacker(
         self, stored: SourceConfig, password: str, gtids: GtidSet
     ) -> tuple[Examined, SourceInfo]:
-        """The server that lacks exactly this set and is otherwise fit. Raises ConflictError."""
+        """Find the server that lacks exactly this GTID set and is otherwise fit. Raises
+        ConflictError.
+        """
         refusal = ConflictError(
             f"no server that could be the source lacks {gtids}",
             hint="kingbus source candidates shows what each one lacks",
@@ -163,9 +181,11 @@ class SourceGaps:
     # -- what only a source had ---------------------------------------------------------------
 
     def _reported_difference(self, gtids: GtidSet, *, running: str) -> HistoryDiffers | None:
-        """What the present source lost; else `gtids`, if a server that is to replace it lacks them.
+        """Return the recorded history difference that `accept_gap` should settle, or None.
 
-        That one may not be stored yet: a failover to it is refused until this is accepted.
+        A difference with the current source comes first. Otherwise look for a server that has lost
+        exactly `gtids` and is to replace the source. That server may not be stored yet, because a
+        failover to it is refused until the gap is accepted.
         """
         source, differing = self._relay.state.source, self._relay.state.differing
         differs = differing.against(source.source_uuid) if source is not None else None
@@ -176,10 +196,11 @@ class SourceGaps:
     async def _keep_theirs(
         self, differs: HistoryDiffers, stored: SourceConfig, password: str, gtids: GtidSet
     ) -> None:
-        """Continue with a source that lost `gtids`, which must be exactly the reported set.
+        """Continue with a source that has lost `gtids`, which must be exactly the reported set.
 
-        What it has written after everything that the relay served becomes a gap. So a replica with
-        the lost transactions is refused, and one that was rebuilt is accepted.
+        The transactions that the source has written beyond the relay's executed set become a gap.
+        As a result, a replica that has the lost transactions is refused, and a rebuilt replica is
+        accepted.
         """
         address, lost = differs.source_address, lost_in(differs)
         if not lost:
@@ -215,12 +236,12 @@ class SourceGaps:
     async def accept_gap(
         self, stored: SourceConfig, password: str, gtids: GtidSet, *, running: str = ""
     ) -> None:
-        """Continue without exactly this set, which the source has purged and the relay lacks.
+        """Continue without exactly this GTID set, which the source has purged and the relay lacks.
 
         Raises ConflictError for any other set, because transactions that the source still has would
-        be lost. So would those that another candidate has, if the relay is pulling from it
-        (`running`). If the present source's history differs from the stored one, the set is what
-        that source lost.
+        be lost. The same applies while the relay replicates from another candidate (`running`) that
+        has the transactions. If the current source's history differs from the relay's, `gtids` must
+        instead be the set that the source has lost.
         """
         if stored.mode == POSITION:
             raise ConflictError("accepting a gap is not available yet for a source without GTIDs")
@@ -262,9 +283,9 @@ class SourceGaps:
         return sets_of(info).purged_gap(state.executed, state.before_start, needed)
 
     async def _purger(self, stored: SourceConfig, password: str, gtids: GtidSet) -> SourceInfo:
-        """The server that has this gap; the source if none has.
+        """Return the server that has purged exactly this GTID set, or else the current source.
 
-        A candidate that no operator has named counts only if the source cannot be asked.
+        A candidate that no operator has named is considered only if the source cannot be queried.
         """
         candidates = self._receiver.candidates
         named = [] if candidates.refused is None else [candidates.refused]
@@ -280,7 +301,7 @@ class SourceGaps:
             raise SourceRefusedError(str(error), hint=error.hint) from error
 
     async def _with_gap(self, logins: list[Login], gtids: GtidSet) -> SourceInfo | None:
-        """One of these servers that has purged exactly this set."""
+        """Return one of these servers that has purged exactly this GTID set, or None."""
         state, found = self._relay.state, list[SourceInfo]()
 
         async def check(login: Login, password: Secret) -> None:
@@ -301,7 +322,9 @@ class SourceGaps:
 
 
 def _missing(examined: Examined) -> GtidSet:
-    """The transactions that disqualify a server as the source: it lacks them, or has them empty."""
+    """Return the transactions that disqualify a server as the source, because they are missing or
+    empty there.
+    """
     known, info, decision = examined.known, examined.report.info, examined.decision
     if decision.differs is not None:
         return lost_in(decision.differs) if is_stray(decision.differs) else GtidSet()

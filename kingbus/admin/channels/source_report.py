@@ -1,4 +1,6 @@
-"""The leader asks the source what it has, for members with a replica that is ahead of the relay."""
+"""Lets the leader query the source's GTIDs on behalf of a member whose replica is ahead of the
+relay.
+"""
 
 import contextlib
 from collections.abc import Awaitable, Callable
@@ -23,7 +25,9 @@ _log = get_logger("admin")
 
 PATH: Final = "/internal/source/report"
 SECONDS_MAX: Final = 16.0
-"""The limit for one answer, with the wait for an earlier question: a member waits 20 s."""
+"""The timeout for one report, including the wait for an earlier query. The calling member waits 20
+s.
+"""
 
 
 class Receiver(Protocol):
@@ -37,9 +41,10 @@ class Receiver(Protocol):
 
 
 class SourceReporter:
-    """The leader's side, for one channel. It has one connection to the source at most.
+    """The leader's side of the source report for one channel. It opens at most one connection to
+    the source.
 
-    `password_of` returns the stored password of a user, `clock` the receiver's wall clock.
+    `password_of` returns the stored password of a user, and `clock` is the receiver's wall clock.
     """
 
     def __init__(
@@ -62,7 +67,7 @@ class SourceReporter:
 
     @LeaderCall("GET", PATH)
     async def report(self) -> dict[str, Any]:
-        """The fields of a `SourceReport`."""
+        """Query the source and return the fields of a `SourceReport`."""
         if not has_source(self._state()):
             return {"has_source": False}
         info = await self._info_since(trio.current_time())
@@ -76,7 +81,7 @@ class SourceReporter:
             newest = state.files[-1]
             if (newest.epoch, newest.name) == (state.epoch, skipped[0]):
                 report["skipped"] = [newest.ordinal, *skipped[1:]]
-        # Another server at the source's address says nothing about what the source has.
+        # Ignore the answer if a different server is now at the source's address.
         if info is not None and _source_of(state)[1] in {"", info.server_uuid.lower()}:
             # A source sends a transaction before its gtid_executed shows it.
             coming = info.gtid_executed.union(info.gtid_owned).subtract(state.executed)
@@ -86,7 +91,9 @@ class SourceReporter:
         return report
 
     async def _info_since(self, moment: float) -> SourceInfo | None:
-        """What the source said after this moment; None if it does not answer."""
+        """Return source information that was read after `moment`, or None if the source does not
+        answer.
+        """
         with trio.move_on_after(SECONDS_MAX):
             async with self._lock:
                 if self._asked_at < moment:
@@ -111,7 +118,7 @@ class SourceReporter:
 
 
 def _source_of(state: RelayState) -> tuple[str, str]:
-    """The address and the server uuid of the present source; empty if unknown."""
+    """Return the address and the server uuid of the current source. Each is empty if unknown."""
     if state.choice is not None and state.choice.address:
         return state.choice.address, state.choice.server_uuid
     if state.source is not None:
@@ -120,9 +127,13 @@ def _source_of(state: RelayState) -> tuple[str, str]:
 
 
 def has_source(state: RelayState) -> bool:
-    """False without a source, or if its GTIDs are known to stand for other transactions."""
+    """Return whether a source may still deliver transactions.
+
+    That is not so if no source is stored, or if the source's GTIDs are known to stand for other
+    transactions than the relay's.
+    """
     if state.source is not None and not state.source.member_id:
-        return True  # the log was restored, and a source has yet to continue it
+        return True  # The log was restored, and a source has yet to continue it.
     if state.source_config is None or not state.source_config.addresses:
         return False
     return state.differing.against(_source_of(state)[1]) is None
@@ -131,7 +142,10 @@ def has_source(state: RelayState) -> bool:
 async def ask_leader(
     forward: Callable[[str, str, object], Awaitable[Any]], channel: str
 ) -> SourceReport:
-    """A member's side. Nothing is known without a leader, or from one of an earlier version."""
+    """Request a source report from the leader.
+
+    The report is empty if there is no leader, or if the leader runs an earlier version.
+    """
     with contextlib.suppress(KingbusError):
         report = await forward("GET", PATH, {"channel": channel} if channel else {})
         coming = report.get("coming")

@@ -1,4 +1,6 @@
-"""What the leader knows about a channel's source, completed by the node that was asked."""
+"""The routes that show a channel's source. The leader supplies the data, and the local node
+completes it.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
@@ -23,11 +25,16 @@ from kingbus.inputs.addresses import SOURCE_PORT, Address
 from kingbus.source.choice.candidates import WITHHELD
 
 PRIMARY_SECONDS_MAX: Final = 3.0
-"""Limits a balancer's check, which a frozen leader would hold as long as any other call."""
+"""The timeout for a load balancer's check, which a frozen leader would otherwise block for as long
+as any other call.
+"""
 
 
 class SourceStatus:
-    """`replica_addresses` returns those of a channel's replicas on all members."""
+    """The read-only routes for a channel's source, its candidates and its recorded servers.
+
+    `replica_addresses` returns the addresses of a channel's replicas on all members.
+    """
 
     TAG = "source"
 
@@ -43,7 +50,9 @@ class SourceStatus:
         self._replica_addresses = replica_addresses
 
     async def receiver(self, channel: str = "", *, wait: bool = True) -> dict[str, Any]:
-        """The leader's receiver, without GTID sets. For `wait` and errors see `forward`."""
+        """Fetch the receiver's status from the leader, without GTID sets. For `wait` and errors see
+        `forward`.
+        """
         body = {"channel": channel} if channel else {}
         status: dict[str, Any] = await self._forward(
             "GET", SOURCE_STATUS, body | WITHOUT_SETS, wait=wait
@@ -60,7 +69,7 @@ class SourceStatus:
         is_large=True,
     )
     async def status(self, channel: ChannelName = "") -> dict[str, Any]:
-        """The leader's receiver, with the GTID sets of this node."""
+        """Return the leader's receiver status, completed with this node's GTID sets."""
         status = await self.receiver(channel)
         state = self._channel(channel).relay.state
         sets = {"executed_gtid_set": str(state.executed), "purged_gtid_set": str(state.purged)}
@@ -77,12 +86,17 @@ class SourceStatus:
         failures=(404, 503),
     )
     async def primary(self, address: str, channel: ChannelName = "") -> str:
-        """Raises UnavailableError with the reason, which names no other server: anybody may ask."""
+        """Succeed only if the server at `address` is the source and accepts writes.
+
+        Otherwise raise UnavailableError. The reason names no other server, because this route is
+        public.
+        """
         promotions = self._channel(channel).source.promotions
         found: dict[str, str] = {"address": "", "closed": ""}
         with trio.move_on_after(PRIMARY_SECONDS_MAX) as limit:
             found["address"] = await promotions.chosen()
-            # Most checks are about other servers, and a call to the leader costs it a handshake.
+            # Ask the leader only about the source. Most checks are about other servers, and each
+            # call costs the leader a handshake.
             if _is_same(address, found["address"]):
                 body = {"channel": channel} if channel else {}
                 found = await self._forward("GET", PRIMARY, body, wait=False)
@@ -130,11 +144,13 @@ class SourceStatus:
         }
         body: dict[str, Any] = {name: value for name, value in given.items() if value}
         if to is None:
-            # Not sent to the leader: one of an earlier version would log in there.
+            # The replicas' addresses are not sent to the leader, because a leader of an earlier
+            # version would log in to them.
             replicas = await self._replica_addresses(channel)
             return with_replicas(await self._compare(body), replicas, channel)
         found: list[dict[str, Any]] = await self._compare(body | {"to": to})
-        # Only when it is needed, because a leader of an earlier version refuses the field.
+        # Send `send_password` only when it is needed, because a leader of an earlier version
+        # refuses the field.
         if send_password and any(each.get("code") == WITHHELD for each in found):
             found = await self._compare(body | {"to": to, "send_password": True})
         return found
@@ -162,7 +178,8 @@ class SourceStatus:
         except ForwardedError as error:
             if status_of(error) != 400 or "accept_loss" not in body:
                 raise
-            # A leader of 0.2.0 refuses the field, and lacks the check that it waives.
+            # A leader of 0.2.0 refuses `accept_loss`, and does not have the check that this field
+            # waives.
             rest = {name: value for name, value in body.items() if name != "accept_loss"}
             found = await self._forward("GET", CANDIDATES, rest)
         return found

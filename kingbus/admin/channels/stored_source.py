@@ -49,7 +49,9 @@ class StoredSource:
         self._receiver = receiver
         self._keys = keys
         self.lock = trio.Lock()
-        """Serializes changes: checks take seconds, and two must not decide on the same state."""
+        """This lock serializes changes to the source. Checks take seconds, and two changes must not
+        both decide on the same state.
+        """
 
     def config(self) -> SourceConfig:
         stored = self._channel_log.state.source_config
@@ -62,7 +64,9 @@ class StoredSource:
         return names.get(self._channel, "")
 
     def password_of(self, user: str) -> Secret | None:
-        """The stored password, if a source with this user is stored and this node has the key."""
+        """Return the stored password, or None if the source has another user or this node lacks the
+        key.
+        """
         stored = self._channel_log.state.source_config
         if stored is None or not stored.addresses or stored.user != user:
             return None
@@ -104,14 +108,17 @@ class StoredSource:
         dials=(),
     )
     async def change_password(self, request: schema.SourcePassword) -> str:
-        """Log in to the present source with another password, then store it. Pulling continues."""
+        """Test a new password on the current source, and then store it. Replication is not
+        interrupted.
+        """
         async with self.lock:
             await self.use_password(request.mysql_password)
         return ""
 
     async def use_password(self, password: str) -> None:
         config = self.config()
-        # A password that was refused may have been set again at the source.
+        # Retry an unchanged password that was refused, because it may have been set again on the
+        # source.
         codes = {each.code for each in self._receiver.status().problems}
         if self.password() == password and "source-password" not in codes:
             return
@@ -123,14 +130,16 @@ class StoredSource:
         _log.info("the source has another password", user=config.user)
 
     async def _propose_password(self, config: SourceConfig, password: str) -> None:
-        """Propose the password; the receiver continues."""
+        """Propose the configuration with a new password, without restarting the receiver."""
         await self.seal(config, password)
         config.channel = self._channel
         self._receiver.expect(config)
         await self.propose(Command(source_config=config))
 
     async def reseal_password(self) -> None:
-        """Seal the stored password with the present cluster key, if another one was used."""
+        """Encrypt the stored password with the current cluster key, if it was encrypted with
+        another key.
+        """
         async with self.lock:
             stored, secret = self._channel_log.state.source_config, self._keys.secret
             if stored is None or not stored.HasField("password") or secret is None:
@@ -139,5 +148,5 @@ class StoredSource:
                 return
             password = self.password_of(stored.user)
             if password is None:
-                return  # it was unreadable before
+                return  # The password could not be decrypted before either.
             await self._propose_password(copy_of(stored), password.reveal())

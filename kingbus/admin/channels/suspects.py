@@ -40,7 +40,9 @@ OBSERVE_SECONDS_MAX: Final = 3.0
 
 
 class Suspects:
-    """Records what is seen of the rows of one channel's servers."""
+    """Records observations that show whether the rows of one channel's servers may differ from the
+    source's.
+    """
 
     TAG = "source"
 
@@ -54,9 +56,11 @@ class Suspects:
         return self._records.choice(self._relay.state.source_config or SourceConfig())
 
     async def observe(self, login: Login, ours: frozenset[str]) -> None:
-        """Log in with the relay's account, and record a sighting. Failures are ignored.
+        """Log in with the relay's account, and record the server's start time, flush settings and
+        filters.
 
-        `ours` are the addresses and identities of the relay and its sources.
+        Failures are ignored. `ours` holds the addresses and identities of the relay and its
+        sources.
         """
         if not self._records.keeps_suspects:
             return
@@ -71,7 +75,9 @@ class Suspects:
             await self._note(sighting)
 
     def _wanted(self, sighting: Sighting) -> replies.SightingData:
-        """Say what else the sighting should tell about the server's binary log."""
+        """Build the reply to a server report, which says what else the leader needs from the
+        server's binary log.
+        """
         choice = self._choice()
         record = record_of(choice, sighting.identity)
         since = record.binlog if suspects.needs_shutdown(record, sighting) else None
@@ -88,7 +94,7 @@ class Suspects:
     async def _note(self, sighting: Sighting) -> None:
         entries = self._records.instances()
         if any(each.address == sighting.address and each.role == SEEDING for each in entries):
-            return  # the copy will replace its rows
+            return  # The server is being seeded, and the copy will replace its rows.
         if self._records.keeps_suspects:
             await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
 
@@ -145,7 +151,7 @@ class Suspects:
                 )
             if self._relay.state.choice is not None and choice.address:
                 await self._records.amend(partial(suspects.clear, identity=identity))
-            else:  # without a source, only filtered replicas are on record
+            else:  # Without a source, only filtered replicas are recorded.
                 config = self._relay.state.source_config or SourceConfig()
                 await filtered_replicas.remove(self._records, config, identity)
         return ""
@@ -159,7 +165,9 @@ class Suspects:
 
 
 def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
-    """Report a suspect source or candidate. Other replicas may differ on purpose."""
+    """Return the problem for a suspect source or candidate. Other replicas may differ on
+    purpose.
+    """
     is_source = entry.role == SOURCE
     is_candidate = entry.may_promote and entry.role != SEEDING and not entry.is_wiped
     if not (entry.doubt and (is_source or is_candidate)):

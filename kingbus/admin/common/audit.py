@@ -1,8 +1,8 @@
-"""The audit log: one line for each requested change, including refused ones.
+"""The audit log, which has one line for each requested change, including refused changes.
 
-Lines come from the API's guard and from the SQL prompt. Each is written to this node's log
-immediately, and stored by the leader in the replicated audit log. Without a leader they wait here
-for the next one. The lines never contain passwords or tokens.
+Lines come from the API's access control and from the SQL prompt. Each line is written to this
+node's own log immediately, and the leader stores it in the replicated audit log. While there is no
+leader, lines are queued here. The lines never contain passwords or tokens.
 """
 
 import json
@@ -40,28 +40,35 @@ from kingbus.texts import plain
 
 NOTE: Final = "/internal/audit"
 DIALING: Final = "started; it connects to a server"
-"""In place of a refusal in the node's log, before the result of a change that dials out."""
+"""The text logged in place of a refusal when a change that connects to a server begins, before its
+result is known.
+"""
 COMPARISON: Final = "GET /binlog/syncer/candidates"
 _ROUTINE_FIELDS: Final = frozenset({"to", "accept_loss", "send_password", "channel"})
 WAITING_MAX: Final = 1000
 AT_ONCE: Final = 50
 STORE_SECONDS_MAX: Final = 2.0
-"""How long an answer waits for its line to be replicated."""
+"""How long a reply waits for its audit line to be replicated."""
 RETRY_SECONDS: Final = 5.0
 SAME_MAX: Final = 10
-"""Equal lines per minute, or refusals of one caller. More are only written to the node's log."""
+"""The most identical lines, or refusals of one caller, that are replicated per minute. Further
+lines are only written to the node's own log.
+"""
 REFUSALS_SHARE: Final = 1 / 4
-"""How much of the audit log the refusals of one day may fill. A limit per minute alone would let
-them displace all changes within an hour."""
+"""The share of the audit log that one day's refusals may fill. With only a limit per minute,
+refusals could displace all changes within an hour.
+"""
 CALLER_SHARE: Final = REFUSALS_SHARE / 2
-"""The share of one caller, so that it cannot crowd out the others."""
+"""The share of the audit log that one caller's refusals may fill, so that they cannot crowd out
+others.
+"""
 _MINUTE: Final = 60.0
 _DAY_MICROSECONDS: Final = 86_400 * 10**6
 _TEXT_CHARACTERS_MAX: Final = 200
 _LINE_CHARACTERS_MAX: Final = 500
 _DETAILS_CHARACTERS_MAX: Final = 1000
 _REASON_CHARACTERS_MAX: Final = 4096
-"""The longest reason in the node's log."""
+"""The maximum length of a refusal's reason in the node's own log."""
 _SECRET: Final = re.compile(r"pass|secret|token|key|credential|sha2|native", re.IGNORECASE)
 _PASSWORD: Final = re.compile(r"(?<!\S)((?>(?:[^\s@:]*://)?)[^\s@:]*):\S*@")
 """Finds the password in texts like `mysql://USER:PASSWORD@HOST`."""
@@ -80,7 +87,9 @@ class AuditRecords:
 
     @LeaderCall("POST", NOTE)
     async def add(self, body: object) -> str:
-        """Replicate lines. Repeating this adds nothing."""
+        """Replicate audit lines. Lines that are already stored are skipped, so repeating the call
+        is safe.
+        """
         sent = unpacked(body, AuditLines())
         async with self._lock:
             state = self._relays.state
@@ -92,9 +101,10 @@ class AuditRecords:
 
 
 class Audit:
-    """The part of the node that received the request.
+    """Writes audit lines on the node that received the request, and sends them to the leader.
 
-    `node` is its name, `held` returns the replicated lines, and `state_of` a channel's state.
+    `node` is this node's name, `held` returns the replicated lines, and `state_of` returns a
+    channel's state.
     """
 
     TAG = "audit"
@@ -132,11 +142,12 @@ class Audit:
         replicate: bool = True,
         is_limited: bool = True,
     ) -> None:
-        """Add a line; returns once it is replicated, or after STORE_SECONDS_MAX.
+        """Add a line to the audit log, and wait until it is replicated or STORE_SECONDS_MAX has
+        passed.
 
-        `refusal` is the reason if the change was refused. Without `replicate` the line is only
-        written to the node's log. Without `is_limited` a refusal is kept like a change, however
-        many there were.
+        `refusal` is the reason if the change was refused. If `replicate` is false, the line is only
+        written to the node's own log. If `is_limited` is false, the limits on refusals do not
+        apply, and a refusal is kept like a change.
         """
         action, refusal = (
             without_passwords(each, _REASON_CHARACTERS_MAX) for each in (action, refusal)
@@ -149,7 +160,7 @@ class Audit:
         is_refused = bool(refusal) and is_limited
         if not replicate or self._is_too_much(who, action, details, is_refused=is_refused):
             return
-        # Node and time are the line's id.
+        # The node and the time identify a line, so each line needs a time of its own.
         self._last = max(self._last + 1, int(self._clock() * 1e6))
         self._waiting.append(
             AuditLine(
@@ -165,11 +176,11 @@ class Audit:
         await self.store()
 
     def is_routine(self, *, who: str, action: str, details: str) -> bool:
-        """Tell whether a request is a comparison of a recorded instance, as guards repeat it.
+        """Return whether a request is a guard's routine comparison of a recorded instance.
 
         Such a request changes nothing, but it sends the source's password to the instance. So it
         counts as routine only if an administrator has approved the address, or if the audit log
-        already shows the same request of the same caller.
+        already shows the same request from the same caller.
         """
         fields = json.loads(details) if action == COMPARISON and details else None
         if not isinstance(fields, dict) or fields.keys() - _ROUTINE_FIELDS:
@@ -186,7 +197,7 @@ class Audit:
         )
 
     async def store(self) -> None:
-        """Replicate the waiting lines, as far as possible now."""
+        """Try to replicate the queued lines, for at most STORE_SECONDS_MAX."""
         if self._ended.is_set():
             return
         with trio.move_on_after(STORE_SECONDS_MAX):
@@ -197,7 +208,9 @@ class Audit:
                 nursery.cancel_scope.cancel()
 
     async def _end_with_node(self, storing: trio.CancelScope) -> None:
-        """A client that removes this node must get the reply before the node stops."""
+        """Cancel `storing` when the node stops, so that a client that removes this node still gets
+        its reply.
+        """
         await self._ended.wait()
         storing.cancel()
 
@@ -210,11 +223,12 @@ class Audit:
                 _log.debug("the audit log cannot be replicated now", reason=str(error))
                 return
             for line in some:
-                if self._waiting and self._waiting[0] is line:  # otherwise it was dropped
+                # The line may already have been dropped from the full queue.
+                if self._waiting and self._waiting[0] is line:
                     self._waiting.popleft()
 
     async def keep(self, stop: trio.Event) -> None:
-        """Replicate what had to wait, until `stop` is set."""
+        """Retry the replication of queued lines regularly, until `stop` is set."""
         while not stop.is_set():
             with trio.move_on_after(RETRY_SECONDS):
                 await stop.wait()
@@ -226,13 +240,17 @@ class Audit:
         if not 0 <= now - self._minute < _MINUTE:
             self._minute = now
             self._same.clear()
-        # The caller chooses the names in an action, so refusals are not told apart by it.
+        # Count refusals per caller only, because a caller could vary the action to evade the limit.
         kind = (who,) if is_refused else (who, action, details)
         self._same[kind] += 1
         return self._same[kind] > SAME_MAX or (is_refused and self._has_enough_refusals(who))
 
     def _has_enough_refusals(self, who: str) -> bool:
-        """Counted in the replicated lines, so that the limits hold for all nodes together."""
+        """Return whether the last day's refusals, in total or from `who`, have filled their share
+        of the log.
+
+        The replicated lines are counted, so that the limits hold for all nodes together.
+        """
         since = self._clock() * 1e6 - _DAY_MICROSECONDS
         lines = chain(self._held(), self._waiting)
         recent = [line for line in lines if line.refusal and line.time > since]
@@ -254,7 +272,7 @@ class Audit:
 
 
 def _share(lines: Sequence[AuditLine]) -> float:
-    """How much of the audit log these lines fill."""
+    """Return the fraction of the audit log's capacity that these lines fill."""
     return max(len(lines) / LINES_MAX, sum(line.ByteSize() for line in lines) / BYTES_MAX)
 
 
@@ -272,14 +290,14 @@ def _data(line: AuditLine) -> replies.AuditData:
 
 
 def without_secrets(body: bytes, users: Collection[str] = ()) -> str:
-    """A request's body as JSON, with stars for secrets, and without parts that are too long.
+    """Format a request body as JSON for the audit log, masking secrets and shortening long values.
 
-    `users` are the fields that take a user's name.
+    `users` names the fields that contain a user name.
     """
     try:
         found = json.loads(body) if body.strip() else None
         text = json.dumps(_shown(portable(found), users), ensure_ascii=True)
-    except (ValueError, RecursionError):  # the request is refused because of this
+    except (ValueError, RecursionError):  # A body that cannot be parsed is refused anyway.
         return ""
     if found is None or found == {}:
         return ""
@@ -287,16 +305,17 @@ def without_secrets(body: bytes, users: Collection[str] = ()) -> str:
 
 
 def without_passwords(text: str, longest: int) -> str:
-    """The text with stars for passwords before a host, because errors repeat invalid values.
+    """Mask the password in each `USER:PASSWORD@HOST`, because error messages repeat invalid values.
 
-    Text longer than `longest` ends with the word that exceeds the limit.
+    Text longer than `longest` is cut after the word that exceeds the limit.
     """
     end = _SPACE.search(text, longest)
     return _PASSWORD.sub(r"\1:***@", text if end is None else text[: end.start()])
 
 
 def _shown(value: Any, users: Collection[str], key: str = "") -> Any:
-    # In a query a flag is text, and the audit must say whether the password was to be sent.
+    # Flags are not masked. In a query string `send_password` is text, but the audit log must still
+    # show whether the password was to be sent.
     is_flag = isinstance(value, bool) or key == "send_password"
     if value and not is_flag and _SECRET.search(key):
         return "***"

@@ -1,7 +1,7 @@
-"""Waits until this node has the present state.
+"""Waits until this node has applied everything that the cluster has committed.
 
-A member that lags a little has the accounts of a moment ago. A user that was dropped since then can
-still see the state of the cluster there, but cannot change anything or read rows.
+A member that lags a little has slightly outdated accounts. A user who was just dropped can still
+see the cluster's status on such a member, but cannot change anything or read rows.
 """
 
 from typing import Final

@@ -35,7 +35,7 @@ from kingbus.membership.cluster import Cluster
 from kingbus.state.relay_state import RelayState
 
 CHANGE: Final = (400, 404, 409, 503)
-"""HTTP statuses with which a change may fail."""
+"""The HTTP statuses with which a route that changes something may fail."""
 _RECORD: Final = "operation"
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -78,7 +78,9 @@ class Raw:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Applied:
-    """The applied state of the node that was asked; `channel` is the requested channel's."""
+    """The applied state of the node that received the request. `channel` is the requested channel's
+    state.
+    """
 
     cluster: Cluster
     state: RelayState
@@ -87,10 +89,12 @@ class Applied:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Repeat:
-    """For a request that is repeated because the leader's first reply was lost.
+    """Says how to recognise success when a request is repeated because the leader's first reply was
+    lost.
 
-    If the repeat fails with the status `refused` and `is_done` finds the requested result applied,
-    the first request succeeded, and `answer` stands in for the leader's reply.
+    If the repeated request fails with the status `refused`, and `is_done` finds the requested
+    result in the applied state, then the first request succeeded. `answer` builds the reply in that
+    case.
     """
 
     refused: int
@@ -104,7 +108,7 @@ def _unbound(*_arguments: object) -> Any:
 
 @dataclass(frozen=True)
 class Operation:
-    """What all records have."""
+    """The base class of the decorators that describe an admin operation."""
 
     method: str
     path: str
@@ -112,11 +116,15 @@ class Operation:
     perform: Callable[..., Any] = _unbound
     """The decorated method."""
     subject: Callable[[str], object] = _unbound
-    """Returns the object that performs it, given a channel's name; set by `operations_of`."""
+    """Returns the object that performs the operation, given a channel's name. `operations_of` sets
+    this.
+    """
     is_per_channel: bool = False
-    """Whether each channel has its own such object; set by `operations_of`."""
+    """Whether each channel has its own object that performs the operation. `operations_of` sets
+    this.
+    """
     tag: str = ""
-    """The subject's `TAG` by default."""
+    """The route's group in `/openapi.json`. The default is the `TAG` of the method's class."""
 
     def __call__(self, method: F) -> F:
         """Attach this record to the method, which is otherwise unchanged."""
@@ -133,15 +141,17 @@ class Operation:
 
 @dataclass(frozen=True, kw_only=True)
 class Route(Operation):
-    """A route of the HTTP API, answered by the node that was asked, with or without a leader."""
+    """A route of the HTTP API that the receiving node answers itself, with or without a leader."""
 
     role: Role
-    """The least role that may use it."""
+    """The lowest role that may use the route."""
     summary: str
-    """If empty, the route is left out of `/openapi.json`."""
+    """The route's one-line description. A route without a summary is left out of
+    `/openapi.json`.
+    """
     description: str = ""
     name: str = ""
-    """The start of the operation id; the method's name by default."""
+    """The first part of the OpenAPI operation id. The default is the method's name."""
     body_is_optional: bool = False
     reply: Any = None
     """The type of the reply's `data`, if the return annotation does not give it.
@@ -149,19 +159,26 @@ class Route(Operation):
     An asynchronous iterator of sequences is sent as one list.
     """
     failures: tuple[int, ...] = ()
-    """The statuses with which it may fail, apart from those of every route."""
+    """The HTTP statuses with which the route may fail, apart from those that every route can
+    return.
+    """
     responses: Mapping[int, Mapping[str, Any]] = field(default_factory=dict)
     """Additions to the responses in `/openapi.json`, by status."""
     changes_nothing: bool = False
-    """For a POST that only reads."""
+    """Set for a POST route that only reads."""
     of_no_channel: bool = False
-    """For a route without data of any channel, which accounts bound to one may therefore use."""
+    """Set for a route that shows no channel's data, so that accounts bound to a channel may use
+    it.
+    """
     of_no_table: bool = False
-    """For a route that cannot reveal a table or a statement, not even in the text of an error.
-    Accounts that may see only some tables can use no other."""
+    """Set for a route that cannot reveal a table or a statement, not even in an error message.
+    Accounts that may see only some tables can use only such routes.
+    """
     dials: tuple[str, ...] | None = None
-    """For a route that makes a node connect to a server: the fields that take its address, empty
-    if only stored ones are used. Such a request is audited even if it changes nothing."""
+    """Set for a route that makes a node connect to a server. The value names the fields that take
+    the server's address, and is empty if only stored addresses are used. Such a request is audited
+    even if it changes nothing.
+    """
     is_large: bool = False
     """Whether the reply may be so large that it must be encoded in a thread."""
     ends_with_client: bool = False
@@ -169,7 +186,7 @@ class Route(Operation):
 
     @property
     def query(self) -> list[inspect.Parameter]:
-        """The query parameters."""
+        """The method's parameters that are read from the query string."""
         parameters = parameters_of(self.perform).values()
         return [each for each in parameters if each.name not in {"request", "call"}]
 
@@ -181,13 +198,15 @@ class Route(Operation):
 
 @dataclass(frozen=True, kw_only=True)
 class LeaderCall(Operation):
-    """An operation that the leader performs for a member. Its result must be plain JSON."""
+    """An operation that the leader performs for a member. The result must be plain JSON."""
 
     needs_peer_port: bool = False
-    """Whether it makes other members dial this one."""
+    """Whether the operation makes other members connect to the leader's peer port."""
     repeat: Repeat | None = None
     hint_if_unknown: Callable[[Any], str] = lambda _body: ""
-    """The hint for an unknown outcome; if there is one, the request is not repeated."""
+    """Returns the hint to show if the outcome is unknown. A request with such a hint is not
+    repeated.
+    """
 
     @property
     def takes_channel(self) -> bool:
@@ -199,20 +218,20 @@ class LeaderCall(Operation):
 class LeaderRoute(Route, LeaderCall):
     """A route of the HTTP API whose body is forwarded to the leader.
 
-    `prepare` and `reply_from` are methods of the same subject, and run on the node that was asked.
-    They may take `request` and `call`. If the request to the leader is not just the client's body,
-    use a `Route` that forwards a `LeaderCall`.
+    `prepare` and `reply_from` are methods of the same class, and run on the node that received the
+    request. They may take `request` and `call`. If the request to the leader is not just the
+    client's body, use a `Route` that forwards a `LeaderCall`.
     """
 
     failures: tuple[int, ...] = CHANGE
     prepare: Callable[..., Any] | None = None
-    """Returns the request for the leader."""
+    """A method that turns the client's request into the request for the leader."""
     reply_from: Callable[..., Any] | None = None
-    """Returns the reply for the client; it may also take the leader's `result`."""
+    """A method that builds the reply for the client. It may also take the leader's `result`."""
 
     @property
     def query(self) -> list[inspect.Parameter]:
-        """None: only the body is forwarded."""
+        """An empty list, because only the body is forwarded to the leader."""
         return []
 
     @property
@@ -224,7 +243,9 @@ class LeaderRoute(Route, LeaderCall):
 def operations_of(
     kind: type, subject: Callable[[str], object], *, is_per_channel: bool = False
 ) -> Iterator[Operation]:
-    """The operations of a subject's class; `subject` returns the instance for a channel's name."""
+    """Yield the operations that a class defines. `subject` returns the instance for a channel's
+    name.
+    """
     for method in vars(kind).values():
         record: Operation | None = getattr(method, _RECORD, None)
         if record is not None:
@@ -235,7 +256,7 @@ def operations_of(
 
 
 def operations_in(*subjects: object) -> Iterator[Operation]:
-    """The operations of subjects that exist once in a node."""
+    """Yield the operations of objects that exist once per node, not once per channel."""
     for subject in subjects:
         yield from operations_of(type(subject), _always(subject))
 
@@ -246,11 +267,13 @@ def _always(subject: object) -> Callable[[str], object]:
 
 @cache
 def parameters_of(method: Callable[..., Any]) -> Mapping[str, inspect.Parameter]:
-    """The parameters of an unbound method, without `self`."""
+    """Return the parameters of an unbound method, without `self`."""
     return dict(list(inspect.signature(method).parameters.items())[1:])
 
 
 async def invoke(method: Callable[..., Any], subject: object, /, **available: object) -> Any:
-    """Call a method, synchronous or not, with those of the available arguments that it takes."""
+    """Call a synchronous or asynchronous method, passing only the arguments that its signature
+    names.
+    """
     result = method(subject, **{name: available[name] for name in parameters_of(method)})
     return await result if inspect.isawaitable(result) else result

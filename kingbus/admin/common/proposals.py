@@ -9,10 +9,10 @@ from kingbus.state.relay_state import RelayState
 
 
 async def propose(node: RaftDriver, cluster: RelayState, command: Command) -> None:
-    """Propose a command, and wait until it is applied here.
+    """Propose a command, and wait until this node has applied it.
 
-    `cluster` is the state with the members' versions. Raises UnavailableError while a member is too
-    old for the command, and would stop or ignore it.
+    `cluster` is the state that holds the members' versions. Raises UnavailableError while a member
+    is too old for the command, because that member would stop or ignore the command.
     """
     require_version(node, cluster, version_needed(command))
     await propose_and_apply(node, command)

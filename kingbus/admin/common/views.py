@@ -1,6 +1,6 @@
-"""What the admin API shows, computed from values: no I/O, nothing that waits.
+"""Pure functions that build the admin API's replies, without I/O or waiting.
 
-Each function takes the applied state (and the status of other layers) and returns models of
+Each function takes the applied state, or the status of another layer, and returns models from
 `replies`.
 """
 
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 
 
 def channels(state: RelayState, held: Mapping[str, RelayState]) -> list[replies.ChannelData]:
-    """All channels, the default one first.
+    """Describe all channels, beginning with the default channel.
 
-    `held` has their states by name; a missing one holds nothing yet.
+    `held` maps channel names to their states. A channel that is missing there is shown as empty.
     """
     return [
         _channel(name, number, held.get(name) or RelayState(channel=number))
@@ -49,7 +49,9 @@ def channels(state: RelayState, held: Mapping[str, RelayState]) -> list[replies.
 
 
 def backups(noted: Sequence[tuple[str, Backup]], purged: GtidSet) -> list[replies.BackupData]:
-    """These backups, with their sets as text. `purged` is in neither log nor archive."""
+    """Describe registered backups. `purged` is the GTID set that neither the log nor the archive
+    has.
+    """
     return [
         replies.BackupData(
             name=name,
@@ -62,7 +64,7 @@ def backups(noted: Sequence[tuple[str, Backup]], purged: GtidSet) -> list[replie
 
 
 def join_token(token: JoinToken, now: float) -> replies.TokenData:
-    """A join token as of `now`, in seconds since 1970."""
+    """Describe a join token as of the Unix time `now`."""
     state = "used" if token.used_by else "expired" if token.expires <= now else "open"
     return replies.TokenData(
         id=token.id,
@@ -91,7 +93,7 @@ def _channel(name: str, number: int, state: RelayState) -> replies.ChannelData:
 
 
 def members(cluster: Cluster, state: RelayState) -> list[replies.MemberData]:
-    """All members, in the order of their names."""
+    """Describe all members, sorted by name."""
     return [
         replies.MemberData(
             id=schema.member_id_text(member.id),
@@ -108,7 +110,7 @@ def members(cluster: Cluster, state: RelayState) -> list[replies.MemberData]:
 def cluster_members(
     cluster: Cluster, state: RelayState, status: "NodeStatus"
 ) -> list[replies.ClusterMemberData]:
-    """All members, with the leader and the members that are up."""
+    """Describe all members, including which member leads and which members are up."""
     leader = schema.member_id_text(status.leader_id)
     up = {schema.member_id_text(member_id) for member_id in status.up}
     return [
@@ -120,7 +122,9 @@ def cluster_members(
 
 
 def _admin_urls(member: Member, state: RelayState) -> list[str]:
-    """The admin URLs that the member has announced, otherwise those with which it was added."""
+    """Return the admin URLs that the member has announced, or else the URLs with which it was
+    added.
+    """
     attributes = state.members.get(member.id)
     urls = list(attributes.admin_urls) if attributes is not None else []
     return urls or list(member.admin_urls)
@@ -132,7 +136,7 @@ def _version(member: Member, state: RelayState) -> str | None:
 
 
 def problems(raised: Iterable[Problem], member: str = "") -> list[replies.ProblemData]:
-    """The problems that the member of this name has raised."""
+    """Convert problems to reply models. A problem without a subject is attributed to `member`."""
     return [
         replies.ProblemData(
             code=each.code,
@@ -153,7 +157,7 @@ def syncer_status(
     *,
     with_sets: bool,
 ) -> replies.SyncerStatusData:
-    """The receiver's status. Only the leader fills in its progress."""
+    """Describe the receiver's status. Only the leader knows the receiver's progress."""
     config = state.source_config
     addresses = list(config.addresses) if config is not None else []
     source, choice = state.source, receiver.choice or SourceChoice()
@@ -187,7 +191,8 @@ def syncer_status(
         clock_difference_seconds=None
         if receiver.clock_difference is None
         else round(receiver.clock_difference),
-        # It is negative for a source that keeps nothing, and 0 for one that keeps everything.
+        # The receiver's value is negative if the source keeps no files, and 0 if it keeps them
+        # forever.
         source_keeps_seconds=max(keeps, 0) if (keeps := receiver.source_keeps_seconds) else None,
         follows=(followed_role(config, source) or None) if config is not None else None,
         code=receiver.code or None,
@@ -213,7 +218,7 @@ def syncer_status(
 
 
 def promotion(record: Promotion) -> replies.PromotionData:
-    """The record of a promotion."""
+    """Convert the record of a promotion to its reply model."""
     return replies.PromotionData(
         id=record.id,
         state=record.state,
@@ -234,7 +239,7 @@ def promotion(record: Promotion) -> replies.PromotionData:
 
 
 def schedule(holder: Promotion | SourceChoice) -> replies.ScheduleData | None:
-    """The scheduled events of a source; None if they are unknown."""
+    """Describe a source's scheduled events, or return None if they are unknown."""
     if not holder.HasField("schedule"):
         return None
     events = [
@@ -247,7 +252,7 @@ def schedule(holder: Promotion | SourceChoice) -> replies.ScheduleData | None:
 def server_status(
     state: RelayState, config: ServerConfig | None, *, running: bool
 ) -> replies.ServerStatusData:
-    """This node's replica-facing listener, without its replicas."""
+    """Describe this node's listener for replicas. The list of replicas is left empty."""
     users = list(config.users) if config is not None else []
     return replies.ServerStatusData(
         status="running" if running else "stopped",
@@ -269,7 +274,11 @@ _SET_CHARACTERS_MAX = 4000
 def candidate(
     found: "Judgement", *, stored: Sequence[str], following: str
 ) -> replies.CandidateData:
-    """A candidate; `stored` are the addresses in the configuration, `following` the next one."""
+    """Describe a candidate for the next source.
+
+    `stored` lists the configured addresses, and `following` is the address that a failover would
+    choose.
+    """
     sets = [str(found.missing_set), str(found.extra_set)]
     missing, extra = (text if len(text) <= _SET_CHARACTERS_MAX else None for text in sets)
     return replies.CandidateData(
@@ -292,12 +301,14 @@ def candidate(
 
 
 def replicas(attached: "Iterable[ReplicaStatus]") -> list[replies.ReplicaData]:
-    """The replicas that are attached to this node. There may be thousands: use a thread."""
+    """Describe the replicas attached to this node. Call this in a thread, because there may be
+    thousands.
+    """
     return [replica_data(each) for each in attached]
 
 
 def replica_data(replica: "ReplicaStatus") -> replies.ReplicaData:
-    """A replica that is attached to this node."""
+    """Describe a replica that is attached to this node."""
     return replies.ReplicaData(
         uuid=replica.uuid,
         server_id=replica.server_id,
@@ -319,7 +330,7 @@ def replica_data(replica: "ReplicaStatus") -> replies.ReplicaData:
 
 
 def seen_replica(replica: "SeenReplica", channel: str, now: float) -> replies.SeenReplicaData:
-    """A replica that was seen, as of `now`, in seconds since 1970."""
+    """Describe a replica that the cluster remembers, as of the Unix time `now`."""
     seconds = replica.seconds_left
     return replies.SeenReplicaData(
         uuid=replica.need.replica,
@@ -334,7 +345,7 @@ def seen_replica(replica: "SeenReplica", channel: str, now: float) -> replies.Se
 
 
 def archive_status(archive: "Archiver") -> replies.ArchiveData:
-    """The archive as this node knows it."""
+    """Describe the archive as this node knows it."""
     status, end = archive.status(), archive_end(archive)
     return replies.ArchiveData(
         target=status.target,
@@ -356,7 +367,9 @@ def archive_status(archive: "Archiver") -> replies.ArchiveData:
 
 
 def archive_end(archive: "Archiver") -> dict[str, str | None]:
-    """The time up to which everything is archived, as fields of `ArchiveData`."""
+    """Return the time and the GTID set up to which everything is archived, as fields of
+    `ArchiveData`.
+    """
     until, gtids = archive.recoverable()
     return {"recoverable_until": schema.time_text(until), "recoverable_gtid_set": str(gtids)}
 
@@ -364,7 +377,9 @@ def archive_end(archive: "Archiver") -> dict[str, str | None]:
 def archived_file(
     file: "ArchivedFile", *, previous_gtids: str, gtids: str
 ) -> replies.ArchivedFileData:
-    """A file in the archive, with the set executed before it and the set that it contains."""
+    """Describe an archived file, with the GTID set executed before the file and the set that it
+    contains.
+    """
     return replies.ArchivedFileData(
         name=file.row.served_name,
         size=file.row.end_position,
@@ -383,14 +398,18 @@ def archived_file(
 
 
 def is_complete(row: record_pb2.FileRow) -> bool:
-    """Whether a file is held completely, without a gap."""
+    """Return whether a binlog file is stored from its beginning and without a gap."""
     return not (row.gaps or row.cut_position) and row.start_position <= FIRST_POSITION
 
 
 def file_data(
     row: record_pb2.FileRow, *, previous_gtids: str | None, archived: bool | None
 ) -> replies.FileData:
-    """A file of the log. `archived` is None without an archive, `previous_gtids` if excluded."""
+    """Describe a binlog file in the log.
+
+    `archived` is None if there is no archive, and `previous_gtids` is None if the request excluded
+    it.
+    """
     return replies.FileData(
         name=row.served_name,
         size=row.end_position,
@@ -409,7 +428,7 @@ def file_data(
 
 
 def events(found: "Iterable[BinlogEventRow]") -> list[replies.EventData]:
-    """Events of a file."""
+    """Convert binlog events to their reply models."""
     return [
         replies.EventData(
             file=event.file,
@@ -438,7 +457,7 @@ def node_status(
     peer_tls: replies.PeerTlsData | None = None,
     certificates: Iterable["CertificateState"] = (),
 ) -> replies.NodeStatusData:
-    """This node's own view."""
+    """Describe this node's own status."""
     return replies.NodeStatusData(
         name=name,
         id=schema.member_id_text(status.member_id),
@@ -474,7 +493,7 @@ def node_status(
 
 
 def peer_tls(cluster: Cluster, state: RelayState) -> replies.PeerTlsData | None:
-    """TLS between the members; None for a node without others."""
+    """Describe the state of TLS between the members, or return None for a single-node cluster."""
     if len(cluster) < 2:
         return None
     stored = state.peer_tls
@@ -485,7 +504,7 @@ def peer_tls(cluster: Cluster, state: RelayState) -> replies.PeerTlsData | None:
 
 
 def without_certificates(cluster: Cluster, state: RelayState) -> list[str]:
-    """The names of the members that have no certificate yet."""
+    """Return the names of the members that have no peer certificate yet."""
     shown = {each.member_id for each in state.members.values() if each.peer_tls}
     return sorted(each.name for each in cluster if each.id not in shown)
 

@@ -1,4 +1,6 @@
-"""The archive as the node that was asked sees it; `kingbus.archive.checks` verifies its files."""
+"""The routes that show and verify the archive on the local node. `kingbus.archive.checks` reads the
+files.
+"""
 
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -28,7 +30,9 @@ END_SECONDS_MAX: Final = 1.0
 
 
 class ArchiveOperations:
-    """`checks` is None if no archive is configured. `attempt` asks the leader once, like
+    """The admin operations for the archive.
+
+    `checks` is None if no archive is configured. `attempt` sends one request to the leader, like
     `Forwarding.attempt`.
     """
 
@@ -54,7 +58,9 @@ class ArchiveOperations:
         summary="The archive as this node knows it; null where none is configured",
     )
     async def status(self) -> replies.ArchiveData | None:
-        """The time up to which everything is archived comes from the leader, if it answers."""
+        """Return the archive's status. The time up to which everything is archived comes from the
+        leader.
+        """
         archive = self._channel("").archive
         if archive is None:
             return None
@@ -70,7 +76,9 @@ class ArchiveOperations:
 
     @LeaderCall("GET", ARCHIVE_END)
     def end(self) -> dict[str, Any] | None:
-        """The time up to which everything is archived."""
+        """Return the time and the GTID set up to which everything is archived, or None without an
+        archive.
+        """
         archive = self._channel("").archive
         return views.archive_end(archive) if archive is not None else None
 
@@ -91,7 +99,9 @@ class ArchiveOperations:
         changes_nothing=True,
     )
     async def verify_archive(self) -> replies.ArchiveToVerifyData:
-        """The archived files, and faults found without reading them. Raises UnavailableError."""
+        """List the archived files, and the faults that show without reading them. Raises
+        UnavailableError.
+        """
         from kingbus.archive.verify import accepted_gaps
 
         try:
@@ -121,7 +131,9 @@ class ArchiveOperations:
         changes_nothing=True,
     )
     async def verify_file(self, request: schema.VerifyArchivedFile) -> replies.VerifiedPartData:
-        """Raises NotFoundError and UnavailableError."""
+        """Read and check one part of an archived file. Raises NotFoundError and
+        UnavailableError.
+        """
         try:
             found = await self._configured_checks().check(request.file, request.chunk)
         except ArchiveError as error:

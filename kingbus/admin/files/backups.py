@@ -28,14 +28,16 @@ if TYPE_CHECKING:
     from kingbus.archive.checks import ArchiveChecks
 
 BACKUPS_AT_ONCE: Final = 50
-"""A limit, because their GTID sets may be long texts."""
+"""How many backups are formatted at a time. The number is small because GTID sets may be long."""
 
 _log = get_logger("admin")
 
 
 class Backups:
-    """`backups_changed` copies the registered backups to the archive, or returns a warning. It and
-    `checks` are None if no archive is configured.
+    """The admin operations that list, register and forget backups.
+
+    `backups_changed` copies the list of backups to the archive, and returns a warning if that
+    fails. `backups_changed` and `checks` are None if no archive is configured.
     """
 
     TAG = "backups"
@@ -55,7 +57,9 @@ class Backups:
 
     @Route("GET", "/backups", role=Role.READ, summary="The backups")
     async def list_backups(self) -> AsyncIterator[Sequence[replies.BackupData]]:
-        """The registered backups by name, read in parts because their sets may be long."""
+        """Yield the registered backups sorted by name, in batches because their GTID sets may be
+        long.
+        """
         noted, checks = sorted(self._relays.state.backups.items()), self._checks
         purged = self._relays.state.purged if checks is None else checks.purged()
         purged = purged.subtract(self._relays.state.given_up)
@@ -66,7 +70,7 @@ class Backups:
     async def _with_warning(
         self, request: schema.NoteBackup, result: str
     ) -> AsyncIterator[Sequence[replies.BackupData]]:
-        """All backups; the new one has the leader's warning."""
+        """Yield all backups, with the leader's warning attached to the newly registered backup."""
         update = {"warning": result or None}
         async for some in self.list_backups():
             yield [
@@ -129,5 +133,8 @@ class Backups:
 
 
 def _origins(gtids: GtidSet) -> set[bytes]:
-    """The servers of a set; for MariaDB the domains, because it may name any server of one."""
+    """Return the server uuids in a GTID set.
+
+    For MariaDB return the domains instead, because a position may name any server of a domain.
+    """
     return {uuid[:-4] if is_key(uuid) else uuid for uuid in gtids.uuids()}

@@ -1,4 +1,6 @@
-"""The binlog files that this node holds: their list, their events and their bytes."""
+"""The routes for the binlog files that this node stores: their list, their events and their
+bytes.
+"""
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Annotated, Final
@@ -19,8 +21,10 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.files.file_list import FileLists
 from kingbus.mysql.errors import MySQLError
 
-EVENTS_MAX: Final = 10_000  # a few megabytes of reply; `from` continues
-CONTENT_BYTES_MAX: Final = 4 << 20  # in memory for each request; `from` continues
+# This many events make a reply of a few megabytes. A client gets more with the `from` parameter.
+EVENTS_MAX: Final = 10_000
+# Each request holds this much in memory. A client gets more with the `from` parameter.
+CONTENT_BYTES_MAX: Final = 4 << 20
 TOTAL_HEADER: Final = "kingbus-file-bytes"
 CLOSED_HEADER: Final = "kingbus-file-closed"
 _BYTES: Final = "application/octet-stream"
@@ -33,7 +37,7 @@ _Offset = Annotated[int, Query(alias="from", ge=0, description="the first byte w
 
 
 class BinlogFiles:
-    """Reads the files of the node that was asked."""
+    """Reads the binlog files of the node that received the request."""
 
     TAG = "binlog"
 
@@ -63,7 +67,7 @@ class BinlogFiles:
         limit: Annotated[int, Query(ge=1, le=EVENTS_MAX)] = 100,
         channel: ChannelName = "",
     ) -> list[replies.EventData]:
-        """Raises NotFoundError, and BadRequestError for a wrong position."""
+        """List events of a file. Raises NotFoundError, and BadRequestError for a wrong position."""
         try:
             found = await self._channel(channel).events(file, position, 0, limit)
         except MySQLError as error:
@@ -90,7 +94,9 @@ class BinlogFiles:
         limit: Annotated[int, Query(ge=1, le=CONTENT_BYTES_MAX)] = CONTENT_BYTES_MAX,
         channel: ChannelName = "",
     ) -> Raw:
-        """The offset counts the bytes held: in a file without gaps it is the position."""
+        """Return raw bytes of a file. The offset counts stored bytes, and equals the position if
+        there are no gaps.
+        """
         chunk = await self._channel(channel).content(file, offset, limit)
         if chunk is None:
             raise NotFoundError(f"no such file: {file}")

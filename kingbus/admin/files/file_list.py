@@ -1,8 +1,8 @@
-"""Lists of binlog files for the API, built in threads, a few files at a time.
+"""Builds the API's lists of binlog files in threads, a few files at a time.
 
 Each file shows the GTID set that it began with, which may be a megabyte of text, and there may be
-thousands of files. For a closed file that set never changes: its text is created once and kept
-compressed. Owns these texts; `views` decides what else is shown.
+thousands of files. That set never changes for a closed file, so this module formats it once and
+caches the text compressed. `views` decides what else is shown.
 """
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
@@ -28,26 +28,36 @@ if TYPE_CHECKING:
 FILES_AT_ONCE: Final = 200
 ARCHIVED_AT_ONCE: Final = 20
 SET_BYTES_AT_ONCE: Final = 2 << 20
-"""Bytes of encoded sets that are decompressed in one turn of the loop: a few milliseconds."""
+"""How many bytes of encoded GTID sets are decompressed in one iteration of the event loop, which
+takes a few milliseconds.
+"""
 
 _NONE_WANTED: Final = b""
 _Taken: TypeAlias = tuple[FileRow, bytes | None, bytes, bool | None]
-"""A row, the text of its set if known, otherwise the set, and whether the file is archived."""
+"""A file to format: its row, its cached GTID text or None, its encoded GTID set if no text is
+cached, and whether the file is archived.
+"""
 
 
 class FileLists:
-    """The lists of one node."""
+    """Lists the stored and the archived binlog files of one node, and caches their GTID sets as
+    text.
+    """
 
     def __init__(self) -> None:
         self._held: WeakKeyDictionary[RelayState, dict[int, bytes]] = WeakKeyDictionary()
-        """The texts of each channel by the files' ordinals."""
+        """The cached GTID texts for each channel, keyed by the file's ordinal."""
         self._archived: dict[tuple[str, str], bytes] = {}
-        """By the object's name and which set."""
+        """The cached GTID texts of archived files, keyed by object name and by "before" or "in
+        it".
+        """
 
     async def held(
         self, state: RelayState, archive: "Archiver | None", *, gtids: bool = True
     ) -> AsyncIterator[Sequence[replies.FileData]]:
-        """The files held, oldest first; without `gtids`, `previous_gtids` is left out."""
+        """Yield the stored files in batches, oldest first. If `gtids` is false, omit
+        `previous_gtids`.
+        """
         texts = self._held.setdefault(state, {})
         for ordinal in [each for each in list(texts) if state.file(each) is None]:
             del texts[ordinal]
@@ -57,8 +67,9 @@ class FileLists:
             known = texts.get(held.ordinal) if gtids else _NONE_WANTED
             encoded = state.previous_gtids(held) if known is None else b""
             if known is None and not encoded:
-                continue  # purged since the list was started
-            row = held if held.closed else copy_of(held)  # that one is still changing
+                continue  # The file has been purged since the listing began.
+            # Copy the open file's row, which is still changing.
+            row = held if held.closed else copy_of(held)
             archived = archive.has(held) if archive is not None else None
             taken.append((row, known, encoded, archived))
             set_bytes += len(encoded)
@@ -71,7 +82,7 @@ class FileLists:
     async def archived(
         self, archive: "Archiver | None"
     ) -> AsyncIterator[Sequence[replies.ArchivedFileData]]:
-        """The archived files, oldest first."""
+        """Yield the archived files in batches, oldest first."""
         files = archive.files() if archive is not None else ()
         present = {file.key for file in files}
         for key in [each for each in list(self._archived) if each[0] not in present]:
@@ -102,7 +113,7 @@ class FileLists:
 
 
 def _files(texts: dict[int, bytes], taken: Iterable[_Taken]) -> Sequence[replies.FileData]:
-    """The files, whose `texts` are completed."""
+    """Format a batch of files, and add the GTID texts of closed files to the cache `texts`."""
     found = []
     for row, known, encoded, archived in taken:
         text = None

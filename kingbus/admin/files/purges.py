@@ -24,7 +24,9 @@ PURGE: Final = "/binlog/purge"
 
 
 class Purges:
-    """The leader's `purger` decides for all members."""
+    """The admin operations that purge binlog files. The leader's `purger` decides for all
+    members.
+    """
 
     TAG = "binlog"
 
@@ -61,7 +63,9 @@ class Purges:
     async def find_cut_off(
         self, request: schema.PurgeBinlogs, channel: str
     ) -> list[dict[str, Any]]:
-        """The replicas that this purge would cut off. Those that the archive can serve are not."""
+        """List the replicas that this purge would cut off, except those that the archive can still
+        serve.
+        """
         found = self._channel(channel)
         until = request.before_seconds if request.to is None else request.to
         lost = await self._purger.would_cut_off(until, channel=found.relay.state.channel)
@@ -88,7 +92,11 @@ class Purges:
 
     @LeaderCall("POST", PURGE)
     async def purge_everywhere(self, request: schema.PurgeBinlogs, channel: str) -> str:
-        """The remaining files may not fit a call, so the node that was asked lists them."""
+        """Purge files on all members.
+
+        The node that received the request lists the remaining files, because the list may be too
+        long for a call between members.
+        """
         number = self._channel(channel).relay.state.channel
         if request.to is not None:
             await self._purger.purge_to(request.to, channel=number)

@@ -1,6 +1,8 @@
-"""Answers questions about this node's log: checksums, the state at an index, entries for a repair.
+"""The routes that inspect this node's Raft log: checksums, the state at an index, and entries for a
+repair.
 
-Limits the work for one request: a part of the log, one request at a time, in a thread.
+To limit the load, each request covers only a part of the log, and requests run one at a time in a
+thread.
 """
 
 import base64
@@ -25,11 +27,12 @@ from kingbus.raft.types import Entry
 from kingbus.storage.errors import StorageError
 
 HASH_BYTES_MAX = 32 << 20
-"""The limit for one request: a fraction of a second at a disk's speed."""
+"""The most bytes that one request hashes, which takes a fraction of a second at disk speed."""
 READ_BYTES = 4 << 20
 ENTRIES_BYTES_MAX = 4 << 20
-"""The limit for one reply. The first entry is always included: 16 MiB and its description at
-most."""
+"""The most bytes of entries in one reply. The first entry is always included, and has at most 16
+MiB plus its description.
+"""
 WAIT_SECONDS_MAX = 5.0
 
 _HEAD = struct.Struct("<QQBQ")
@@ -38,7 +41,7 @@ _Index = Annotated[int, Query(ge=0, description="of the log")]
 
 
 class EntryLog(Protocol):
-    """The part of the log that is read here; `read` and `check_ends` block."""
+    """The methods of the Raft log that this module uses. `read` and `check_ends` block."""
 
     def first_index(self) -> int: ...
     def last_index(self) -> int: ...
@@ -47,10 +50,10 @@ class EntryLog(Protocol):
 
 
 class StorageQuestions:
-    """Answers the requests.
+    """The admin operations that inspect this node's Raft log.
 
-    `digest_at` returns the relay state's hash once that index is applied, and None if the index was
-    passed before the request.
+    `digest_at` returns the relay state's hash once the given index is applied, or None if the node
+    had already passed that index.
     """
 
     TAG = "storage"
@@ -79,10 +82,11 @@ class StorageQuestions:
         responses=_GONE,
     )
     async def hash(self, from_index: _Index, through_index: _Index) -> replies.HashData:
-        """The hash over applied entries from `from_index` on; it may end before `through_index`.
+        """Hash the applied entries from `from_index` on. The hashed range may end before
+        `through_index`.
 
-        Raises GoneError below the log's start, and NotFoundError after the applied index. Damage is
-        not an error but part of the answer.
+        Raises GoneError for an index before the log's start, and NotFoundError for an index after
+        the applied index. Damaged entries are reported in the reply, not as an error.
         """
         self._check(from_index, through_index, self._applied())
         async with self._one:
@@ -121,7 +125,9 @@ class StorageQuestions:
         responses=_GONE,
     )
     async def state(self, index: _Index) -> replies.StateHashData:
-        """The relay state's hash at exactly that index. Raises GoneError if that was passed."""
+        """Return the relay state's hash at exactly this index. Raises GoneError if the node has
+        passed it.
+        """
         digest: str | None = None
         with trio.move_on_after(WAIT_SECONDS_MAX) as timeout:
             digest = await self._digest_at(index)
@@ -142,7 +148,7 @@ class StorageQuestions:
         is_large=True,
     )
     async def entries(self, request: schema.ReadEntries) -> list[replies.EntryData]:
-        """As many of the entries as fit one reply, at least one."""
+        """Return as many of the requested entries as fit into one reply, but at least one."""
         first, stop = request.from_index, request.to_index + 1
         self._check(first, stop - 1, self._log.last_index())
         async with self._one:

@@ -1,11 +1,14 @@
-"""Who may use the admin API, and how large a request may be: a layer of ASGI around the app.
+"""An ASGI layer around the admin API that enforces access rights and request size limits.
 
-Without a token the API listens on loopback only, so the threat there is a browser: requests
-for pages of other sites, and host names that an attacker points to 127.0.0.1. Both are refused.
-With a token, every route but the open ones needs it or an account (`Authorization: Bearer TOKEN`,
-`Bearer NAME:PASSWORD` or Basic). Each route's record names its role; a read token may only read.
-Bodies are read whole before the app runs, within a limit of size and time, so that nothing after
-this layer waits for a slow client.
+Without a token the API listens on loopback only, so the threat there is a browser: requests from
+pages of other sites, and host names that an attacker points to 127.0.0.1. Both are refused.
+
+With a token, every route except the public routes needs the token or an account (`Authorization:
+Bearer TOKEN`, `Bearer NAME:PASSWORD` or Basic). Each route's record names the required role, and a
+read token may only read.
+
+Bodies are read completely before the application runs, within limits of size and time, so that
+nothing after this layer waits for a slow client.
 """
 
 import ipaddress
@@ -36,18 +39,25 @@ from kingbus.security.secrets import Secret
 
 _log = get_logger("admin")
 
-BODY_BYTES_MAX = 1 << 20  # pinned; a GTID set of 100,000 intervals fits
-BODY_SECONDS_MAX = 30.0  # a megabyte at modem speed; slower is not a client
+BODY_BYTES_MAX = 1 << 20  # This documented limit is enough for a GTID set of 100,000 intervals.
+BODY_SECONDS_MAX = 30.0  # Even a very slow real client sends a full body within this time.
 OPEN_PATHS = frozenset({"/health", "/ready", PRIMARY_PATH, "/authority", "/join", "/"})
-"""For load balancers and joining nodes, which have no tokens, for clients that must know the
-authority before they send theirs, and for the page, which contains no data, only a form for the
-token."""
+"""The paths that need no credentials.
+
+They are for load balancers and joining nodes, which have no tokens, for clients that must know the
+certificate authority before they send a token, and for the web page, which contains only a form for
+the token and no data.
+"""
 HEALTH_PATHS = frozenset({"/health", "/ready", PRIMARY_PATH})
-"""These reveal nothing useful to a web page, and load balancers use any host name for them."""
+"""The paths that skip the checks against browsers. They reveal nothing useful to a web page, and
+load balancers may use any host name for them.
+"""
 CALLER = "kingbus.caller"
-"""The key in a request's scope for its sender."""
+"""The key in a request's ASGI scope that holds the authenticated `Caller`."""
 SECURED = "kingbus.secured"
-"""The key in a request's scope for what the client has shown with TLS: a `requirement.Secured`."""
+"""The key in a request's ASGI scope that holds the client's TLS details, as a
+`requirement.Secured`.
+"""
 CERTIFICATE_FAULT = "kingbus.certificate_fault"
 """The key in a request's scope for a function that says why the client's certificate is no longer
 valid, or returns ""."""
@@ -59,7 +69,7 @@ _METHODS = READING | {
     "PUT",
     "DELETE",
     "PATCH",
-}  # labels in metrics; clients may send any other text
+}  # Only these methods become labels in metrics, because clients may send any text as the method.
 
 Message = MutableMapping[str, Any]
 Scope = MutableMapping[str, Any]
@@ -70,7 +80,9 @@ App = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """Tokens, and the host names that a browser may have asked for (None: any)."""
+    """The access settings of the admin API: its tokens, and the accepted `Host` names (None for
+    any).
+    """
 
     token: Secret | None = None
     read_token: Secret | None = None
@@ -78,7 +90,9 @@ class Access:
     is_open: bool | None = None
     """Whether everybody may do everything; the default is yes if there is no token."""
     of_cluster: Callable[[], Awaitable[Authentication]] | None = None
-    """Returns what the cluster requires, which applies if this node itself requires nothing."""
+    """Returns the cluster's authentication settings, which apply if this node itself requires
+    none.
+    """
 
     @property
     def needs_nobody(self) -> bool:
@@ -86,9 +100,10 @@ class Access:
         return self.token is None if self.is_open is None else self.is_open
 
     def refuse_page(self, headers: dict[bytes, bytes], *, is_front_page: bool = False) -> str:
-        """Why a request from a browser's page is refused, or "".
+        """Return why a request from a web page is refused, or an empty string if it is allowed.
 
-        Anybody may link to the front page: it contains no data, and loading it does nothing.
+        Anybody may link to the front page, because it contains no data and loading it has no
+        effect.
         """
         host = headers.get(b"host", b"").decode("latin-1")
         is_link = is_front_page and headers.get(b"sec-fetch-mode", b"navigate") == b"navigate"
@@ -99,7 +114,7 @@ class Access:
         return ""
 
     def holder(self, token: bytes) -> Caller | None:
-        """The holder of this token."""
+        """Return the caller that this token stands for, or None for an unknown token."""
         for known, caller in ((self.token, ADMIN_TOKEN), (self.read_token, READ_TOKEN)):
             if known is not None and _same(token, known):
                 return caller
@@ -107,10 +122,11 @@ class Access:
 
 
 def _is_for_other_origin(headers: dict[bytes, bytes], host: str) -> bool:
-    """Whether a browser sends the request for a page of another origin.
+    """Return whether a browser sends the request on behalf of a page of another origin.
 
-    A GET for an image, a script or a link has no Origin. Fetch metadata show it, but browsers
-    send them only over HTTPS and to loopback, and old ones never: that leaves Referer.
+    A GET for an image, a script or a link has no Origin header. The fetch metadata headers reveal
+    such a request, but browsers send them only over HTTPS and to loopback, and old browsers never
+    do. The Referer header is the fallback.
     """
     origin = headers.get(b"origin")
     if origin is not None and _host_in(origin) != host.lower():
@@ -124,10 +140,11 @@ def _is_for_other_origin(headers: dict[bytes, bytes], host: str) -> bool:
 
 
 def _may_follow_link(headers: dict[bytes, bytes]) -> bool:
-    """Whether a browser sends the request, and does not say that it is for a page of this origin.
+    """Return whether the request comes from a browser that may have followed a foreign link.
 
-    `none` stays through redirects, so a link in a mail can lead anywhere. And a page can omit
-    Referer and choose an address, such as 0.0.0.0, that gets no fetch metadata.
+    That is any browser request which is not marked `same-origin`. The mark `none` survives
+    redirects, so a link in an email can lead anywhere. A page can also omit Referer and choose an
+    address, such as 0.0.0.0, for which the browser sends no fetch metadata.
     """
     site = headers.get(b"sec-fetch-site")
     if site is not None:
@@ -137,7 +154,9 @@ def _may_follow_link(headers: dict[bytes, bytes]) -> bool:
 
 
 def _check_link(rule: Rule | None, query: bytes, headers: dict[bytes, bytes]) -> None:
-    """A URL alone must not make a node connect to an address, since anybody can write one."""
+    """Refuse a browser's GET request that names a server to connect to, because anybody can craft a
+    link.
+    """
     if rule is None or rule.method not in READING or not _may_follow_link(headers):
         return
     if parse_qs(query.decode("latin-1")).keys() & set(rule.dials or ()):
@@ -156,7 +175,9 @@ def _same(given: bytes, token: Secret) -> bool:
 
 
 def _is_host(header: str, allowed: frozenset[str]) -> bool:
-    """Whether the host is allowed: an IP address, which DNS cannot redirect, or a known name."""
+    """Return whether the Host header is allowed: a known name, or an IP address, which DNS cannot
+    redirect.
+    """
     host = header
     if header.startswith("["):
         host = header[1:].partition("]")[0]
@@ -172,7 +193,9 @@ def _is_host(header: str, allowed: frozenset[str]) -> bool:
 
 
 class Guard:
-    """The outermost ASGI layer: access, body limits, and a JSON reply for unexpected errors."""
+    """The outermost ASGI layer. It checks access and body limits, and turns unexpected errors into
+    JSON.
+    """
 
     def __init__(
         self,
@@ -274,14 +297,17 @@ class Guard:
             return
         action = f"{scope['method']} {scope['path']}"
         if self._audit and self._audit.is_routine(who=caller.name, action=action, details=details):
-            note = partial(note, replicate=False)  # the node's own log still has it
+            # The line is still written to the node's own log.
+            note = partial(note, replicate=False)
         for message in await _audited(rule, perform, note):
             await send(message)
 
     async def _recheck(
         self, scope: Scope, headers: dict[bytes, bytes], rule: Rule | None, body: bytes
     ) -> None:
-        """Check a request again while it is answered, with the accounts that this node has now."""
+        """Check a request's credentials again during a long reply, against this node's current
+        accounts.
+        """
         if fault := scope.get(CERTIFICATE_FAULT, str)():
             raise ForbiddenError(fault)
         caller = await self._callers.identify_locally(
@@ -317,9 +343,12 @@ class Guard:
 async def _audited(
     rule: Rule, perform: Callable[[Send], Awaitable[None]], note: Callable[..., Awaitable[None]]
 ) -> list[Message]:
-    """Perform a request and add it to the audit log; returns the reply, which waits for that."""
+    """Perform a request and add it to the audit log. The reply is buffered and returned
+    afterwards.
+    """
     if rule.dials is not None:
-        # A server that has received the password can still make the request fail, or hang.
+        # Audit the request before it runs, because a server that has received the password can
+        # still make the request fail or hang.
         note = partial(note, is_limited=False)
         await (note(refusal=DIALING, replicate=False) if rule.changes else note(refusal=""))
     held: list[Message] = []
@@ -338,12 +367,14 @@ async def _audited(
 
 
 def _host_of(scope: Scope) -> str:
-    """The host from which a request comes."""
+    """Return the client's host address."""
     return str((scope.get("client") or ("",))[0])
 
 
 def _refusal_in(reply: Iterable[Message]) -> str:
-    """The message of a reply that is not a success."""
+    """Return the error message in a buffered reply, or an empty string if the reply is a
+    success.
+    """
     start, *rest = reply
     if start["status"] < 400:
         return ""
@@ -403,23 +434,25 @@ def _check_channel(caller: Caller, rule: Rule, query: bytes, body: bytes) -> Non
 
 
 def _as_get(scope: Scope) -> Scope:
-    """Treat HEAD as GET; also OPTIONS for the probes, which is HAProxy's default."""
+    """Treat HEAD as GET. On the public paths also treat OPTIONS as GET, because HAProxy checks with
+    OPTIONS.
+    """
     is_probe = scope["method"] == "OPTIONS" and route_path(scope["path"]) in OPEN_PATHS
     return {**scope, "method": "GET"} if is_probe or scope["method"] == "HEAD" else scope
 
 
 def _as_json(scope: Scope) -> Scope:
-    """The request with JSON as its content type: `curl -d` says that it is a form.
+    """Set the request's content type to JSON, because `curl -d` labels its body as a form.
 
-    The content type is not needed as a protection from browsers: pages of other origins are refused
-    before.
+    The content type is not needed as protection against browsers, because requests from other
+    origins have already been refused.
     """
     others = [(name, value) for name, value in scope["headers"] if name.lower() != b"content-type"]
     return {**scope, "headers": [*others, (b"content-type", b"application/json")]}
 
 
 async def _read_body(receive: Receive, headers: dict[bytes, bytes]) -> bytes | None:
-    """The whole body; None if the client has disconnected."""
+    """Read the whole body, or return None if the client has disconnected."""
     length = headers.get(b"content-length", b"0")
     if length.isdigit():
         _check_size(int(length))
@@ -451,7 +484,9 @@ async def _body(receive: Receive) -> bytes | None:
 
 
 def _is_script(scope: Scope) -> bool:
-    """Whether a script on a page sends the request, not the person at the browser."""
+    """Return whether a script on a page sent the request, as opposed to a person navigating the
+    browser.
+    """
     mode = next((value for name, value in scope["headers"] if name == b"sec-fetch-mode"), b"")
     return mode not in {b"", b"navigate"}
 
@@ -467,7 +502,8 @@ async def _answer(
     ]
     if status == 401:
         headers.append((b"www-authenticate", b'Bearer realm="kingbus"'))
-        if not is_script:  # the browser would ask for a password while the script waits
+        # With this header, a browser would prompt for a password while a script waits.
+        if not is_script:
             headers.append((b"www-authenticate", b'Basic realm="kingbus", charset="UTF-8"'))
     await send({"type": "http.response.start", "status": status, "headers": headers})
     await send({"type": "http.response.body", "body": body})

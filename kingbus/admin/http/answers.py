@@ -1,4 +1,4 @@
-"""Encodes successful replies in the pinned format."""
+"""Encodes successful replies in the API's format, `{"message": "success", "data": ...}`."""
 
 from collections.abc import AsyncIterator, Sequence
 
@@ -12,24 +12,27 @@ from kingbus.admin.api.portable_json import portable
 def success(data: object) -> JSONResponse:
     try:
         return JSONResponse({"message": "success", "data": _plain(data)})
-    except ValueError:  # one odd value, such as a path that is not UTF-8, must not hide the rest
+    # One unencodable value, such as a path that is not UTF-8, must not hide the rest.
+    except ValueError:
         return JSONResponse({"message": "success", "data": portable(_plain(data, "python"))})
 
 
 async def success_of_much(data: object) -> JSONResponse:
-    """Like `success`, for data that may be long: it is encoded in a thread."""
+    """Build a successful reply like `success`, but encode it in a thread because the data may be
+    large.
+    """
     return await trio.to_thread.run_sync(success, data)
 
 
 async def success_of_many(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:
-    """Reply with a list that may be long: it is encoded in a thread, in parts."""
+    """Build a successful reply from a list that may be long, encoding each batch in a thread."""
     written = [await trio.to_thread.run_sync(_written, piece) async for piece in pieces]
     data = b",".join(written)
     return Response(b'{"message":"success","data":[%b]}' % data, media_type="application/json")
 
 
 def _written(piece: Sequence[BaseModel]) -> bytes:
-    """The elements of a JSON list without its brackets."""
+    """Encode the models as the elements of a JSON list, without the brackets."""
     return b",".join(each.model_dump_json(by_alias=True).encode() for each in piece)
 
 

@@ -1,7 +1,8 @@
-"""`/docs`: the content of `/openapi.json` as a page for people.
+"""Renders `/openapi.json` as the human-readable page `/docs`.
 
-It has no script. The usual pages load theirs from elsewhere: in a closed network they stay empty,
-and elsewhere that script could do whatever the browser's user may do here.
+The page has no script. The usual documentation pages load their script from another site. In a
+closed network they would stay empty, and elsewhere that script could use the API with the viewer's
+rights.
 """
 
 import html
@@ -15,7 +16,7 @@ STYLE: Final = (
 
 
 def api_page(description: Mapping[str, Any]) -> str:
-    """The page for an OpenAPI description."""
+    """Render an OpenAPI description as HTML."""
     info = description["info"]
     title = html.escape(f"{info['title']} {info['version']}")
     rows = "".join(
@@ -40,12 +41,13 @@ def _explanation(operation: Mapping[str, Any]) -> str:
 
 
 def _inputs(operation: Mapping[str, Any], description: Mapping[str, Any]) -> Iterator[str]:
-    """The parameters of the query, and the fields of the body."""
+    """Yield an operation's query parameters and body fields, marking the required ones with `*`."""
     for each in operation.get("parameters", ()):
         yield f"?{each['name']}={'*' if each.get('required') else ''}"
     content = operation.get("requestBody", {}).get("content", {})
     schema = content.get("application/json", {}).get("schema", {})
-    for kind in (schema, *schema.get("anyOf", ())):  # an optional one may be null
+    # The schema of an optional body is a union with null.
+    for kind in (schema, *schema.get("anyOf", ())):
         name = kind.get("$ref", "").rpartition("/")[2]
         body = description["components"]["schemas"].get(name, {})
         for field in body.get("properties", ()):

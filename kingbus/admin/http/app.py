@@ -32,7 +32,7 @@ from kingbus.log import get_logger
 
 _log = get_logger("admin")
 
-# `access` returns these for every route.
+# The `access` layer can return these statuses for every route.
 _ACCESS_FAILURES: Final = {401: "no token, or a wrong one", 403: "not allowed"}
 _BODY_FAILURES: Final = {400: "malformed", 413: "the body is too large"}
 
@@ -48,7 +48,7 @@ def create_app(
     access: Access | None = None,
     exposition: Callable[[], Awaitable[bytes]] = _as_they_are,
 ) -> App:
-    """The ASGI application of the admin API. `exposition` returns the present metrics."""
+    """Build the ASGI application of the admin API. `exposition` returns the current metrics."""
     page = Page(operations, version=version)
     of_http = operations_in(_Metrics(exposition), Searches(operations), Ranges(operations), page)
     routes = [each for each in (*operations, *of_http, *file_routes()) if isinstance(each, Route)]
@@ -112,7 +112,7 @@ class _Router:
         return HTMLResponse(api_page(self.openapi()))
 
     def openapi(self) -> dict[str, Any]:
-        """The content of `/openapi.json`."""
+        """Return the content of `/openapi.json`, which is built on first use."""
         if self._description is None:
             about = __doc__.split("\n\n", maxsplit=1)[1]
             app = FastAPI(title="kingbus admin API", version=self._version, description=about)
@@ -124,7 +124,10 @@ class _Router:
 
 
 def _with_real_statuses(description: dict[str, Any]) -> dict[str, Any]:
-    """FastAPI lists 422 for every route with an input; here that is 400, in our own format."""
+    """Correct the error statuses in the OpenAPI description.
+
+    FastAPI lists 422 for every route with an input, but this API returns 400 in its own format.
+    """
     for path, operations in description["paths"].items():
         for operation in operations.values():
             responses = operation["responses"]

@@ -1,7 +1,8 @@
-"""What the audit log says of a request.
+"""Extracts the details of a request for the audit log.
 
-If that makes a node connect to a server, the line must name the server whatever else the request
-contains, so its sender cannot hide the address behind other fields that make the line too long.
+If a request makes a node connect to a server, its audit line must name that server whatever else
+the request contains. Otherwise a sender could hide the address behind fields that make the line too
+long.
 """
 
 import json
@@ -15,26 +16,31 @@ from kingbus.admin.http.rules import READING, Rule
 from kingbus.texts import plain
 
 _ADDRESS_CHARACTERS_MAX: Final = 300
-"""More than the longest host name with a scheme and a port."""
+"""The limit for an address in the audit log, which exceeds the longest host name with scheme and
+port.
+"""
 _USER_FIELDS: Final = ("user", "mysql_user", "queries_as")
 
 
 def user_fields(path: str) -> Sequence[str]:
-    """The fields of a request that take a user's name."""
+    """Return the names of the fields that hold a user name in requests to this path."""
     return (*_USER_FIELDS, "name") if path == "/users" else _USER_FIELDS
 
 
 def users_in(body: bytes, fields: Sequence[str]) -> list[str]:
-    """The names in these fields."""
+    """Return the user names that the body has in these fields."""
     return [
         value for name, value in _fields(body).items() if name in fields and isinstance(value, str)
     ]
 
 
 def details_of(rule: Rule, query: bytes, body: bytes, users: Sequence[str]) -> str:
-    """The request's fields as JSON, without secrets; only its addresses if they would be cut."""
+    """Format the request's fields as JSON without secrets.
+
+    If shortening would cut off a server's address, only the addresses are returned.
+    """
     if rule.method in READING:
-        # Of a repeated parameter the route takes the last.
+        # If a parameter is repeated, the route uses its last value.
         given = parse_qs(query.decode("latin-1"))
         body = json.dumps({name: values[-1] for name, values in given.items()}).encode()
     details = without_secrets(body, users)
@@ -46,7 +52,7 @@ def details_of(rule: Rule, query: bytes, body: bytes, users: Sequence[str]) -> s
 def _fields(body: bytes) -> dict[str, object]:
     try:
         given = json.loads(body)
-    except (ValueError, RecursionError):  # the route refuses it
+    except (ValueError, RecursionError):  # The route refuses such a body.
         return {}
     return given if isinstance(given, dict) else {}
 

@@ -1,6 +1,7 @@
-"""Who sends a request to the admin API: the holder of a token, an account, or anybody.
+"""Identifies the sender of an admin API request: a token holder, an account, or an anonymous
+caller.
 
-The more wrong tokens and passwords come from an address, the more slowly they are answered.
+The more wrong tokens and passwords come from an address, the more slowly that address is answered.
 """
 
 from base64 import b64decode
@@ -69,9 +70,10 @@ class Callers:
     async def identify(
         self, headers: Mapping[bytes, bytes], *, host: str, client: Secured, rule: Rule | None
     ) -> Caller:
-        """The sender of a request from this host to the route of this rule.
+        """Authenticate the sender of a request that comes from `host` for the route that `rule`
+        describes.
 
-        Raises UnauthorizedError, and UnavailableError if this node does not know the present
+        Raises UnauthorizedError, and UnavailableError if this node does not know the current
         accounts.
         """
         authorization = headers.get(b"authorization", b"")
@@ -83,16 +85,16 @@ class Callers:
         try:
             await self._logins.catch_up()
         except KingbusError as error:
-            # The state of what is left of a cluster can still be read, by those who could read it
-            # before.
+            # If the cluster has lost its majority, accounts that could read before may still read.
             if rule is None or rule.changes or isinstance(error, LaggingError):
                 raise
         return await self.identify_locally(authorization, host=host, client=client)
 
     async def identify_locally(self, authorization: bytes, *, host: str, client: Secured) -> Caller:
-        """Identify the sender with this node's data.
+        """Identify the sender, using only the accounts that this node has applied.
 
-        Where nothing is required everybody may do everything, but an account has its own role.
+        If no authentication is required, anonymous callers may do everything, but a caller who logs
+        in to an account is limited to that account's role.
         """
         scheme, _, given = authorization.partition(b" ")
         scheme, given = scheme.lower(), given.strip()
@@ -131,14 +133,18 @@ class Callers:
         raise UnauthorizedError("this needs a bearer token, or a name and a password", hint=hint)
 
     async def _inherited(self) -> Authentication:
-        """What the cluster requires here: nothing more, if this node has its own `auth` section."""
+        """Return the cluster's authentication settings, or empty settings if this node has an
+        `auth` section.
+        """
         if self._access.of_cluster is None or not self._access.needs_nobody:
             return Authentication()
         return await self._access.of_cluster()
 
 
 def _name_and_password(scheme: bytes, given: bytes) -> tuple[str, str]:
-    """Name and password in `Basic` or `Bearer NAME:PASSWORD`; empty if the header has neither."""
+    """Extract name and password from `Basic` or `Bearer NAME:PASSWORD`, or return two empty
+    strings.
+    """
     try:
         plain = b64decode(given, validate=True) if scheme == b"basic" else given
         name, colon, password = plain.decode().partition(":")

@@ -1,7 +1,7 @@
-"""One HTTP connection: its requests, one after the other, each passed to an ASGI application.
+"""Serves one HTTP connection, passing its requests one after another to an ASGI application.
 
-HTTP/1.1 and 1.0 by h11 only: websockets are refused, and an offer of HTTP/2 is ignored. Every wait
-for the client has a timeout.
+Only HTTP/1.1 and 1.0 are supported, through h11. Websockets are refused, and an offer of HTTP/2 is
+ignored. Every wait for the client has a timeout.
 """
 
 import contextlib
@@ -26,13 +26,15 @@ _log = get_logger("http")
 
 HEADER_BYTES_MAX = 64 << 10
 FIRST_SECONDS_MAX = 30.0
-"""For the head of the first request, because browsers and load balancers connect in advance."""
+"""The timeout for the headers of the first request. It is long because browsers and load balancers
+connect in advance.
+"""
 IDLE_SECONDS_MAX = 75.0
-"""Between two requests."""
+"""How long a connection may be idle between two requests."""
 SEND_SECONDS_MAX = 60.0
-"""For sending one part of a reply to the client."""
+"""The timeout for sending one part of a reply to the client."""
 PART_SECONDS_MAX = 2.0
-"""For closing TLS and the connection."""
+"""The timeout for closing TLS and the connection."""
 PIECE_BYTES = 64 << 10
 
 
@@ -41,9 +43,11 @@ class _GoneError(Exception):
 
 
 class HttpConnection:
-    """The connection. `is_stopping` means that no more requests are accepted.
+    """One client's HTTP connection.
 
-    `secure` is the stream over TLS. A `revoked` certificate also ends open connections.
+    `is_stopping` returns true once no more requests are accepted. `secure` is the TLS stream, if
+    any. A certificate that appears in `revoked` is refused on connections that are already open,
+    too.
     """
 
     def __init__(
@@ -97,7 +101,7 @@ class HttpConnection:
             self._idle.cancel()
 
     async def _next_request(self, seconds: float) -> h11.Request | None:
-        """The next request; None if there is none within `seconds`."""
+        """Wait for the next request, and return None if none arrives within `seconds`."""
         if self._is_stopping():
             return None
         event: object = None
@@ -133,7 +137,9 @@ class HttpConnection:
                 self._slot.mark_active()
 
     async def _send_some(self, data: memoryview) -> int:
-        """Send a part; returns its size. A socket takes what fits, which saves calls."""
+        """Send a part of the data and return its size. A plain socket takes all that fits, which
+        saves calls.
+        """
         if len(data) > PIECE_BYTES and isinstance(self._stream, trio.SocketStream):
             try:
                 return await self._stream.socket.send(data)
@@ -173,7 +179,9 @@ class HttpConnection:
         self._skip_body()
 
     def _certificate_fault(self) -> str:
-        """What has happened to the client's certificate since the handshake, or ""."""
+        """Return a message if the client's certificate was revoked or has expired, or else an empty
+        string.
+        """
         client = self._secured
         if self._revoked().include(client):
             return f"the certificate {client.subject} was revoked"
@@ -182,7 +190,9 @@ class HttpConnection:
         return ""
 
     async def _receive(self) -> Message:
-        """For the application: the body, then whether the client has left or has its reply."""
+        """Implement ASGI's `receive`: deliver the body, then a disconnect once the client leaves or
+        has its reply.
+        """
         event: object = None
         if self._failure is None and self._http.their_state is not h11.SEND_BODY:
             await self._until_over()
@@ -207,19 +217,20 @@ class HttpConnection:
             nursery.cancel_scope.cancel()
 
     async def _notice_end(self) -> None:
-        """Notice that the client leaves while its reply is made."""
+        """Detect that the client disconnects while its reply is being produced."""
         try:
             data = bytes(await self._stream.receive_some(PIECE_BYTES))
         except trio.BrokenResourceError:
             data = b""
         if data:
-            self._http.receive_data(data)  # the next request, which has to wait
+            # The data belongs to the next request, which has to wait.
+            self._http.receive_data(data)
         else:
             self._failure = self._failure or _GoneError()
             self._over.set()
 
     async def _send_reply(self, message: Message) -> None:
-        """For the application. Drops data for a client that has disconnected."""
+        """Implement ASGI's `send`. Data for a client that has disconnected is dropped."""
         if self._failure is None:
             try:
                 await self._reply(message)
@@ -246,7 +257,7 @@ class HttpConnection:
 
     def _scope(self, request: h11.Request) -> Scope:
         target = request.target
-        if not target.startswith((b"/", b"*")):  # the form that proxies send
+        if not target.startswith((b"/", b"*")):  # Proxies send the target as an absolute URL.
             parts = urlsplit(target)
             target = (parts.path or b"/") + (b"?" + parts.query if parts.query else b"")
         path, _, query = target.partition(b"?")
@@ -269,7 +280,7 @@ class HttpConnection:
         }
 
     async def _refuse(self, status: int, message: str) -> None:
-        """Send an error in the common format, if there is no reply yet."""
+        """Send an error in the API's format, unless a reply has already begun."""
         if self._http.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
             return
         body = json.dumps({"message": message}).encode()

@@ -30,7 +30,9 @@ _FAILURES: Final = {
 
 
 def serve(app: FastAPI, route: Route, forward: Forward) -> None:
-    """Add a route without its description, which is expensive and not needed to answer."""
+    """Register a route without its OpenAPI description, which is slow to build and not needed to
+    answer.
+    """
     app.add_api_route(route.path, _endpoint(route, forward), methods=[route.method])
 
 
@@ -58,16 +60,17 @@ def describe(app: FastAPI, route: Route, forward: Forward) -> None:
 
 
 def failure(text: str) -> dict[str, Any]:
-    """A failure's description.
+    """Build the OpenAPI description of an error response.
 
-    With `"model": Failure`, FastAPI would take half a millisecond for each.
+    The schema is referenced directly, because with `"model": Failure` FastAPI would take half a
+    millisecond for each response.
     """
     content = {"application/json": {"schema": {"$ref": "#/components/schemas/Failure"}}}
     return {"description": text, "content": content}
 
 
 def _reply_of(route: Route) -> tuple[type[Response], Any]:
-    """The class of the response, and the model of its JSON if it is JSON."""
+    """Return a route's response class, and the model of its reply if the reply is JSON."""
     data = route.reply or inspect.signature(route.replier).return_annotation
     if get_origin(data) is AsyncIterator:
         (part,) = get_args(data)
@@ -109,7 +112,8 @@ def _endpoint(route: Route, forward: Forward) -> Callable[..., Awaitable[Respons
     async def endpoint(http: Request, **arguments: Any) -> Response:
         if not route.ends_with_client:
             return await respond(http, arguments)
-        response = Response()  # nobody receives it if the client leaves
+        # This placeholder is returned only if the client has left, so nobody receives it.
+        response = Response()
 
         async def work() -> None:
             nonlocal response
@@ -123,7 +127,7 @@ def _endpoint(route: Route, forward: Forward) -> Callable[..., Awaitable[Respons
 
 
 def _or_default(request: object, route: Route) -> object:
-    """An optional body that is missing counts as an empty one."""
+    """Return the request, or an empty request if an optional body is missing."""
     return route.body() if request is None and route.body is not None else request
 
 
@@ -156,7 +160,7 @@ async def _response(data: Any, *, is_large: bool) -> Response:
 
 
 def _signature(route: Route) -> Signature:
-    """The signature from which FastAPI reads the body's model and the query parameters."""
+    """Build the signature from which FastAPI reads the body's model and the query parameters."""
     parameters = [Parameter("http", Parameter.KEYWORD_ONLY, annotation=Request)]
     if (model := route.body) is not None:
         body = Parameter("body", Parameter.KEYWORD_ONLY, annotation=model)

@@ -1,6 +1,6 @@
 """`GET /binlog/find`: a search that sends results as it finds them, one JSON object per line.
 
-A client that leaves ends its search. Must not know what is searched for.
+A search ends when its client disconnects. This module must not depend on what is searched for.
 """
 
 import json
@@ -36,13 +36,19 @@ from kingbus.search.whole_log import whole_log
 from kingbus.state.gaps import before_files
 
 SEARCHES_MAX: Final = 2
-"""Simultaneous searches of one node: each keeps a processor busy, and replicas have priority."""
+"""The most searches that one node runs at once. Each keeps a processor busy, and replicas have
+priority.
+"""
 MEDIA_TYPE: Final = "application/x-ndjson"
 QUERY_CHARACTERS_MAX: Final = 32 << 10
 LEADER_SECONDS_MAX: Final = 2.0
-"""A search also works without a leader, so it does not wait long for one."""
+"""How long a search waits for the leader. The time is short, because a search also works without
+one.
+"""
 ARCHIVE_SECONDS_MAX: Final = 10.0
-"""The timeout for reading the changes of the catalogue, or one chunk of a file."""
+"""The timeout for reading the changes to the archive's catalogue, or one chunk of an archived
+file.
+"""
 
 _log = get_logger("admin")
 _Text = Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)]
@@ -51,7 +57,7 @@ _Time = Annotated[str, _TIME]
 
 
 class Searches:
-    """The route, and the limit on simultaneous searches."""
+    """Serves `GET /binlog/find`, and limits the number of simultaneous searches."""
 
     TAG = "binlog"
 
@@ -98,13 +104,13 @@ class Searches:
             "to": to,
             "connection": str(connection),
         }
-        self._operations.channel(channel)  # raises NotFoundError
+        self._operations.channel(channel)  # This raises NotFoundError for an unknown channel.
         question = Question(given, limit=limit, min_rows=min_rows)
         return _Answer(self._operations, channel, question, self._running)
 
 
 class _Answer(LongReply):
-    """Searches while it is sent."""
+    """A streamed reply that runs the search while it is being sent."""
 
     def __init__(
         self, operations: Operations, channel: str, question: Question, searches: trio.Semaphore
@@ -119,7 +125,7 @@ class _Answer(LongReply):
         self._question = question
 
     async def _behind(self) -> str:
-        """Why this node may lack transactions that are asked for; "" if nothing suggests that."""
+        """Return why this node may lack some of the requested transactions, or an empty string."""
         until = self._question.moment or self._question.criteria.until
         with trio.move_on_after(LEADER_SECONDS_MAX), suppress(KingbusError):
             receiver = await self._operations.sources.receiver(self._channel, wait=False)
@@ -128,10 +134,12 @@ class _Answer(LongReply):
         return "this node may be behind: no leader confirms that it has received everything"
 
     async def _searched_log(self) -> tuple[Readable, str]:
-        """The channel's log with the archive before it.
+        """Return the log to search, which is the archive followed by the channel's log, and a
+        warning.
 
-        If the archive is unavailable, only the log, and the reason. A wrong key does not go away
-        by itself, so that is raised if the archive may have part of the answer.
+        If the archive is unavailable, only the log is returned, and the warning says why. A wrong
+        archive key is a permanent error, so it is raised if the archive may hold part of the
+        answer.
         """
         found = self._operations.channel(self._channel)
         try:
@@ -147,7 +155,9 @@ class _Answer(LongReply):
         return log, ""
 
     async def _reaches_before(self, log: Readable) -> bool:
-        """Whether files that the log no longer holds may have what is asked for."""
+        """Return whether files that have been purged from the log may contain matching
+        transactions.
+        """
         criteria, files = self._question.criteria, log.state.files
         if not files or files[0].ordinal == 1:
             return False

@@ -1,4 +1,6 @@
-"""Replies that take long: they end when the client leaves, or would no longer be let in."""
+"""Streamed replies that take a long time. They end when the client disconnects or loses its
+rights.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -12,9 +14,10 @@ from kingbus.errors import KingbusError
 
 
 class LongReply(Response):
-    """A reply of unknown length, which `write` sends.
+    """A streamed reply of unknown length. Subclasses send it in `write`.
 
-    It takes one of the `places`; if there is none, the request is refused with `busy`.
+    Each reply takes one slot of the semaphore `places`. If no slot is free, the request is refused
+    with the error `busy`.
     """
 
     def __init__(
@@ -27,15 +30,17 @@ class LongReply(Response):
     ) -> None:
         super().__init__(media_type=media_type, headers=headers)
         del self.headers["content-length"]
-        self.headers["x-accel-buffering"] = "no"  # or nginx holds parts back until a buffer is full
+        # Without this header, nginx delays parts until its buffer is full.
+        self.headers["x-accel-buffering"] = "no"
         self._places = places
         self._busy = busy
 
     async def write(self, send: Send) -> None:
-        """Send the reply. An error before `begin` becomes the reply, with its own status.
+        """Send the reply. An error raised before `begin` becomes the reply, with its own HTTP
+        status.
 
-        `send` raises an AdminError in place of sending a part to a client that has lost its rights.
-        Only the last part, which may say so, can follow.
+        If the client has lost its rights, `send` raises an AdminError instead of sending a part.
+        After that only the last part can be sent, which may report the error.
         """
         raise NotImplementedError
 
@@ -61,14 +66,16 @@ class LongReply(Response):
 
 
 async def while_client_waits(receive: Receive, work: Callable[[], Awaitable[None]]) -> None:
-    """Do the work, or end it if the client leaves. Raises its KingbusErrors."""
+    """Run `work`, and cancel it if the client disconnects. A KingbusError from `work` is passed
+    on.
+    """
     failure: KingbusError | None = None
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_end_with_client, receive, nursery.cancel_scope)
         try:
             await work()
         except KingbusError as error:
-            failure = error  # the nursery would wrap it
+            failure = error  # The nursery would wrap the error in an exception group.
         nursery.cancel_scope.cancel()
     if failure is not None:
         raise failure

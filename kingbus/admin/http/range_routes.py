@@ -42,7 +42,9 @@ _Read = Callable[[Readable, FileRow, _SendLine], Awaitable[None]]
 
 
 class Ranges:
-    """The routes, and the limit on simultaneous readers."""
+    """Serves `/binlog/ranges` and `/binlog/since`, and limits the number of simultaneous
+    readers.
+    """
 
     TAG = "binlog"
 
@@ -66,7 +68,7 @@ class Ranges:
         ranges: Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)],
         channel: ChannelName = "",
     ) -> Response:
-        self._operations.channel(channel)  # raises NotFoundError
+        self._operations.channel(channel)  # This raises NotFoundError for an unknown channel.
         ends = list(map(int, re.split("[-,]", ranges))) if _RANGES.fullmatch(ranges) else []
         if not ends or ends != sorted(ends):
             raise BadRequestError("ranges must be START-END,… with rising positions")
@@ -122,7 +124,7 @@ async def _send_data(send: _SendLine, data: bytes) -> None:
 
 
 class _Answer(LongReply):
-    """Reads while it is sent."""
+    """A streamed reply that reads the log while it is being sent."""
 
     def __init__(
         self,
@@ -146,7 +148,8 @@ class _Answer(LongReply):
 
         async def send_line(line: Mapping[str, object], *, is_last: bool = False) -> None:
             held_back.extend(json.dumps(line).encode() + b"\n")
-            # Sending costs more than reading a small transaction, so those leave together.
+            # Sending costs more than reading a small transaction, so small transactions are sent
+            # together.
             if "data" in line and len(held_back) < _LINE_BYTES:
                 return
             body = bytes(held_back)

@@ -1,7 +1,8 @@
-"""The rule of each route: who may use it, whether it changes anything, and whether it dials out.
+"""The access rule of each route: who may use it, and whether it changes anything or connects to a
+server.
 
-All of it follows from the route's record. An account that is bound to a channel can use exactly the
-routes that accept the channel's name.
+Each rule is derived from the route's record. An account that is bound to a channel can use exactly
+the routes that accept the channel's name.
 """
 
 from collections.abc import Iterable, Iterator
@@ -16,8 +17,8 @@ PRIMARY_PATH: Final = "/primary/{address}"
 """The only path with a parameter."""
 
 Place: TypeAlias = Literal["query", "body", "none", "all"]
-"""Where a request names the channel that it concerns; "none" if it concerns none, "all" if it
-cannot be limited to one.
+"""Where a request names its channel. "none" means that the request concerns no channel, and "all"
+that it cannot be limited to one channel.
 """
 
 
@@ -40,12 +41,12 @@ class Rule:
 
 
 class Rules:
-    """The rules of some routes."""
+    """Looks up the access rule for a request's method and path."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._rules: dict[tuple[str, str], Rule] = {}
         for route in routes:
-            # Otherwise one record could guard what the other serves.
+            # With a duplicate, one route's rule could guard the other route's handler.
             assert (route.method, route.path) not in self._rules, route.path
             self._rules[route.method, route.path] = _rule_of(route)
 
@@ -53,12 +54,12 @@ class Rules:
         return iter(self._rules.values())
 
     def find(self, method: str, path: str) -> Rule | None:
-        """The rule for a request; None if no route matches."""
+        """Return the rule for a request, or None if no route matches."""
         return self._rules.get((method, route_path(path)))
 
 
 def route_path(path: str) -> str:
-    """The path of the route that serves a request's path."""
+    """Return the path template of the route that serves a request's path."""
     return PRIMARY_PATH if path.startswith("/primary/") else path
 
 

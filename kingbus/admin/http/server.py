@@ -15,7 +15,8 @@ from kingbus.net.connection_limits import ConnectionLimiter, Limits, Slot, part
 from kingbus.security.revocations import Revocations
 
 CONNECTIONS_MAX = 256
-SHUTDOWN_SECONDS_MAX = 1.0  # for pending replies; the whole stop has 10 s
+# How long pending replies may take at shutdown. The node's whole shutdown has 10 s.
+SHUTDOWN_SECONDS_MAX = 1.0
 
 
 async def serve_http(
@@ -27,10 +28,9 @@ async def serve_http(
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until `stop` is set; takes over the socket. An error in a request ends only that
-    request.
+    """Serve HTTP, or HTTPS with `tls`, on the socket `opened` until `stop` is set.
 
-    With `tls` that is HTTPS.
+    This function takes ownership of the socket. An error in a request ends only that request.
     """
     if limiter is None:
         limiter = ConnectionLimiter("http", Limits.of(CONNECTIONS_MAX))
@@ -98,10 +98,11 @@ async def _close(_stream: trio.SocketStream) -> None:
 
 
 def metrics_app(exposition: Callable[[], Awaitable[bytes]], admin: App | None = None) -> App:
-    """The application of `metrics-addr`: `/metrics`, and the admin API's routes for probes.
+    """Build the application for `metrics-addr`, which serves `/metrics` and the admin API's health
+    checks.
 
-    So supervisors and load balancers need no access to the admin API. They may use any name of the
-    node, so the headers with which the API recognizes browser pages are removed.
+    Supervisors and load balancers thus need no access to the admin API. They may use any host name
+    for the node, so the headers by which the API recognizes browser pages are removed.
     """
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:

@@ -48,10 +48,12 @@ class PortTls:
     revoked: Callable[[], Revocations] = Revocations
     plain: bool = False
     logged_until: dict[str, float] = field(default_factory=dict)
-    """Until when each reason for a refusal is not logged again."""
+    """For each reason for a refusal, the time until which that reason is not logged again."""
 
     def log_refusal(self, port: str, stream: trio.SocketStream, reason: str) -> None:
-        """Log a client that needs to be configured, once a minute for each reason."""
+        """Log a failed handshake that points to a misconfigured client, at most once a minute for
+        each reason.
+        """
         now = trio.current_time()
         if now >= self.logged_until.get(reason, now):
             self.logged_until[reason] = now + LOG_SECONDS
@@ -81,7 +83,9 @@ SecureStream = trio.SSLStream[trio.abc.Stream]
 
 
 def secured_by(stream: SecureStream | None) -> Secured:
-    """The client's part of the TLS handshake."""
+    """Return the client's TLS version, cipher and certificate, or `PLAIN` for a connection without
+    TLS.
+    """
     if stream is None:
         return PLAIN
     cipher = stream.cipher()
@@ -91,9 +95,9 @@ def secured_by(stream: SecureStream | None) -> Secured:
 
 
 async def secured(stream: trio.SocketStream, tls: PortTls, port: str) -> SecureStream | None:
-    """The stream after its handshake; None if the client speaks plain HTTP where it may.
+    """Perform the TLS handshake and return the encrypted stream, or None for permitted plain HTTP.
 
-    Raises trio.BrokenResourceError for all others, if possible after an error reply.
+    Raises trio.BrokenResourceError for any other client, after sending an error if possible.
     """
     reason = f"TLS handshake not complete within {HANDSHAKE_SECONDS_MAX:.0f} s"
     with trio.move_on_after(HANDSHAKE_SECONDS_MAX):
@@ -122,7 +126,9 @@ async def secured(stream: trio.SocketStream, tls: PortTls, port: str) -> SecureS
 
 
 async def _shake_hands(secure: SecureStream) -> None:
-    """Like `do_handshake`, but a refused client is sent OpenSSL's alert with the reason."""
+    """Perform the handshake like `do_handshake`, but send a refused client OpenSSL's alert with the
+    reason.
+    """
     try:
         await secure.do_handshake()
     except trio.BrokenResourceError:
@@ -142,7 +148,7 @@ async def _explain(stream: trio.SocketStream) -> None:
 
 
 def _reason(cause: BaseException | None) -> str:
-    """OpenSSL's reason, for messages."""
+    """Describe why a handshake failed, for the log and for error messages."""
     if isinstance(cause, ssl.SSLCertVerificationError):
         return f"the client's certificate is refused: {cause.verify_message}"
     if isinstance(cause, ssl.SSLError) and cause.reason:

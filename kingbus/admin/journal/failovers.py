@@ -1,8 +1,9 @@
-"""Tells a promotion in the journal, step by step, and what becomes of the old source. Pure.
+"""Pure code that writes the steps of a promotion, and the old source's later states, as journal
+lines.
 
-Each step has its own subject, such as `promotion 7/lost`, and is told once. The journal itself is
-the memory of what has been told, so a new leader continues where the last one has stopped. For
-that leader, the state of a line also holds the time at which writes stopped.
+Each step has its own subject, such as `promotion 7/lost`, and is recorded once. The journal itself
+shows which steps have been recorded, so a new leader continues where the previous leader stopped.
+For the new leader's sake, a line's state also holds the time at which writes stopped.
 """
 
 import math
@@ -22,11 +23,14 @@ from kingbus.state.promotion import CALLED_OFF, DONE, OPEN, SWITCHED
 from kingbus.texts import counted, plain
 
 REASONS_SECONDS: Final = 2.0
-"""How long the lines wait for the reasons of a guard that has not reached this leader yet."""
+"""How long a promotion's journal lines wait for a guard's reasons that have not reached this leader
+yet.
+"""
 ATTEMPTS_MAX: Final = 3
 ATTEMPTS_SECONDS: Final = 600.0
-"""After so many call-offs in this time, a guard's attempt is told only if it changes the source.
-A guard that fails again and again would otherwise fill the journal."""
+"""After `ATTEMPTS_MAX` call-offs within this time, a guard's attempt is recorded only if it changes
+the source. A guard that fails again and again would otherwise fill the journal.
+"""
 _LOST: Final = "lost"
 _FENCED: Final = "fenced"
 _REJOINED: Final = "rejoined"
@@ -43,15 +47,17 @@ class FailoverStory:
 
     @cached_property
     def _told(self) -> Mapping[str, JournalLine]:
-        """The last line about each subject."""
+        """The last journal line about each subject."""
         return {line.subject: line for line in self._journal if line.kind == SOURCE}
 
     def of_promotions(
         self, promotions: Sequence[Evidence], pulling: Sequence[Observation], address: str
     ) -> Iterator[Observation]:
-        """Tell the promotions, with the receiver's state at its place among their steps.
+        """Yield the steps of the promotions, with the receiver's state inserted in chronological
+        order.
 
-        `pulling` is that state, and `address` is the server that the receiver is at.
+        `pulling` is the receiver's state, and `address` is the server to which the receiver is
+        connected.
         """
         is_changed = bool(promotions) and promotions[-1].record.candidate == address
         if not is_changed:
@@ -63,14 +69,16 @@ class FailoverStory:
             yield from self._after_change(found)
 
     def waits(self, found: Evidence) -> bool:
-        """Tell whether the lines of a promotion still wait for the guard's reasons."""
+        """Return whether a promotion's journal lines still wait for the guard's reasons."""
         record = found.record
         is_explained = found.is_witnessed or found.guards_reasons or self._line(record, "choice")
         is_early = 0 <= self._now - found.noticed_at < REASONS_SECONDS
         return record.by_guard and is_early and not is_explained
 
     def _before_change(self, found: Evidence) -> Iterator[Observation]:
-        """Tell the loss of the source, the choice of the candidate, and the fence."""
+        """Yield the steps before the switch: the loss of the source, the choice of the candidate,
+        and the fence.
+        """
         record = found.record
         if not self._is_due(found):
             return
@@ -85,7 +93,7 @@ class FailoverStory:
             yield self._step(record, _FENCED, _with_time(_FENCED, found.fenced_at), text)
 
     def _after_change(self, found: Evidence) -> Iterator[Observation]:
-        """Tell how the promotion has ended, and for how long writes have paused."""
+        """Yield how the promotion ended, and for how long writes were paused."""
         record = found.record
         if record.state in OPEN or not self._is_due(found):
             return
@@ -99,7 +107,9 @@ class FailoverStory:
         yield self._step(record, "pause", "resumed", self._pause(found))
 
     def rewinds(self, reports: Iterable[schema.Rewound]) -> Iterator[Observation]:
-        """Tell which transactions were taken back at which servers."""
+        """Yield an observation for each rewind, which says which transactions were undone on which
+        server.
+        """
         for each in reports:
             text = (
                 f"{each.address} was rewound by {counted(each.transactions, 'transaction')} that "
@@ -111,7 +121,9 @@ class FailoverStory:
     def old_sources(
         self, last: Promotion, entries: Iterable[Instance], presence: Mapping[str, Presence]
     ) -> Iterator[Observation]:
-        """Tell the state of each former source, until it is a replica again or is removed."""
+        """Yield the state of each former source, until that server is a replica again or is
+        removed.
+        """
         recorded = {each.address: each for each in entries}
         followed = [each.address for each in recorded.values() if each.role == FORMER_SOURCE]
         for subject, line in self._told.items():
@@ -127,7 +139,7 @@ class FailoverStory:
         for address in dict.fromkeys(followed):
             is_last = address == last.replaces
             if is_last and last.state == SWITCHED:
-                continue  # the promotion is still at work there
+                continue  # The promotion is still changing that server.
             is_fenced = any(each.address == address for each in last.fenced)
             is_fenced = is_fenced and is_last and is_new and not self._is_followed_since(last)
             seen = presence.get(address) or ("read-only" if is_fenced else "")
@@ -137,7 +149,9 @@ class FailoverStory:
             )
 
     def _is_followed_since(self, last: Promotion) -> bool:
-        """Tell whether the old source has had a line since this promotion was told."""
+        """Return whether the journal has a line about the old source that is newer than this
+        promotion's line.
+        """
         line = self._told.get(self._named(f"former-source {last.replaces}"))
         promoted = self._line(last, "")
         return line is not None and promoted is not None and line.time > promoted.time
@@ -146,7 +160,8 @@ class FailoverStory:
         record = found.record
         if self._line(record, "") or self._line(record, CALLED_OFF):
             return False
-        # An open record that is this old was superseded, or has been told and left the journal.
+        # An open record that is this old was superseded, or its lines have already left the
+        # journal.
         since = max(record.time, found.noticed_at) if record.state in OPEN else record.time
         if self._now - since > FORGET_SECONDS:
             return False
@@ -171,11 +186,14 @@ class FailoverStory:
         return self._step(record, _LOST, _with_time(_LOST, found.alive_at), text)
 
     def _pause(self, found: Evidence) -> str:
-        """Count from a time before the writes stopped, to a time after they were possible again."""
+        """Describe the pause in writes as an upper bound, from before they stopped to after they
+        resumed.
+        """
         record = found.record
         ended_at = min(found.ended_at or math.inf, record.time + 1, self._now)
         end = f"the end of the promotion at {_time_text(ended_at)}"
-        # Nobody could write at a candidate whose promotion was not finished.
+        # Nobody could write to a candidate whose promotion was not finished, so the pause began
+        # with that earlier promotion.
         first = record.unfinished if record.HasField("unfinished") else record
         own = found if first is record else Evidence(record=first, noticed_at=0)
         if own.loss or self._line(first, _LOST):
@@ -185,7 +203,7 @@ class FailoverStory:
             began_at = _time_in(self._line(first, _FENCED)) or own.fenced_at
             start = "the fence of the old source"
             if any("read_only" in each.were_on for each in first.fenced[:1]):
-                began_at = 0  # somebody had stopped the writes before
+                began_at = 0  # Somebody had stopped the writes before the fence.
         if not 0 < began_at <= ended_at:
             return f"{record.candidate} takes writes since {end}; when writes stopped is not known"
         seconds = math.ceil((ended_at - began_at) * 10) / 10
@@ -226,7 +244,9 @@ def _reasons(found: Evidence) -> Sequence[str]:
 
 
 def _old_source_state(entry: Instance | None, seen: Presence) -> tuple[str, str]:
-    """Return the state of a former source and the words for it; an empty state if unknown."""
+    """Return a former source's state and its description. Both are empty if the state is
+    unknown.
+    """
     if entry is None:
         return "removed", "was removed from the list of instances"
     if entry.role == REPLICA:

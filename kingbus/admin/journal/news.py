@@ -1,4 +1,6 @@
-"""Decides the journal's next lines, from the present observations and the last lines. Pure."""
+"""Pure code that decides which journal lines to write, from current observations and earlier
+lines.
+"""
 
 import re
 from collections import defaultdict
@@ -20,17 +22,23 @@ REPAIR: Final = "repair"
 WARNING: Final = "warning"
 
 LINES_A_MINUTE: Final = 4
-"""Lines about one subject per minute, so that an unstable one does not fill the journal."""
+"""The most lines about one subject per minute, so that a flapping subject does not fill the
+journal.
+"""
 PURGE_PAUSE_SECONDS: Final = 600.0
-"""With a full reserve, every new file causes a purge."""
+"""The minimum interval between lines about purges, because with a full reserve every new file
+causes one.
+"""
 FORGET_SECONDS: Final = 3600.0
 """A change that ended this long ago is reported as new when it occurs again."""
 COMBINED_MIN: Final = 5
-"""If this many subjects change in the same way at once, they share one line."""
+"""If more than this many replicas change in the same way at once, they share one line."""
 TEXT_CHARACTERS_MAX: Final = 500
 _REMOVED: Final = "removed"
 _END: Final = {MEMBER: (_REMOVED, "{} was removed from the cluster"), WARNING: ("over", "")}
-"""State and text for a subject that no longer exists; the text contains its name."""
+"""By kind, the final state and text for a subject that no longer exists. `{}` stands for its
+name.
+"""
 _NUMBER: Final = re.compile(r"\d+")
 
 Key = tuple[str, str, str]
@@ -38,11 +46,11 @@ Key = tuple[str, str, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """The present state of a subject; empty if it is unknown now. `name` is the subject's name in
-    the text, if that differs.
+    """The current state of one journal subject, such as a member or a replica.
 
-    A `usual` state that was never reported needs no line when a leader starts. The first file needs
-    none until it changes.
+    `state` is empty if it is unknown now. `name` is the subject's name in the text, if that
+    differs. A `usual` state that was never reported needs no line when a leader starts. The oldest
+    binlog file needs no line until it changes.
     """
 
     kind: str
@@ -52,13 +60,16 @@ class Observation:
     name: str = ""
     usual: bool = True
     code: str = ""
-    """Of the problem that this state is, if any."""
+    """The code of the problem that this state represents, if any."""
 
     @property
     def key(self) -> Key:
-        """The subject's identity. Each problem of a subject is one, whatever its text becomes."""
+        """The key under which this subject is tracked. Each warning has its own key, even if its
+        text changes.
+        """
         code = self.code if self.kind == WARNING else ""
-        # A member can have several unrelated warnings with this code.
+        # A member can have several unrelated warnings with the code `OTHER`, so their texts
+        # distinguish them.
         return self.kind, self.subject, _NUMBER.sub("#", self.text) if code == OTHER else code
 
 
@@ -78,7 +89,10 @@ class _Reported:
 
 
 class News:
-    """The news of one leader. `lines` are those of the journal when it starts."""
+    """Tracks which states one leader has reported in the journal, and finds the changes.
+
+    `lines` is the content of the journal when the leader starts.
+    """
 
     def __init__(self, lines: Iterable[JournalLine]) -> None:
         self._reported: dict[Key, _Reported] = {}
@@ -100,8 +114,9 @@ class News:
         *,
         silent: Container[str] = (),
     ) -> list[Observation]:
-        """The observations that need a line. All of this kind are given, except those of `silent`
-        subjects.
+        """Return the observations that need a new journal line.
+
+        `observations` must cover all subjects of this kind, except the subjects in `silent`.
         """
         is_first = kind not in self._kinds_seen
         self._kinds_seen.add(kind)
@@ -123,7 +138,7 @@ class News:
         return found
 
     def note(self, observations: Iterable[Observation], now: float) -> None:
-        """Record that these observations have their lines."""
+        """Record that journal lines have been written for these observations."""
         for observation in observations:
             self._note(observation, now)
 
@@ -135,7 +150,9 @@ class News:
     def _ended(
         self, kind: str, observations: Sequence[Observation], now: float, silent: Container[str]
     ) -> Iterator[Observation]:
-        """Warnings that no longer apply, and members that were removed."""
+        """Yield observations for warnings that no longer apply, and for members that were
+        removed.
+        """
         present = {observation.key for observation in observations}
         state, text = _END.get(kind, ("", ""))
         for key, last in list(self._reported.items()):
@@ -156,7 +173,9 @@ class News:
 def lines_of(
     observations: Iterable[Observation], after: int, now: float, *, with_codes: bool = True
 ) -> list[JournalLine]:
-    """The lines for these observations. `after` is the time of the last line (microseconds)."""
+    """Build the journal lines for these observations. `after` is the last line's time in
+    microseconds.
+    """
     lines = []
     for observation in _together(observations):
         after = max(after + 1, int(now * 1e6))

@@ -1,4 +1,6 @@
-"""Observes the present state of members, sources, files and replicas for the journal. Pure."""
+"""Pure functions that describe the current state of members, sources, files and replicas for the
+journal.
+"""
 
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
@@ -27,18 +29,22 @@ if TYPE_CHECKING:
     from kingbus.source.status import ReceiverStatus
 
 AWAY_SECONDS: Final = 15.0
-"""Longer than the 5 s between the members' reports of attached replicas."""
+"""A replica counts as away once it has not been seen for this long. This must be longer than the 5
+s between the members' reports of attached replicas.
+"""
 _WHY: Final = {"refused": " with error 1236", "cut off": ": a file that it needs was purged"}
 _OF_OTHER_KINDS: Final = frozenset(
     {"no-majority", "no-leader", "member-down", *replica_states.CODES.values()}
     | {"source-stopped", "source-unreachable", "source-error"}
     | {"source-password", "source-privilege", "source-purged"}
 )
-"""The codes of problems that are seen sooner, as the state of a member, source or replica."""
+"""The codes of problems that get no warning line, because the journal records them sooner as the
+state of a member, source or replica.
+"""
 
 
 def leader(cluster: Cluster, status: NodeStatus) -> Iterator[Observation]:
-    """The leader, which is this node."""
+    """Yield the observation that this node is the leader in the current term."""
     own = cluster.get(status.member_id)
     if own is not None:
         text = f"{own.name} leads in term {status.term}"
@@ -49,8 +55,10 @@ def leader(cluster: Cluster, status: NodeStatus) -> Iterator[Observation]:
 def members(
     cluster: Cluster, status: NodeStatus, announced: Container[int]
 ) -> Iterator[Observation]:
-    """Which members the leader sees as up. A new one does not count as down before it has taken
-    part; those that have are `announced`.
+    """Yield for each member whether the leader sees it as up or down.
+
+    A new learner does not count as down before it has taken part in the cluster. `announced` holds
+    the ids of the members that have.
     """
     for member in cluster:
         is_up = member.id in status.up
@@ -66,7 +74,9 @@ def members(
 
 
 def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Iterator[Observation]:
-    """Whether the relay pulls from a channel's source."""
+    """Yield whether the receiver is replicating from a channel's source, is stopped, or has an
+    error.
+    """
     if state.source_config is None or not state.source_config.addresses:
         return
     if receiver.status == "running":
@@ -88,9 +98,10 @@ def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Itera
 
 
 def lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
-    """Commits that the source confirmed without semi-sync.
+    """Describe the commits that the source confirmed without a semi-sync acknowledgement.
 
-    The state is the source's counter, so the next leader adds a line only if that has changed.
+    The state contains the source's counter, so the next leader adds a line only if the counter has
+    changed.
     """
     last = receiver.lapse
     return Observation(
@@ -104,7 +115,7 @@ def lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
 
 
 def purged(channel: str, state: RelayState) -> Iterator[Observation]:
-    """The first file of a channel."""
+    """Yield the name of a channel's oldest binlog file, which changes with each purge."""
     if state.files:
         first = state.files[0].served_name
         text = f"{_of(channel)}binlog files before {first} were purged"
@@ -118,7 +129,9 @@ def _of(channel: str) -> str:
 def replicas(
     seen: Sequence["SeenReplica"], names: dict[int, str], archive: ArchiveData | None
 ) -> Iterator[Observation]:
-    """The replicas of all channels; `names` are those of the channels by number."""
+    """Yield the state of each known replica of all channels. `names` maps channel numbers to
+    names.
+    """
     shown = ReplicaNames({"host": each.need.host, "uuid": each.need.replica} for each in seen)
     for replica in seen:
         need = replica.need
@@ -142,7 +155,11 @@ def replicas(
 
 
 def problems(findings: Sequence[Finding]) -> list[Observation]:
-    """The problems that have no lines of another kind. Replicas with the same one share a line."""
+    """Convert problems to warning observations, except those that the journal records in another
+    way.
+
+    Replicas with the same problem share one line.
+    """
     found: dict[Key, Observation] = {}
     for each in together(each for each in findings if each.plural):
         if each.code not in _OF_OTHER_KINDS:

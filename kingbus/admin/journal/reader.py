@@ -15,7 +15,9 @@ from kingbus.state.journal import LINES_MAX
 
 
 class JournalReader:
-    """Every member has the journal, so no leader is needed."""
+    """Serves the journal from this node's state. Every member has the journal, so no leader is
+    needed.
+    """
 
     TAG = "audit"
 
@@ -38,7 +40,7 @@ class JournalReader:
 
 
 def lines(held: Sequence[JournalLine], *, after: int, limit: int) -> list[replies.JournalData]:
-    """The newest lines after the one with the id `after`, oldest first."""
+    """Return the newest `limit` journal lines whose ids are greater than `after`, oldest first."""
     found = [line for line in held if line.time > after]
     return [
         replies.JournalData(

@@ -39,7 +39,7 @@ class Repairs:
             self._sender.send_nowait(text)
 
     def take(self) -> list[Observation]:
-        """What members have reported since the last call."""
+        """Return and remove the repairs that members have reported since the last call."""
         return [self._heard.popleft() for _ in range(len(self._heard))]
 
     async def run(self) -> None:

@@ -1,8 +1,8 @@
-"""Sends the lines of the journal to an external program, while this node leads.
+"""Sends the journal's lines to an external program while this node is the leader.
 
-A leader repeats a line until it is accepted or has left the journal. What was accepted is not
-replicated, so a new leader begins with the lines of the last minute: those may arrive twice, with
-the same ids, and older ones that were not accepted yet are never sent.
+A leader resends a line until the program accepts it or the line has left the journal. The delivery
+position is not replicated, so a new leader begins with the lines of the last minute. Those lines
+may arrive twice, with the same ids, and older lines that were not delivered yet are never sent.
 """
 
 import re
@@ -39,7 +39,9 @@ _log = get_logger("journal")
 
 
 class Webhook:
-    """`url` gets a POST with a JSON object; `token` is sent as a bearer token, if there is one."""
+    """Delivers journal lines to `url` as a JSON object in a POST. `token`, if any, is sent as a
+    bearer token.
+    """
 
     def __init__(
         self,
@@ -52,7 +54,8 @@ class Webhook:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._url = url
-        # Services like Slack have a secret in the path.
+        # Messages show only the URL's origin, because services like Slack have a secret in the
+        # path.
         self._origin = re.sub(r"(//[^/?#]*).*", r"\1", url)
         self._token = token
         self._cluster_id = cluster_id
@@ -62,7 +65,7 @@ class Webhook:
         self._problem = ""
 
     def problems(self) -> Iterator[Problem]:
-        """What an operator should know."""
+        """Yield a problem if the last delivery to the webhook has failed."""
         if self._problem:
             yield Problem(
                 code=OTHER,
@@ -74,7 +77,7 @@ class Webhook:
 
     async def run(self) -> None:
         """Send new lines every second, until cancelled."""
-        import httpx  # its import takes 100 ms, which most nodes do not need
+        import httpx  # Importing httpx takes 100 ms, and most nodes have no webhook.
 
         token = f"Bearer {self._token.reveal()}".strip().encode() if self._token else b""
         headers = {b"authorization": token} if token else {}
@@ -85,7 +88,9 @@ class Webhook:
             while True:
                 term = await self._leadership.wait_ready()
                 await self._send_while(client, term)
-                self._problem = ""  # only the leader can find out when it is over
+                # Clear the problem, because a node that no longer leads cannot find out when it
+                # ends.
+                self._problem = ""
 
     async def _send_while(self, client: "httpx.AsyncClient", term: int) -> None:
         sent = int((self._clock() - AGAIN_SECONDS) * 1e6)
@@ -109,7 +114,7 @@ class Webhook:
         try:
             async with client.stream("POST", self._url, json=body) as answer:
                 problem = "" if answer.is_success else f"status {answer.status_code}"
-        except httpx.LocalProtocolError:  # its text would show the token
+        except httpx.LocalProtocolError:  # The text of this exception would reveal the token.
             problem = "the token has unprintable characters"
         except UnicodeError:
             problem = IMPOSSIBLE_HOST
@@ -124,8 +129,11 @@ class Webhook:
 
 
 def _tls_context() -> ssl.SSLContext:
-    """Trusts the system's authorities: those that httpx brings lack a company's own. Blocks."""
+    """Create a TLS context that trusts the system's certificate authorities. This call blocks.
+
+    The authorities that httpx ships would not include a company's own.
+    """
     context = ssl.create_default_context()
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python sets none
+    context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python sets no minimum.
     set_chain_rules(context)
     return context

@@ -1,4 +1,4 @@
-"""Keeps the journal while this node leads."""
+"""Writes the journal of cluster events while this node is the leader."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -37,16 +37,20 @@ if TYPE_CHECKING:
 POLL_SECONDS: Final = 1.0
 REPLICAS_SECONDS: Final = 5.0
 WARNINGS_SECONDS: Final = 30.0
-"""The interval for warnings, which all members must be asked for."""
+"""The interval between checks for warnings. It is long because each check queries all members."""
 SETTLE_SECONDS: Final = 5.0
-"""A new leader reports no warnings for so long, since its receiver and the guards still connect."""
+"""A new leader reports no warnings for this long, because its receiver and the guards are still
+connecting.
+"""
 
 _log = get_logger("journal")
 
 
 class Journal:
-    """Writes the journal. `channels` returns all channels by name, `seen`
-    the replicas that were seen on any member.
+    """Observes the cluster and writes the changes to the journal.
+
+    `channels` returns all channels by name, and `seen` returns the replicas that any member has
+    seen.
     """
 
     def __init__(
@@ -143,7 +147,9 @@ class Journal:
         return news.of(WARNING, found, self._clock(), silent=silent)
 
     async def _store(self, news: News, found: Sequence[Observation]) -> bool:
-        """Replicate the lines. If that fails, returns false, and the next check tries again."""
+        """Replicate the journal lines. Return False if that fails, in which case the next check
+        tries again.
+        """
         state, now = self._relays.state, self._clock()
         last = state.journal[-1].time if state.journal else 0
         lines = lines_of(found, last, now, with_codes=self._version >= CODES_VERSION)

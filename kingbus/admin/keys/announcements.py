@@ -1,4 +1,4 @@
-"""What the leader puts into the log by itself about keys and certificates."""
+"""The commands about keys and certificates that the leader proposes without any request."""
 
 from kingbus.admin.common.proposals import propose
 from kingbus.node.raft_driver import RaftDriver
@@ -8,22 +8,28 @@ from kingbus.security.secrets import ClusterSecret
 
 
 class Announcements:
-    """Each method returns when its command is applied here."""
+    """Proposes commands about keys and certificates. Each method returns once this node has applied
+    the command.
+    """
 
     def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
         self._node = node
         self._relays = relays
 
     async def announce_key(self, secret: ClusterSecret) -> None:
-        """Propose the key's id and check; the first one in the log is used."""
+        """Propose the cluster key's id and check value. If several are proposed, the first in the
+        log wins.
+        """
         await self._propose(Command(cluster_key=secret.announce()))
 
     async def announce_certificate(self, made: ServerCertificate) -> None:
-        """Propose the listeners' certificate; the first one of its number is used."""
+        """Propose the listeners' certificate. Of several with the same number, the first in the log
+        wins.
+        """
         await self._propose(Command(server_certificate=made))
 
     async def require_peer_tls(self) -> None:
-        """From now on, members must have certificates."""
+        """Propose that from now on members must have certificates."""
         await self._propose(Command(peer_tls=PeerTls(required=True)))
 
     async def _propose(self, command: Command) -> None:

@@ -1,7 +1,9 @@
-"""Certificates for clients: replicas and tools whose account has a REQUIRE, and users of the API.
+"""Certificates for clients: replicas and tools whose account has a REQUIRE clause, and users of the
+API.
 
-The cluster's authority signs them. The clients create the keys and keep them. The announcement of
-the cluster key has the names, for those who revoke certificates or change the authority.
+The cluster's certificate authority signs the certificates, while the clients create and keep their
+private keys. The log's `ClusterKey` record lists the clients' names, which are needed to revoke
+certificates and to rotate the authority.
 """
 
 import time
@@ -19,15 +21,16 @@ from kingbus.security.authority import Authority, ClientKey, Lineage
 from kingbus.security.revocations import Revocations
 
 ISSUED_MAX: Final = 1000
-"""The number of names with valid certificates; each adds up to 75 bytes to every stored relay
-state."""
+"""The most names that may have valid certificates. Each adds up to 75 bytes to every stored relay
+state.
+"""
 CHANGES_MAX: Final = 2
 """After this many changes of the authority, client certificates are no longer valid, unless an
 operator's file names the authority."""
 
 
 async def present_lineage(keys: KeyDistribution) -> Lineage:
-    """The present authority and the former ones. Raises UnavailableError."""
+    """Return the current certificate authority and its predecessors. Raises UnavailableError."""
     await keys.wait()
     lineage = keys.lineage
     assert lineage is not None, "it follows from the key"
@@ -67,7 +70,9 @@ def _client_key(pem: str) -> ClientKey:
 
 
 def note_issued(announced: ClusterKey, name: str, *, ttl: int) -> None:
-    """Note that a name has a new certificate. Raises ConflictError if there are too many."""
+    """Record that a certificate was issued to `name`. Raises ConflictError if there are too many
+    names.
+    """
     now = int(time.time())
     others = [each for each in announced.issued if each.name != name and each.expires > now]
     if len(others) >= ISSUED_MAX:
@@ -75,7 +80,8 @@ def note_issued(announced: ClusterKey, name: str, *, ttl: int) -> None:
             f"{ISSUED_MAX} other names have valid certificates, which is the limit",
             hint="with a shorter --ttl they go sooner; to see them: kingbus ca issued",
         )
-    # An earlier one of this authority may outlast the new one, and must not be forgotten.
+    # An earlier certificate from this authority may expire later than the new one, so keep the
+    # latest expiry.
     earlier = [each.expires for each in announced.issued if each.name == name and not each.changes]
     expires = max([now + ttl, *earlier])
     del announced.issued[:]
@@ -83,7 +89,9 @@ def note_issued(announced: ClusterKey, name: str, *, ttl: int) -> None:
 
 
 def note_change(announced: ClusterKey) -> None:
-    """Note that the authority has changed, and forget the certificates that this has ended."""
+    """Record that the authority was rotated, and forget the certificates that the rotation has
+    invalidated.
+    """
     for revoked in announced.revoked:
         revoked.changes += 1
     for issued in announced.issued:
@@ -94,14 +102,16 @@ def note_change(announced: ClusterKey) -> None:
 
 
 def ended_by_next_change(announced: ClusterKey) -> list[str]:
-    """The names whose certificates are valid, but not after another change of the authority."""
+    """Return the names whose certificates are valid now, but that the next rotation would
+    invalidate.
+    """
     changes, now = CHANGES_MAX - 1 - bool(announced.former_id), time.time()
     issued = (each for each in announced.issued if each.expires > now)
     return sorted(each.name for each in issued if each.changes == changes)
 
 
 def client_certificates(announced: ClusterKey | None) -> list[replies.ClientCertificateData]:
-    """The names with certificates, valid or revoked."""
+    """List the names that have valid or revoked client certificates."""
     if announced is None:
         return []
     now = time.time()

@@ -1,13 +1,14 @@
 """Distributes the cluster key to all members.
 
-The log only announces the key: its id, and a known text sealed with it. The first leader makes one
-if none is announced (or takes the configured one) and keeps it in a file of its data directory,
-mode 0600. Members without it request it from the others on the peer connection, check it with the
-announcement, and keep it too. A configured key must be the announced one. Otherwise the node stops,
-so that this is not noticed only at a failover.
+The log only announces the key, by its id and a known text encrypted with the key. If no key is
+announced, the first leader generates a key or takes the configured key, and stores it in a file
+with mode 0600 in its data directory. A member without the key requests it from the others over the
+peer connection, checks it against the announcement, and stores it too. A configured key must be the
+announced key. Otherwise the node stops, so that the mistake is not first noticed at a failover.
 
-A member that joins, or rebuilds its index, applies old announcements first. They may name keys that
-were replaced and removed long ago, so the member ignores them until it has reached a recent one.
+A member that joins, or rebuilds its index, applies old announcements first. These may name keys
+that were replaced and removed long ago, so the member ignores them until it reaches a recent
+announcement.
 """
 
 from collections.abc import Awaitable, Callable
@@ -33,14 +34,14 @@ _log = get_logger("admin")
 
 CALL_METHOD = "cluster-key"
 _CALL_SECONDS_MAX = 3.0
-WAIT_SECONDS_MAX = 5.0  # the first leader of a new cluster announces it within seconds
+WAIT_SECONDS_MAX = 5.0  # The first leader of a new cluster announces the key within seconds.
 
 
 class KeyDistribution:
     """This member's copy of the cluster key, which other members can request.
 
-    `path` is the key file of the data directory. `announce` proposes a key; the first one in the
-    log is used.
+    `path` is the key file in the data directory. `announce` proposes a key; the first announcement
+    in the log wins.
     """
 
     def __init__(
@@ -70,27 +71,33 @@ class KeyDistribution:
 
     @property
     def secret(self) -> ClusterSecret | None:
-        """The key, once it is known to be the announced one."""
+        """The cluster key, or None until this node's key has been verified against the log's
+        announcement.
+        """
         if self._secret is None or self._verified is None:
             return None
         return self._secret
 
     @property
     def expected(self) -> ClusterSecret | None:
-        """The cluster key; the configured one until the log names a key."""
+        """The cluster key. A configured key is returned even before the log announces a key."""
         return self._secret if self._configured is not None else self.secret
 
     @property
     def trust(self) -> Trust | None:
-        """The authorities whose certificates members use.
+        """The certificate authorities for connections between members.
 
-        They follow from the former key until all members have the new one.
+        During a key rotation they are derived from the former key, until all members have the new
+        key.
         """
         return Trust.of(self.secret, self._verified) if self.secret is not None else None
 
     @property
     def lineage(self) -> Lineage | None:
-        """The authority for clients; that of a configured key even before the log has one."""
+        """The certificate authority for clients, with its predecessors.
+
+        With a configured key, the authority is available even before the log announces a key.
+        """
         trust, announced = self.trust, self._verified
         if trust is None or announced is None:
             return Lineage(trust=Trust(secret=self.expected)) if self.expected else None
@@ -106,7 +113,9 @@ class KeyDistribution:
 
     @property
     def key_ids(self) -> list[str]:
-        """The ids of all keys that this node has, once it has the announced one."""
+        """The ids of all keys that this node has. The list is empty until the node has the
+        announced key.
+        """
         return self.secret.key_ids if self.secret is not None else []
 
     @property
@@ -115,7 +124,9 @@ class KeyDistribution:
         return self._configured is not None
 
     async def wait(self) -> ClusterSecret:
-        """The key. Raises UnavailableError if it does not arrive in time."""
+        """Wait for the cluster key and return it. Raises UnavailableError if it does not arrive in
+        time.
+        """
         self.is_needed = True
         with trio.move_on_after(WAIT_SECONDS_MAX):
             while (secret := self.secret) is None:
@@ -124,17 +135,20 @@ class KeyDistribution:
         raise UnavailableError("this node does not have the cluster key yet")
 
     async def in_use(self) -> bytes:
-        """The keys for a new member, for `ClusterSecret.received`. Waits like `wait`."""
+        """Return the keys that a new member needs, in the format of `ClusterSecret.received`. Waits
+        like `wait`.
+        """
         secret, trust = await self.wait(), self.trust
         if trust is None or trust.next_secret is None:
             return secret.key
-        return secret.key + trust.secret.key  # members still use certificates of the former one
+        # Include the former key, because the members still use certificates derived from it.
+        return secret.key + trust.secret.key
 
     async def load(self) -> None:
-        """Take the key that is configured, or kept in the data directory, if there is one.
+        """Load the key from `cluster-key-file` or from the data directory, if there is one.
 
-        SecretError when the file is unusable; WrongKeyError when a configured key is not the one
-        that the log announces.
+        Raises SecretError if the file is unusable, and WrongKeyError if a configured key is not the
+        key that the log announces.
         """
         self._committed_at_start = self._node.known_commit
         announced = self._state().cluster_key
@@ -149,16 +163,19 @@ class KeyDistribution:
                 raise self._explained(error) from error
             if self._configured is not None or announced is None:
                 raise
-            # The others have the announced one, so ask them instead of stopping.
+            # The other members have the announced key, so request it from them instead of stopping.
             self._secret = None
         except KeyNotKeptError as error:
             assert announced is not None, "otherwise nothing is written"
             _log.error("the cluster's new key is not used yet", reason=str(error))
-            # The former one is still in use. A copy, so that `step` tries again.
+            # The former key is still in use. Store a copy of the announcement, so that `step` sees
+            # a different object and tries again.
             self._verified = copy_of(announced)
 
     async def read_again(self) -> None:
-        """Read further keys from `cluster-key-file`. SecretError leaves everything unchanged."""
+        """Reread `cluster-key-file` to pick up further keys. After a SecretError nothing has
+        changed.
+        """
         if self._configured is None or self._secret is None:
             return
         read = await self._read()
@@ -166,7 +183,9 @@ class KeyDistribution:
         self._secret = read.chosen(self._secret.key_id) or self._secret
 
     async def next_key(self) -> ClusterSecret:
-        """The key to change to: a new one, already stored, or the first one in the file."""
+        """Return the key to rotate to: the first key in `cluster-key-file`, or else a newly
+        generated and stored key.
+        """
         present = await self.wait()
         if self._configured is None:
             made = ClusterSecret.generate()
@@ -177,9 +196,10 @@ class KeyDistribution:
         return await self._read()
 
     async def step(self) -> None:
-        """Load, announce or request the key if necessary. Returns soon.
+        """Load, announce or request the cluster key, whichever is needed. This does not block for
+        long.
 
-        Raises WrongKeyError for a configured key.
+        Raises WrongKeyError if a configured key is not the announced key.
         """
         announced = self._state().cluster_key
         if announced is None:
@@ -200,7 +220,10 @@ class KeyDistribution:
             await self._take(secret, announced)
 
     def _is_former(self, announced: ClusterKey) -> bool:
-        """Whether this node may have yet to apply the change that introduced its key."""
+        """Return whether this announcement may be outdated, because this node is still catching up.
+
+        The node may already have a newer key, whose announcement it has not applied yet.
+        """
         node, secret = self._node, self._secret
         if secret is None or secret.key_id in {announced.key_id, announced.former_id}:
             return False
@@ -214,7 +237,12 @@ class KeyDistribution:
         return node.applied < self._committed_at_start
 
     async def _other(self, announced: ClusterKey) -> ClusterSecret | None:
-        """The announced key, if it was added to the configured file since that was read."""
+        """Handle an announced key that this node does not have.
+
+        With `cluster-key-file`, reread the file in case the key was added since, and raise
+        WrongKeyError if it was not. Otherwise return None, so that the key is requested from
+        another member.
+        """
         if self._configured is None:
             _log.warning("the cluster has another key; requesting it")
             return None
@@ -242,7 +270,8 @@ class KeyDistribution:
     async def _make(self) -> None:
         if self._secret is None:
             secret = ClusterSecret.generate()
-            # Stored before it is announced, because everything sealed with it must stay readable.
+            # Store the key before announcing it, because everything encrypted with it must stay
+            # readable.
             await self._runner(secret.store, self._path)
             self._secret = secret
         await self._announce(self._secret)
@@ -251,7 +280,7 @@ class KeyDistribution:
     async def _ask(self, announced: ClusterKey) -> ClusterSecret | None:
         status = self._node.status()
         others = [member.id for member in self._node.cluster if member.id != status.member_id]
-        # The leader first, because it already uses the key.
+        # Ask the leader first, because it already uses the key.
         others.sort(key=lambda member_id: member_id != status.leader_id)
         for member_id in others:
             try:

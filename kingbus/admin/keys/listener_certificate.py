@@ -1,8 +1,9 @@
-"""One certificate for the listeners of all members, without any configuration.
+"""Provides one TLS certificate for the listeners of all members, without any configuration.
 
-The log holds it, with its keys sealed by the cluster key. If the log has none when a member starts,
-the member creates one; the first leader's is stored in the log, and the others use that. While a
-member is too old for the command, each member uses its own.
+The log stores the certificate, with its private keys encrypted by the cluster key. If the log has
+no certificate when a member starts, the member creates one. The first leader stores its certificate
+in the log, and the other members then use that certificate. While any member is too old for this
+command, each member uses its own certificate.
 """
 
 from collections.abc import Awaitable, Callable
@@ -26,16 +27,18 @@ VERSION_NEEDED = version_needed(Command(server_certificate=ServerCertificate()))
 
 
 class Listeners(Protocol):
-    """All that listen for clients on this node."""
+    """The interface to all of this node's listeners for clients."""
 
     async def show(self, made: MadeCertificate) -> None:
         """Use this certificate from the next connection on."""
 
 
 class ListenerCertificate:
-    """This member's copy of the certificate; creates and renews the one in the log.
+    """Keeps this member's copy of the listener certificate, and creates and renews the certificate
+    in the log.
 
-    `announce` proposes one for the log, `lowest_version` returns the members' lowest version.
+    `announce` proposes a certificate for the log. `lowest_version` returns the lowest command
+    version among the members.
     """
 
     def __init__(
@@ -66,13 +69,15 @@ class ListenerCertificate:
             await self._use(await self._runner(MadeCertificate.make, _now()))
 
     async def step(self) -> None:
-        """Create or renew the certificate if necessary. Returns soon."""
+        """Store, re-encrypt or renew the log's certificate if necessary. This does not block for
+        long.
+        """
         await self._take()
         secret, shown = self._keys.secret, self._shown
         if secret is None or shown is None or not self._node.leadership.is_ready:
             return
         if self._lowest_version() < VERSION_NEEDED:
-            return  # while the cluster is being upgraded
+            return  # The cluster is still being upgraded.
         if self._state().server_certificate is None:
             await self._announce(shown.sealed(secret))
             _log.info("the cluster has a certificate for its listeners")

@@ -1,13 +1,12 @@
-"""Replaces the cluster key, and the authority of the members' certificates, without an
-interruption.
+"""Rotates the cluster key and the members' certificate authority without interrupting service.
 
-The log announces another key. Members get it from the announcement, which contains it, sealed with
-the former one, or already have it in their `cluster-key-file`. The leader then seals the secrets in
-the log again. Until every member has the new key, they use certificates of the former one, so that
-a member that was down can return.
+The log announces the new key. Members either take the key from the announcement, where it is
+encrypted with the former key, or already have it in their `cluster-key-file`. The leader then
+re-encrypts the secrets in the log. Until every member has the new key, the members use certificates
+derived from the former key, so that a member that was down can return.
 
-The authority is derived from the key, and has generations: certificates of an earlier one are
-refused. Single client certificates can be revoked, which the announcement of the key records.
+The authority is derived from the key and has generations. Certificates of an earlier generation are
+refused. Individual client certificates can be revoked, which the key's announcement records.
 """
 
 import hashlib
@@ -67,19 +66,20 @@ SERIAL_PREFIX_VERSION: Final = version_needed(
     Command(cluster_key=ClusterKey(revoked=[RevokedCertificates(serial_prefix=1)]))
 )
 FORMER_MAX: Final = 4
-"""The number of former authorities that clients may still know. Each adds 1 kB to every stored
-relay state."""
+"""How many former authorities are kept for clients that still trust them. Each adds 1 kB to every
+stored relay state.
+"""
 REVOKED_MAX: Final = 100
-"""The number of revoked names; each adds up to 85 bytes to every stored relay state."""
+"""The most names that may be revoked. Each adds up to 85 bytes to every stored relay state."""
 _CERTIFICATES: Final = "/authority/certificates"
 NAMED_MAX: Final = 10
-"""How many clients an error names."""
+"""The most clients that an error message lists by name."""
 
 
 class Rotation:
-    """Shows and changes the key, the authority and the certificates of clients.
+    """The admin operations for the cluster key, the certificate authority and client certificates.
 
-    `reseal_passwords` seals the password of every channel's source with the present key.
+    `reseal_passwords` re-encrypts the password of every channel's source with the current key.
     """
 
     TAG = "keys"
@@ -96,7 +96,7 @@ class Rotation:
         self._relays = relays
         self.keys = keys
         self.resealers = [reseal_passwords]
-        """Each seals one kind of password with the present key."""
+        """Functions that each re-encrypt one kind of stored password with the current key."""
         self._lock = trio.Lock()
 
     @Route(
@@ -108,7 +108,9 @@ class Rotation:
         of_no_channel=True,
     )
     def authority(self) -> replies.AuthorityData:
-        """The authorities that verify members and admin APIs. Raises UnavailableError."""
+        """Return the certificate authorities that verify members and admin APIs. Raises
+        UnavailableError.
+        """
         lineage = self.keys.lineage
         if lineage is None:
             raise UnavailableError(
@@ -142,17 +144,24 @@ class Rotation:
         )
 
     async def _present_key(self) -> ClusterKey | None:
-        """A member that lags would name a key that is replaced already, and change nothing."""
+        """Catch up with the log and return the announced key.
+
+        A lagging member would name a key that is already replaced, and its request would change
+        nothing.
+        """
         try:
             await catch_up(self._node)
         except LaggingError:
             raise
-        except UnavailableError:  # replacing a leader that hangs can take longer than one attempt
+        # Try once more, because replacing a hung leader can take longer than one attempt.
+        except UnavailableError:
             await catch_up(self._node)
         return self._relays.state.cluster_key
 
     async def _with_key_id(self, request: schema.RotateKey) -> schema.RotateKey:
-        """Name the key to replace, so that a repeated request does not replace its successor."""
+        """Add the current key's id to the request, so that a repeated request does not rotate a
+        second time.
+        """
         key = await self._present_key()
         if key is None or request.key_id:
             return request
@@ -210,7 +219,9 @@ class Rotation:
         ).model_dump()
 
     async def _with_generation(self, request: schema.RotateAuthority) -> schema.RotateAuthority:
-        """Name the generation to end, so that a repeated request does not end its successor."""
+        """Add the current generation to the request, so that a repeated request does not rotate a
+        second time.
+        """
         key = await self._present_key()
         if key is None or request.generation:
             return request
@@ -230,7 +241,7 @@ class Rotation:
     async def rotate_authority(self, request: schema.RotateAuthority) -> dict[str, Any]:
         """Start the next generation of the authority for the members' certificates.
 
-        Does nothing if it has already started.
+        Does nothing if the generation that the request names has already been replaced.
         """
         async with self._lock:
             secret, announced = await self.keys.wait(), copy_of(self._settled())
@@ -282,12 +293,13 @@ class Rotation:
         reply=list[replies.ClientCertificateData],
     )
     async def revoke(self, request: schema.RevokeCertificate) -> list[dict[str, Any]]:
-        """Refuse the client certificates of this name that were issued until now.
+        """Revoke all client certificates that have been issued to this name so far.
 
-        Raises NotFoundError if there are none, unless forced: another cluster may have had the key.
+        Raises NotFoundError if none is known, unless forced. Forcing is useful because another
+        cluster with the same key may have issued certificates.
         """
         async with self._lock:
-            await self.keys.wait()  # a new cluster announces its key after its first election
+            await self.keys.wait()  # A new cluster announces its key only after its first election.
             announced = copy_of(self._announced())
             known = {each.name for each in announced.issued}
             known.update(each.name for each in announced.revoked)
@@ -314,12 +326,16 @@ class Rotation:
         now = int(time.time())
         if self._relays.state.lowest_version(members) >= SERIAL_PREFIX_VERSION:
             return RevokedCertificates(name=name, time=now, serial_prefix=secrets.randbits(63) + 1)
-        # Older members compare times, and a revocation cannot wait for their upgrade. Always later
-        # than the last one, because a leader's clock may be behind.
+        # Older members compare times, and a revocation cannot wait for their upgrade. The time is
+        # always later than the last revocation's, because this leader's clock may be behind.
         return RevokedCertificates(name=name, time=max(now, self.revoked.times.get(name, 0) + 1))
 
     async def step(self) -> None:
-        """On the leader: replace seals of other keys, then complete the change. Returns soon."""
+        """Advance a key rotation on the leader: re-encrypt the stored secrets, and then complete
+        the rotation.
+
+        This does not block for long, and does nothing if no rotation is in progress.
+        """
         announced, secret = self._relays.state.cluster_key, self.keys.secret
         if announced is None or secret is None or secret.key_id != announced.key_id:
             return
@@ -329,24 +345,27 @@ class Rotation:
             await reseal()
         certificate = self._relays.state.server_certificate
         if certificate is not None and certificate.key.key_id != secret.key_id:
-            return  # `ListenerCertificate` will do so soon
+            return  # `ListenerCertificate` will re-encrypt the certificate soon.
         if self._not_using(announced.key_id):
             return
-        # They name the former authority, and somebody with its key could impersonate this cluster.
+        # Unused join tokens name the former authority, and somebody with the former key could
+        # impersonate this cluster.
         await self._revoke_tokens()
         async with self._lock:
-            settled = copy_of(self._announced())  # a certificate may have been revoked meanwhile
+            # Read the announcement again, because a certificate may have been revoked meanwhile.
+            settled = copy_of(self._announced())
             for of_former in ("former_id", "handed", "generation"):
                 settled.ClearField(of_former)
             former = secret.chosen(announced.former_id)
-            if former is None:  # already removed from cluster-key-file
+            if former is None:  # The former key has already been removed from cluster-key-file.
                 settled.ClearField("former_authorities")
                 settled.ClearField("issued")
             else:
                 before = Authority.of(former, max(announced.generation, 1))
                 _note_former(settled, before, Authority.of(secret))
-                # Whoever has the former key can issue certificates that stand for passwords. So
-                # they are accepted only if that keeps a client from being locked out.
+                # Whoever has the former key can issue certificates that stand for passwords. So the
+                # former authority's client certificates stay valid only if a client would otherwise
+                # be locked out.
                 settled.former_authorities[0].ends_clients = not ended_by_next_change(settled)
             await self._propose(settled)
         _log.info("every member has the new cluster key", key_id=announced.key_id)
@@ -359,7 +378,7 @@ class Rotation:
             _log.info("join token revoked, because the cluster key has changed", id=token.id)
 
     def problems(self) -> Iterator[Problem]:
-        """The members that a change waits for, in one sentence."""
+        """Yield a problem that names the members for which a key rotation is waiting."""
         announced = self._relays.state.cluster_key
         if announced is None or not announced.former_id:
             return
@@ -380,7 +399,9 @@ class Rotation:
         return announced
 
     def _settled(self) -> ClusterKey:
-        """The announcement. Raises ConflictError during a change."""
+        """Return the key's announcement. Raises ConflictError while a key rotation is in
+        progress.
+        """
         announced = self._announced()
         if announced.former_id:
             lacking = ", ".join(self._not_using(announced.key_id)) or "the leader"
@@ -408,7 +429,7 @@ class Rotation:
 
 
 def members_without(key_id: str, cluster: Cluster, state: RelayState) -> list[str]:
-    """The names of the members that have not announced a key."""
+    """Return the names of the members that have not announced that they have this key."""
     known = state.members
     return sorted(
         member.name
@@ -418,7 +439,9 @@ def members_without(key_id: str, cluster: Cluster, state: RelayState) -> list[st
 
 
 def _note_former(announced: ClusterKey, former: Authority, present: Authority) -> None:
-    """Keep what clients need that only know the former authority."""
+    """Record the former authority with a proof of its successor, for clients that only trust the
+    former one.
+    """
     noted = former.followed_by(present)
     known = [
         FormerAuthority(certificate=noted.certificate, successor=noted.successor),
@@ -438,7 +461,9 @@ def _begun(announced: ClusterKey) -> dict[str, Any]:
 def _check_clients(
     announced: ClusterKey, request: schema.RotateKey | schema.RotateAuthority
 ) -> None:
-    """Raise ConflictError if the change would end certificates of clients, unless forced."""
+    """Raise ConflictError if the rotation would invalidate client certificates, unless it is
+    forced.
+    """
     ended = ended_by_next_change(announced)
     if ended and not request.force:
         raise ConflictError(
@@ -453,10 +478,10 @@ def _shown(names: Sequence[str]) -> str:
 
 
 def _obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> RevokedCertificates:
-    """A revocation whose certificates are invalid by now anyway. Raises ConflictError without one.
+    """Return a revocation that can be dropped, because its certificates have become invalid anyway.
 
-    The others stay as long as there is room, because an operator's file may still name the
-    authority that issued them.
+    Raises ConflictError if there is none. Such revocations are dropped only when the list is full,
+    because an operator's file may still trust the authority that issued the certificates.
     """
     found = next((each for each in revoked if each.changes >= CHANGES_MAX), None)
     if found is None:

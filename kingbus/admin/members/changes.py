@@ -39,13 +39,15 @@ _log = get_logger("admin")
 
 
 def applied_members(applied: Applied, _body: object) -> list[dict[str, Any]]:
-    """The leader's reply to most changes of the membership."""
+    """Build the member list from the applied state, as the leader returns it for most membership
+    changes.
+    """
     found = views.members(applied.cluster, applied.state)
     return [member.model_dump(by_alias=True) for member in found]
 
 
 def was_added(applied: Applied, body: Any) -> bool:
-    """Whether the member of an `AddMember` is in the cluster."""
+    """Return whether the member that an `AddMember` body describes is now in the cluster."""
     added = applied.cluster.named(body["name"])
     return added is not None and normalize_url(body["peer_url"]) in added.peer_urls
 
@@ -56,8 +58,11 @@ def _has_replaced(applied: Applied, body: Any) -> bool:
 
 
 class MemberOperations:
-    """`name` is this node's. `dial_back` checks that a joining node can be reached, and `drain`
-    makes a member send its replicas to others. `source_problems` are the receivers'.
+    """The admin operations that list and change the cluster's members.
+
+    `name` is this node's name. `dial_back` checks that a joining node can be reached, and `drain`
+    makes a member send its replicas to other members. `source_problems` returns the problems of all
+    receivers.
     """
 
     TAG = "members"
@@ -116,7 +121,9 @@ class MemberOperations:
         return self._node.cluster.find(name)
 
     def _check_handover(self) -> None:
-        """Raise ConflictError if the next leader could not pull what this one is pulling."""
+        """Raise ConflictError if the source now refuses the login, so that a new leader could not
+        replicate.
+        """
         for each in self._source_problems():
             if each.code in LOGIN_REFUSALS:
                 raise ConflictError(
@@ -147,7 +154,9 @@ class MemberOperations:
         return await self.add_checked(request, is_added=is_added)
 
     async def check_new(self, request: schema.AddMember) -> bool:
-        """Raise an error if this member cannot be added. True if an earlier attempt added it."""
+        """Raise an error if this member cannot be added. Return whether an earlier attempt already
+        added it.
+        """
         await self._check_key(request)
         if not request.dial_back:
             return False
@@ -176,7 +185,9 @@ class MemberOperations:
         return self._members()
 
     async def _check_key(self, request: schema.AddMember) -> None:
-        """Check the cluster key first, because a member that cannot read sealed passwords stops."""
+        """Check the joining node's cluster key, because a member that cannot decrypt the passwords
+        stops.
+        """
         if not request.key_id:
             return
         announced = self._relays.state.cluster_key
@@ -200,7 +211,7 @@ class MemberOperations:
     async def update(self, request: schema.UpdateMember) -> list[dict[str, Any]]:
         member = self._find(request.name)
         if member.peer_urls == (normalize_url(request.new_peer_url),):
-            return self._members()  # an earlier attempt moved it
+            return self._members()  # An earlier attempt has already moved the member.
         await self._node.membership.update(member.id, [request.new_peer_url])
         _log.info("member moved", name=member.name, peer_url=request.new_peer_url)
         return self._members()
@@ -208,7 +219,9 @@ class MemberOperations:
     async def _audit_if_leaving(
         self, request: schema.RemoveMember | schema.ReplaceMember, call: Call
     ) -> schema.RemoveMember | schema.ReplaceMember:
-        """A node that removes itself cannot write to the audit log afterwards."""
+        """Audit a request to remove this node in advance, because a removed node cannot write to
+        the audit log.
+        """
         member_id = request.id if isinstance(request, schema.RemoveMember) else None
         own_id = schema.member_id_text(self._node.status().member_id)
         if (member_id == own_id) if member_id else (request.name == self._name):
@@ -241,7 +254,8 @@ class MemberOperations:
             raise NotFoundError(f"member {member.name} has no peer URL {request.peer_url}")
         if member.name == self._name:
             self._check_handover()
-        await self._node.membership.check_removal(member.id)  # before any replica is moved
+        # Check the removal before any replica is moved.
+        await self._node.membership.check_removal(member.id)
         await self._drain(member.id)
         await self._node.membership.remove(member.id)
         _log.info("member removed", name=member.name, id=f"{member.id:x}")
@@ -337,7 +351,9 @@ class MemberOperations:
 
 
 def _check_joins_as(request: schema.AddMember, known: Member) -> None:
-    """Raise ConflictError if a member that joins again would get another role than requested."""
+    """Raise ConflictError if a member that joins again already has a different role than it
+    requests.
+    """
     if request.learner and not (known.learner and not known.promote):
         is_now = "will become a voter" if known.learner else "is already a voter"
         raise ConflictError(f"member {known.name} {is_now}", hint="join without --learner")

@@ -1,11 +1,10 @@
-"""Join tokens: each lets one node join the cluster without any other credentials.
+"""Join tokens, each of which lets one node join the cluster without any other credentials.
 
-The node asks the admin API for the cluster's certificate authority and the members' peer URLs
-(`introduce`), which are not secret and are verified with the token's fingerprint. Then it calls a
-member over TLS with the token's secret. The leader checks the token, dials the node back, records
-who uses the token, and adds the member (`admit`). The answer contains the cluster key.
-
-`Reception` answers that call.
+The node first asks the admin API for the cluster's certificate authority and the members' peer URLs
+(`introduce`). These are not secret, and the node verifies them with the token's fingerprint. The
+node then calls a member over TLS with the token's secret, and `Reception` answers that call. The
+leader checks the token, connects back to the node, records who uses the token, and adds the member
+(`admit`). The answer contains the cluster key.
 """
 
 import contextlib
@@ -67,9 +66,9 @@ _log = get_logger("admin")
 
 
 class JoinTokens:
-    """Lists, creates, revokes and accepts tokens.
+    """Lists, creates, revokes and accepts join tokens.
 
-    Unless this member `encrypts` what it sends to others, no token can be used.
+    `encrypts` says whether this member uses TLS with its peers. Without TLS, no token can be used.
     """
 
     TAG = "members"
@@ -93,7 +92,7 @@ class JoinTokens:
 
     @Route("GET", _TOKENS, role=Role.READ, summary="The join tokens, without their secrets")
     def list_tokens(self) -> list[replies.TokenData]:
-        """The newest first."""
+        """List the join tokens, newest first."""
         tokens = self._relays.state.join_tokens.values()
         newest = sorted(tokens, key=lambda each: (-each.created, each.id))
         return [views.join_token(each, time.time()) for each in newest]
@@ -107,7 +106,9 @@ class JoinTokens:
         failures=CHANGE,
     )
     async def create(self, request: schema.CreateToken) -> replies.NewTokenData:
-        """Make a secret, unless the client has one. The leader only gets its hash."""
+        """Create a join token, generating the secret unless the client did. The leader gets only
+        the hash.
+        """
         secret = None if request.secret_hash else new_secret()
         if secret is not None:
             request = request.model_copy(update={"secret_hash": hash_of(secret)})
@@ -178,7 +179,9 @@ class JoinTokens:
         reply_from=_with_callers_address,
     )
     async def introduce(self, request: schema.NameToken) -> dict[str, Any]:
-        """What a node must know before it can present its token."""
+        """Return the certificate authority and the peer URLs that a node needs before it presents
+        its token.
+        """
         self._find(request.id)
         lineage = await present_lineage(self._keys)
         leader_id = self._node.status().leader_id
@@ -204,10 +207,10 @@ class JoinTokens:
         ),
     )
     async def admit(self, request: schema.AdmitMember) -> list[dict[str, Any]]:
-        """Add the node that has the token; returns the members.
+        """Add the node that presents the token, and return the members.
 
         Repeating this for the same node is not an error. The token is marked as used before the
-        node is added, so that it never adds two.
+        node is added, so that one token never adds two nodes.
         """
         token = self._usable(request)
         learner = token.learner or request.member.learner
@@ -221,14 +224,19 @@ class JoinTokens:
             used.members_index = self._node.cluster.index
             await self._propose(used)
             if self._relays.state.join_tokens.get(token.id) != used:
-                self._usable(request)  # another node was faster, or the token was revoked
+                # Another node was faster, or the token was revoked. This call raises the matching
+                # error.
+                self._usable(request)
             _log.info("join token used", id=token.id, member=member.name)
         return await self._members.add_checked(member, is_added=is_added)
 
     def _check_free(self, request: schema.AddMember) -> None:
-        """Raise MembershipError if name or address are in use, without using up the token."""
+        """Raise MembershipError if the name or the address is in use, so that the token is not used
+        up in vain.
+        """
         member = Member(id=0, name=request.name, peer_urls=(normalize_url(request.peer_url),))
-        with contextlib.suppress(JointConfigurationError):  # which will soon be complete
+        # A joint configuration is no obstacle, because it will soon be complete.
+        with contextlib.suppress(JointConfigurationError):
             self._node.cluster.check(MemberChange(kind=ChangeKind.ADD, member=member))
 
     def _find(self, token_id: str) -> JoinToken:
@@ -242,7 +250,9 @@ class JoinTokens:
         return token
 
     def _usable(self, request: schema.AdmitMember) -> JoinToken:
-        """The token, if this node may join with it now."""
+        """Return the request's token if it lets this node join now. Raises NotFoundError or
+        GoneError.
+        """
         token = self._find(id_of(request.secret_hash))
         if not secrets.compare_digest(token.secret_hash.hex(), request.secret_hash):
             raise NotFoundError(f"this is not join token {token.id}", hint=_CREATE_HINT)
@@ -254,11 +264,13 @@ class JoinTokens:
         return token
 
     def _is_joining(self, token: JoinToken, member: schema.AddMember) -> bool:
-        """Whether this is the node that used the token, and it has not taken part yet."""
+        """Return whether this is the node that used the token, retrying before it has taken part in
+        the cluster.
+        """
         if (token.used_by, token.peer_url) != (member.name, normalize_url(member.peer_url)):
             return False
         known = self._node.cluster.named(member.name)
-        if known is None:  # it was never added, or it was removed
+        if known is None:  # The member was never added, or it was removed.
             return self._node.cluster.index == token.members_index
         return known.id not in self._relays.state.members
 
@@ -267,7 +279,9 @@ class JoinTokens:
 
 
 class Reception:
-    """Answers nodes that join. `forward` makes the leader perform an operation."""
+    """Answers the calls of nodes that join with a token. `forward` has the leader perform an
+    operation.
+    """
 
     def __init__(
         self,
@@ -308,7 +322,8 @@ class Reception:
         try:
             members = await self._forward("POST", ADMIT, admitted)
         except KingbusError as error:
-            # Anybody can invent tokens, and without a leader nobody has checked this one.
+            # Do not replicate refusals of unknown or unchecked tokens, because anybody can invent
+            # tokens.
             is_known = status_of(error) not in {NotFoundError.status, UnavailableError.status}
             await self._note(who, member, refusal=str(error), replicate=is_known)
             raise

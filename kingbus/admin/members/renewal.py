@@ -1,8 +1,8 @@
-"""Replaces a member that lost its data by a new one of the same name: `member replace NAME`.
+"""Replaces a member that lost its data with a new member of the same name: `member replace NAME`.
 
-Name and peer URL cannot be in use twice, so this takes two changes: the member is removed, and a
-learner with a new id is added, which is promoted once it has caught up. No majority is lost in
-between, because the member is down. A request that was interrupted can be repeated.
+A name and a peer URL cannot be in use twice, so this takes two changes. The old member is removed,
+and a learner with a new id is added, which is promoted once it has caught up. No majority is lost
+in between, because the old member is down anyway. An interrupted request can be repeated.
 """
 
 from collections.abc import Callable, Iterable
@@ -31,7 +31,9 @@ _log = get_logger("admin")
 
 
 class Renewal:
-    """`states` are those of all channels."""
+    """Replaces a member with an empty node of the same name. `states` returns the states of all
+    channels.
+    """
 
     def __init__(
         self,
@@ -48,7 +50,9 @@ class Renewal:
         self._lock = trio.Lock()
 
     def completed(self, request: schema.ReplaceMember) -> schema.ReplaceMember:
-        """The request with all that the next leader needs to finish it after the removal."""
+        """Add the member's details to the request, so that a new leader can finish it after the
+        removal.
+        """
         member = self._node.cluster.named(request.name)
         if member is None:
             return request
@@ -61,7 +65,9 @@ class Renewal:
         return request.model_copy(update=known)
 
     async def renew(self, request: schema.ReplaceMember) -> None:
-        """Replace the member, on the leader. Raises KingbusErrors."""
+        """Remove the member and add its replacement. This runs on the leader. Raises
+        KingbusError.
+        """
         async with self._lock:
             cluster = self._node.cluster
             urls = normalize_urls([request.peer_url] if request.peer_url is not None else [])
@@ -78,7 +84,8 @@ class Renewal:
                 await self._pass_on_listeners(former_id, new)
                 return
             old = cluster.find(request.name)
-            if is_successor(old, cluster):  # an earlier attempt may have added it
+            # An earlier attempt may already have added this member as the replacement.
+            if is_successor(old, cluster):
                 await self._pass_on_listeners(former_id, old)
             if set(urls) <= set(old.peer_urls):
                 urls = old.peer_urls
@@ -102,7 +109,9 @@ class Renewal:
         return member
 
     async def _is_on_its_way(self, member: Member) -> bool:
-        """Whether an earlier request has added it, and it has yet to start or to catch up."""
+        """Return whether this member is a replacement from an earlier request that has yet to start
+        or catch up.
+        """
         if not is_successor(member, self._node.cluster):
             return False
         active = self._node.peers.active()
@@ -110,7 +119,8 @@ class Renewal:
             return member.promote
         if member.id in self._relays.state.members or self._node.peers.was_heard(member.id):
             return False
-        # A former leader may have heard from it, and would refuse its node.
+        # A former leader may have had contact with this member, and would then refuse an empty node
+        # with its id.
         for other in active - {self._node.member_id}:
             with suppress(KingbusError, ValueError):
                 reply = await self._transport.call(other, CLUSTER, timeout=ASK_SECONDS_MAX)
@@ -119,7 +129,9 @@ class Renewal:
         return True
 
     async def _check_down(self, member: Member) -> None:
-        """Raise ConflictError if it is up. One that has just stopped counts as up for a moment."""
+        """Raise ConflictError if the member is up. Wait briefly, because a stopped member still
+        counts as up for a moment.
+        """
         node = self._node
         if member.id != node.member_id:
             with trio.move_on_after(2 * node.settings.election_seconds):
@@ -147,10 +159,10 @@ def _votes(member: Member) -> bool:
 
 
 async def revoke_used_tokens(node: RaftDriver, relays: Relays, name: str) -> None:
-    """Prepare for a new member that gets this name without a token.
+    """Revoke the join tokens that an earlier member of this name used, before the name is reused.
 
-    The token that an earlier member of this name used must not prevent it from requesting the
-    cluster key.
+    Such a token would prevent a new member that joins without a token from requesting the cluster
+    key.
     """
     if node.cluster.named(name) is not None:
         return

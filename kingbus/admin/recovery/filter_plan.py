@@ -12,7 +12,9 @@ from kingbus.state.choice import decoded
 
 
 class UnfilterableData(Data):
-    """A transaction that cannot be filtered. If it `is_lasting`, leaving it out does not help."""
+    """A transaction that cannot be filtered by table. If `is_lasting` is true, leaving it out does
+    not help.
+    """
 
     gtid: str
     reason: str
@@ -20,9 +22,10 @@ class UnfilterableData(Data):
 
 
 class OtherNameData(Data):
-    """Transaction `gtid` renames a listed table from or to this one, which is outside the list.
+    """A table outside the list that transaction `gtid` renames to or from a listed table.
 
-    Unless it `is_created` on the way, the server must have it at the start.
+    Unless the recovery itself creates the table (`is_created`), the server must have it at the
+    start.
     """
 
     table: str
@@ -31,15 +34,20 @@ class OtherNameData(Data):
 
 
 class OnlyData(Data):
-    """What the filter will do. No statement creates the tables of the `unseen` patterns.
+    """What the table filter of a recovery will do.
 
-    `definitions` are the views, stored programs and foreign keys whose changes are not applied,
-    each with the GTID of its last change. `parents` are the patterns of other tables whose foreign
-    keys make transactions unfilterable, each with whether it is created on the way. `names_at_end`
-    leads from former names to those at the end, and `later_names` from those to today's;
-    `names_doubt` says why they may be incomplete. `new_schemas` are created on the way.
-    `checksum_tables` get results of pt-table-checksum, each first by that GTID. These transactions
-    are left out, although the log cannot show whether the tables have triggers.
+    `unseen` lists the patterns whose tables no statement creates. `definitions` lists the views,
+    stored programs and foreign keys whose changes are not applied, each with the GTID of its last
+    change. `parents` lists the patterns of other tables whose foreign keys make transactions
+    unfilterable, each with whether the recovery creates the table.
+
+    `names_at_end` maps former table names to the names at the recovery's end, and `later_names`
+    maps those to today's names. `names_doubt` says why these maps may be incomplete. `new_schemas`
+    lists the schemas that the recovery creates.
+
+    `checksum_tables` lists the tables that receive results of pt-table-checksum, each with the GTID
+    of the first such transaction. These transactions are left out, although the log cannot show
+    whether the tables have triggers.
     """
 
     ignores_case: bool
@@ -56,7 +64,9 @@ class OnlyData(Data):
 
 
 class FilteredServerData(Data):
-    """A server that has got `only` these tables `since` it had this set; no tables if unknown."""
+    """A server that has received `only` these tables `since` it had this GTID set. `only` is empty
+    if unknown.
+    """
 
     only: list[str]
     since: str
@@ -65,7 +75,9 @@ class FilteredServerData(Data):
 async def only_data(
     log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
 ) -> OnlyData:
-    """Survey these transactions for a table filter. Raises the errors of `survey_filter`."""
+    """Find out what a table filter would do to these transactions. Raises the errors of
+    `survey_filter`.
+    """
     found = await survey_filter(log, patterns, gtids, end)
     return OnlyData(
         ignores_case=patterns.ignore_case,
@@ -89,7 +101,7 @@ async def only_data(
 
 
 def filtered_servers(choice: SourceChoice | None) -> dict[str, FilteredServerData]:
-    """The servers that are recorded as having only some tables, by their uuids."""
+    """Return the servers that are recorded as having only some tables, keyed by uuid."""
     return {
         each.server_uuid: FilteredServerData(
             only=list(each.tables), since=text_of(decoded(each.since))

@@ -56,13 +56,13 @@ Gtids = Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
 
 
 class PlanRecovery(OfChannel):
-    """A backup, by its GTID set or else by the position at which it was taken, and an end.
+    """A request to plan the recovery of a backup to a chosen end.
 
-    `search` finds the transactions that depend on those `without`, and on those that the server has
-    `left_out` already; the log is read for that. Up to `listed` are described. `tells_backup` adds
-    the statements for a server that may not know what its backup contains.
-
-    An item of `without` and `left_out` is a GTID or a set.
+    The backup is given by its GTID set, or else by the binlog position at which it was taken.
+    `without` lists the transactions to skip, and `left_out` those that the server has already
+    skipped; each item is a GTID or a GTID set. With `search`, the log is read to find the
+    transactions that depend on the skipped transactions, and up to `listed` of them are described.
+    `tells_backup` adds the statements for a server that may not know what its backup contains.
     """
 
     backup_gtids: Annotated[str | None, Field(max_length=GTID_SET_CHARACTERS_MAX)] = None
@@ -79,7 +79,7 @@ class PlanRecovery(OfChannel):
     listed: Annotated[int, Field(ge=0, le=LISTED_MAX)] = LISTED
     tells_backup: StrictBool = False
     listener: Annotated[str, Field(max_length=300)] = ""
-    """The relay's address in the statements, if it is not a listener's own."""
+    """The relay address to use in the generated statements, instead of a listener's own address."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -100,7 +100,9 @@ class PlanRecovery(OfChannel):
 
 
 class PlannedFileData(Data):
-    """The part of a file to apply: `bytes` before the position `until`."""
+    """The part of a binlog file that the recovery applies: `bytes` bytes that end at the position
+    `until`.
+    """
 
     file: str
     bytes: int
@@ -109,7 +111,9 @@ class PlannedFileData(Data):
 
 
 class LaterData(Data):
-    """A later transaction that depends on an omitted one, or, if it `is_doubtful`, may do so."""
+    """A later transaction that depends on a skipped transaction, or only may depend on it if
+    `is_doubtful`.
+    """
 
     gtid: str
     time: str | None
@@ -119,9 +123,10 @@ class LaterData(Data):
 
 
 class StopData(Data):
-    """An omitted transaction, the set executed `before` it, and later ones that may need it.
+    """A skipped transaction, with the GTID set executed `before` it and the later transactions that
+    may need it.
 
-    With more than 100 transactions there are no stops.
+    A plan that skips more than 100 transactions has no such stops.
     """
 
     gtid: str
@@ -130,12 +135,13 @@ class StopData(Data):
 
 
 class RecoveryPlanData(Data):
-    """The plan. `missing` transactions are in neither log nor archive. `time`, `file` and
-    `position` are those of the end.
+    """The plan for a recovery.
 
-    `seconds` is a rough estimate. `statements` perform it manually, with a replication user; there
-    are none with `only`, or if more than 100 transactions are left out.
-    For `certain` and `received_until` see `recovery.ends`.
+    `missing` lists the transactions that neither the log nor the archive has. `time`, `file` and
+    `position` describe the recovery's end. `seconds` is a rough estimate of the duration.
+    `statements` perform the recovery manually with a replication user; the list is empty with
+    `only`, or if more than 100 transactions are left out. For `certain` and `received_until` see
+    `recovery.ends`.
     """
 
     complete: bool
@@ -143,9 +149,13 @@ class RecoveryPlanData(Data):
     given_up: str
     """Transactions before the end that were given up, and are not applied."""
     left_out_earlier: str
-    """Those that are applied, although a later source was restored without them."""
+    """Transactions that this recovery applies, although a later source was restored without
+    them.
+    """
     left_out_in_backup: str
-    """Those that the backup has, which is from before that source wrote anything."""
+    """Transactions that a later source was restored without, but that the backup contains because
+    it predates that source's first write.
+    """
     left_out_at: dict[str, str]
     """What recoveries have left out, by the uuids of their servers."""
     filtered_at: dict[str, FilteredServerData]
@@ -153,12 +163,14 @@ class RecoveryPlanData(Data):
     dependent_transactions: int
     dependent_gtid_set: str
     chain_gtid_set: str = ""
-    """The dependents, their dependents and so on; empty unless they can be left out too."""
+    """The dependent transactions, their dependents and so on. The set is empty unless they can be
+    left out too.
+    """
     doubtful_gtid_set: str
     left_out_tables: dict[str, list[str]]
-    """By the kind of change."""
+    """The tables that the skipped transactions change, grouped by the kind of change."""
     backup_file_time: str | None
-    """When the source began the file of the backup's position."""
+    """The time at which the source began the binlog file that contains the backup's position."""
     from_: str = Field(serialization_alias="from")
     end: str
     time: str | None
@@ -170,7 +182,7 @@ class RecoveryPlanData(Data):
     files: list[PlannedFileData]
     stops: list[StopData]
     later: list[LaterData]
-    """Those that no stop lists."""
+    """The dependent transactions that are not listed under any of the `stops`."""
     addresses: list[str]
     statements: list[str]
     flavor: str
@@ -188,9 +200,10 @@ async def plan(
     addresses: Sequence[str],
     received_until: float | None,
 ) -> RecoveryPlanData:
-    """`addresses` are those of the channel's listeners, `received_until` is as for `find_moment`.
+    """Plan the recovery of a backup to the requested end.
 
-    Raises BadRequestError, and the errors of finding the end and of planning.
+    `addresses` are the addresses of the channel's listeners. For `received_until` see
+    `find_moment`. Raises BadRequestError, and the errors of finding the end and of planning.
     """
     archive, state = channel.archive, channel.relay.state
     served = archive if archive is not None and archive.status().serving else None
@@ -198,7 +211,8 @@ async def plan(
     left_out = _many("without", request.without)
     found = await _end(log, request, received_until)
     backup = await _backup(log, request)
-    # The dump does not send these, so they are only part of the end if the backup has them.
+    # A dump does not send given-up transactions, so they are part of the end only if the backup has
+    # them.
     given_up = EndedState(lambda: log.state, found.end).given_up.intersect(found.end.executed)
     given_up = given_up.subtract(backup)
     end = replace(found.end, executed=found.end.executed.subtract(given_up))
@@ -312,7 +326,9 @@ async def _backup(log: Readable, request: PlanRecovery) -> GtidSet:
 
 
 async def _stops(log: Readable, left_out: GtidSet) -> list[tuple[GtidSet, GtidSet]]:
-    """What is omitted at each stop, after what was executed before it, in the log's order."""
+    """Return for each skipped transaction the GTID set executed before it and its own GTID, in log
+    order.
+    """
     if is_many(left_out):
         return []
     found = [(*await _before(log, gtid), gtid) for gtid in pieces(left_out)]
@@ -321,7 +337,9 @@ async def _stops(log: Readable, left_out: GtidSet) -> list[tuple[GtidSet, GtidSe
 
 
 async def _before(log: Readable, gtid: GtidSet) -> tuple[tuple[int, int], GtidSet]:
-    """Where a transaction begins, and what was executed before it."""
+    """Return where a transaction begins, as file ordinal and position, and the GTID set executed
+    before it.
+    """
     try:
         end = await find_end(log, before=gtid)
     except NothingBeforeError:
@@ -340,10 +358,11 @@ def _later(found: Later) -> LaterData:
 
 
 def _in_backup(state: RelayState, whole: ServedState, backup: GtidSet) -> GtidSet:
-    """What was left out and may be in the backup, since nothing shows that it is of a later source.
+    """Return the transactions that a later source left out, but that this backup may still contain.
 
-    The server that left it out is unknown after a restore from the archive, or once its note has
-    been dropped. Then only the present source's transactions show that.
+    The backup may contain them unless it has a transaction of the server that left them out. That
+    server is unknown after a restore from the archive, or once its record has been dropped. Then
+    only the current source's transactions can show that the backup is newer.
     """
     found, unknown = GtidSet(), state.left_out
     for each in state.choice.restored if state.choice is not None else ():
@@ -352,7 +371,8 @@ def _in_backup(state: RelayState, whole: ServedState, backup: GtidSet) -> GtidSe
             found.update(decoded(each.left_out).intersect(state.left_out))
     unknown = unknown.union(state.restored_given_up)
     if unknown and whole.files and state.source is not None:
-        # Only in this epoch: the same server may have been the source before it was rebuilt.
+        # Consider only this epoch, because the same server may have been the source before it was
+        # rebuilt.
         first = next(row for row in whole.files if row.epoch == whole.files[-1].epoch)
         before = GtidSet.decode(whole.previous_gtids(first))
         written = written_by(state.source.source_uuid, whole.executed.subtract(before))

@@ -1,12 +1,12 @@
-"""Recoveries: each lets a restored server replicate up to a chosen end, and nothing after it.
+"""Recoveries, each of which lets a restored server replicate up to a chosen end and no further.
 
-A recovery is a user that is bound to the end. Like all users of the cluster it is in the log, so it
-exists at every member's listener, also after restarts and changes of leader. The node that receives
-the request finds the end, in its log and in the archive before it; the leader stores the user. The
-password is shown once and never stored.
+A recovery is a user that is bound to the end. Like all users of the cluster it is stored in the
+log, so it exists at every member's listener, also after restarts and changes of leader. The node
+that receives the request finds the end in its log and in the archive, and the leader stores the
+user. The password is shown once and never stored.
 
-`expires` is a lease: the node that serves the recovery renews it, and the leader removes the user
-after it has expired. See `daemon/recoveries.py`.
+`expires` is a lease. The node that serves the recovery renews the lease, and the leader removes the
+user after the lease has expired. See `daemon/recoveries.py`.
 """
 
 import contextlib
@@ -57,9 +57,11 @@ from kingbus.state.relay_state import RelayState
 UNUSED_SECONDS: Final = 7 * 86400
 """How long a recovery waits for its server, which may take days to restore."""
 RECOVERIES_MAX: Final = 32
-"""A limit, because each adds its GTID set to every stored relay state."""
+"""The most recoveries at a time. Each adds its GTID set to every stored relay state."""
 QUIET_SECONDS_MAX: Final = 15.0
-"""An idle source confirms within this time that it has nothing more, with a heartbeat every 5 s."""
+"""How long to wait for an idle source to confirm that it has no more events. It sends a heartbeat
+every 5 s.
+"""
 QUIET_SECONDS_BETWEEN: Final = 0.5
 PATH: Final = "/recoveries"
 STORE: Final = "/internal/recoveries"
@@ -68,14 +70,15 @@ _log = get_logger("admin")
 
 
 class RecoveryRecords:
-    """The leader's part: the recoveries in the log."""
+    """The leader's operations that store, renew and remove recoveries in the log."""
 
     TAG = "recovery"
 
     def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
         self._node = node
         self._relays = relays
-        self._lock = trio.Lock()  # two requests must not decide with the same state
+        # The lock keeps two requests from both deciding on the same, soon outdated, state.
+        self._lock = trio.Lock()
 
     def _stored(self, name: str) -> User:
         user = self._relays.state.users.get(name)
@@ -134,7 +137,9 @@ class RecoveryRecords:
 
 
 class Recoveries:
-    """The part of the node that was asked: it plans recoveries, and finds their ends."""
+    """The recovery operations that run on the node which received the request: planning and finding
+    the end.
+    """
 
     TAG = "recovery"
 
@@ -186,7 +191,7 @@ class Recoveries:
 
     @Route("GET", PATH, name="recoveries", role=Role.READ, summary="The recoveries")
     def all(self) -> list[replies.RecoveryData]:
-        """All recoveries, by name."""
+        """List all recoveries by name."""
         return [self._data(user) for user in recoveries(self._relays.state.users)]
 
     @Route(
@@ -209,7 +214,8 @@ class Recoveries:
             )
         end = found.end
         left_out = from_request(request.without)
-        # The server still uses this name when the recovery has been removed.
+        # The name says whether transactions are skipped, because the server keeps using the name
+        # after the recovery has been removed.
         kind = "recovery-without" if left_out else "recovery"
         name, password = f"{kind}-{secrets.token_hex(4)}", secrets.token_urlsafe(18)
         user = await trio.to_thread.run_sync(new_user, name, password)
@@ -229,7 +235,9 @@ class Recoveries:
         )
 
     async def _end(self, request: schema.BeginRecovery) -> FoundEnd:
-        """The end, in everything committed before the request. Raises EndError."""
+        """Find the requested end, after catching up with everything committed so far. Raises
+        EndError.
+        """
         received_until = None
         if request.until is not None:
             received_until = await self._received_until(request.channel, request.until_seconds)
@@ -243,10 +251,10 @@ class Recoveries:
         return await find_moment(log, request.until_seconds, received_until=received_until)
 
     async def _received_until(self, channel: str, until: float) -> float | None:
-        """The time up to which this node has everything of the source; None if unknown.
+        """Return the time up to which the relay has all of the source's transactions, or None if
+        unknown.
 
-        If `until` has only just passed, waits until the source confirms that there was nothing
-        more.
+        If `until` has only just passed, wait until the source confirms that there was nothing more.
         """
         deadline = trio.current_time() + QUIET_SECONDS_MAX
         while True:
@@ -254,8 +262,9 @@ class Recoveries:
                 status = await self._sources.receiver(channel)
             except KingbusError:
                 return None
-            text = status.get("received_until")  # earlier versions do not report it
-            # That is by the source's clock, but no transaction's time is after its receipt.
+            text = status.get("received_until")  # Earlier versions do not report this field.
+            # The reported time is by the source's clock. Subtract that clock's lead, because a
+            # transaction's time is never later than its receipt.
             ahead = max(0, status.get("clock_difference_seconds") or 0)
             found = parse_time(text) - ahead if text else None
             is_just_over = 0 <= time.time() - until < QUIET_SECONDS_MAX
@@ -264,7 +273,8 @@ class Recoveries:
                 return found
             files = self._channel(channel).relay.state.files
             if files and last_commit_second(files[-1]) > until + 1:
-                return found  # later transactions prove the same
+                # A later transaction already proves that everything up to `until` has arrived.
+                return found
             if trio.current_time() >= deadline:
                 return found
             await trio.sleep(QUIET_SECONDS_BETWEEN)
@@ -301,15 +311,18 @@ class Recoveries:
 
 @lru_cache(maxsize=RECOVERIES_MAX)
 def _text_of(encoded: bytes) -> str:
-    """A GTID set as text. Cached, because a large one takes time and is shown repeatedly."""
+    """Format an encoded GTID set as text. The result is cached, because large sets are slow to
+    format.
+    """
     return str(gtids_of(encoded))
 
 
 def addresses(state: RelayState, node: RaftDriver, default: RelayState) -> list[str]:
-    """The addresses of the members' listeners for a channel's replicas, in the order to try them.
+    """Return the addresses of the members' listeners for a channel, in the order in which to try
+    them.
 
     The leader, which has more work, comes after the other members, and members that are down come
-    last. A channel without listeners is reached through those of the `default` channel.
+    last. A channel without listeners is reached through the listeners of the `default` channel.
     """
     status = node.status()
     up, leader = status.up, status.leader_id

@@ -1,6 +1,8 @@
-"""Marks requests without credentials on their way to the leader.
+"""Marks requests that have no credentials, so that the mark reaches the leader when they are
+forwarded.
 
-The member that accepts one may not know yet that the cluster requires credentials. The leader does.
+The member that accepts such a request may not know yet that the cluster requires credentials, but
+the leader does.
 """
 
 from collections.abc import Iterator
@@ -25,17 +27,19 @@ _MARK: ContextVar[_Mark | None] = ContextVar("anonymous", default=None)
 
 @contextmanager
 def marked(*, anonymous: bool) -> Iterator[None]:
-    """Everything in this block is done for one request."""
+    """Mark all work in this block as done for one request, with or without credentials."""
     mark = _Mark(anonymous)
     before = _MARK.set(mark)
     try:
         yield
     finally:
-        mark.is_set = False  # tasks that the request has started inherit it, and outlive it
+        # Clear the mark, because tasks that the request has started inherit it and may outlive the
+        # request.
+        mark.is_set = False
         _MARK.reset(before)
 
 
 def is_anonymous() -> bool:
-    """Whether this task works for a request without credentials."""
+    """Return whether the current task works for a request without credentials."""
     mark = _MARK.get()
     return mark is not None and mark.is_set

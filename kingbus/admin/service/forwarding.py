@@ -1,8 +1,8 @@
-"""Has the leader perform an operation, whichever member leads.
+"""Has the leader perform an operation, whichever member is the leader.
 
-It is performed here if this node leads, otherwise by a call to the leader. Then this node waits
-until it has applied what the leader had, so that a following GET here sees the change. Without a
-leader it waits twice the election timeout.
+If this node leads, it performs the operation itself. Otherwise it calls the leader, and then waits
+until it has applied the log as far as the leader had, so that a following GET on this node sees the
+change. If there is no leader, it waits for twice the election timeout.
 """
 
 import json
@@ -47,12 +47,13 @@ from kingbus.transport.transport import Transport
 _log = get_logger("admin")
 
 CALL_METHOD = "admin"
-"""The start of the error for an unknown operation, in this and earlier versions."""
+"""The name of the peer call that carries a forwarded admin request."""
 # A source check takes up to 10 s on the leader; the rest is for the proposal after it.
 CALL_SECONDS_MAX = 20.0
 APPLY_SECONDS_MAX = 10.0
 _RETRY_SECONDS = 0.05
-# Statuses between members only. Both ask for a retry: nothing was done, or the outcome is unknown.
+# These statuses are used only between members. Both ask for a retry: the first because nothing was
+# done, the second because the outcome is unknown.
 _NOT_LEADER = 421
 _OUTCOME_UNKNOWN = 520
 
@@ -62,10 +63,11 @@ class _OutcomeUnknownError(KingbusError):
 
 
 class Forwarding:
-    """The node that received the request, and the leader's side of its call.
+    """Both sides of forwarding: sends a request to the leader, and performs it when this node
+    leads.
 
-    `channel` returns a channel by name, and `files` its files. `has_identity` waits a moment for
-    the server id and uuid of a new cluster.
+    `channel` returns a channel by name, and `files` lists a channel's files. `has_identity` waits
+    briefly for the server id and uuid of a new cluster.
     """
 
     def __init__(
@@ -89,25 +91,27 @@ class Forwarding:
         self.node_ended = trio.Event()
         """Set when this node no longer applies anything."""
         self.known: dict[tuple[str, str], LeaderCall] = {}
-        """What a leader performs, by method and path."""
+        """The operations that a leader performs, keyed by method and path."""
 
     def register(self, operations: Iterable[Operation]) -> None:
-        """Make those of the operations known that a leader performs."""
+        """Register the operations that are performed by the leader, and ignore the others."""
         for each in operations:
             if isinstance(each, LeaderCall):
                 assert (each.method, each.path) not in self.known, each.path
                 self.known[each.method, each.path] = each
 
     async def forward(self, method: str, path: str, body: object, *, wait: bool = True) -> Any:
-        """Make the leader perform an operation; returns the reply's data, once it is applied here.
+        """Have the leader perform an operation, and return the reply's data once this node has
+        applied it.
 
-        Raises KingbusErrors, the leader's own refusal among them. UnavailableError after 2 x
-        election-timeout without a leader. An attempt whose outcome is unknown is repeated if the
-        operation's record allows it. If the repeat is refused because the result already exists,
-        the first attempt succeeded.
+        Raises KingbusError, including the leader's own refusal, and UnavailableError if there is no
+        leader for twice the election timeout. An attempt whose outcome is unknown is repeated if
+        the operation's record allows it. If the repeat is refused because the result already
+        exists, the first attempt has succeeded.
 
-        A body that is a message for the log is packed, if every member understands it. An older
-        leader refuses unknown keys in JSON, but would store a message's unknown fields unchecked.
+        A body that is a protobuf message for the log is only sent if every member understands it.
+        An older leader refuses unknown keys in JSON, but would store a message's unknown fields
+        unchecked.
         """
         if isinstance(body, Message):
             require_version(self._node, self._relays.state, version_of_part(body))
@@ -133,8 +137,9 @@ class Forwarding:
                 return repeat.answer(self._applied(body), body)
             if done:
                 return data
-            # The time that a leader took does not count. A leader that is being removed, for
-            # example, may take long before it transfers leadership, and then the next one is asked.
+            # The time that a leader spends on an attempt does not count against the wait. For
+            # example, a leader that is being removed may take long to transfer leadership, and then
+            # the next leader must still be asked.
             seconds_left -= _RETRY_SECONDS
             if seconds_left <= 0 or trio.current_time() >= deadline:
                 if unknown is not None:
@@ -145,10 +150,12 @@ class Forwarding:
     async def attempt(
         self, method: str, path: str, body: object, *, wait: bool
     ) -> tuple[bool, Any]:
-        """Try once. Returns whether it was done, and the data.
+        """Send a request to the leader once. Return whether the request was performed, and the
+        reply's data.
 
-        If it was not done, nothing happened, and the data is the reason why the leader was not
-        reached, if there is a leader. Raises _OutcomeUnknownError.
+        If the request was not performed, nothing has changed, and the data is the reason why a
+        known leader could not be reached, or None. Raises _OutcomeUnknownError if the outcome is
+        unknown.
         """
         status = self._node.status()
         if status.leader_id == status.member_id:
@@ -196,7 +203,8 @@ class Forwarding:
         if answer["status"] != 200:
             message, code = answer["body"]["message"], code_in(answer["body"])
             if code == NO_SUCH_OPERATION:
-                # Otherwise it would seem that the object of the request did not exist.
+                # Passing on the leader's 404 would suggest that the object of the request does not
+                # exist.
                 raise UnavailableError(
                     "this needs a later version of kingbus than the leader runs",
                     hint="upgrade every member first",
@@ -214,7 +222,9 @@ class Forwarding:
         return True, answer["body"]["data"]
 
     def _check_open(self) -> None:
-        """The leader's check of a request without credentials."""
+        """Refuse a request without credentials, on the leader, if the cluster requires
+        credentials.
+        """
         present = {member.id for member in self._node.cluster}
         if of_cluster(self._relays.state.members, present).required:
             raise UnauthorizedError(
@@ -230,7 +240,9 @@ class Forwarding:
         )
 
     async def _is_done(self, repeat: Repeat | None, body: Any, refusal: KingbusError) -> bool:
-        """Whether a repeat was refused because the first attempt succeeded."""
+        """Return whether a repeated request was refused only because the first attempt had
+        succeeded.
+        """
         if isinstance(refusal, ForwardedError):
             await self._wait_applied(refusal.applied_index)
         if repeat is None or status_of(refusal) != repeat.refused:
@@ -262,7 +274,9 @@ class Forwarding:
             )
 
     async def handle_call(self, caller: int, body: bytes) -> bytes:
-        """The leader's side of a forwarded request, as the transport delivers it."""
+        """Perform a request that another member has forwarded to this leader, and return the
+        encoded answer.
+        """
         request = json.loads(body)
         try:
             if not self._node.leadership.is_ready:
@@ -272,7 +286,8 @@ class Forwarding:
             data = await self._perform(request["method"], request["path"], request["body"])
             index = self._relays.applied_index
             if request["path"] == PURGE and not request.get("lists_files"):
-                # An older member passes on the message unchanged.
+                # An older member passes this reply on unchanged, so the leader must list the
+                # remaining files.
                 pieces = self._files(request["body"].get("channel", ""))
                 data = [file.model_dump() async for piece in pieces for file in piece]
             answer = {"status": 200, "body": {"data": data}, "applied_index": index}
@@ -306,7 +321,7 @@ class Forwarding:
             raise BadRequestError(f"{method} {path} takes no channel")
         if operation.takes_channel and self._has_identity and not await self._has_identity():
             raise UnavailableError("the cluster is still starting", hint="repeating is safe")
-        self._channel(name)  # an unknown channel is reported before a malformed body
+        self._channel(name)  # Report an unknown channel before a malformed body.
         request = validated(operation.body, body) if operation.body is not None else None
         try:
             subject = operation.subject(name)
@@ -327,7 +342,7 @@ class Forwarding:
 
 
 def _without_channel(body: object) -> tuple[str, object]:
-    """The channel that a body names, and the rest of the body."""
+    """Split a request body into the channel's name and the remaining fields."""
     if not isinstance(body, dict) or "channel" not in body:
         return "", body
     rest = dict(body)

@@ -1,6 +1,6 @@
-"""Creates the subjects of the admin API, and collects their operations.
+"""Creates the objects that implement the admin API, and collects their operations.
 
-The operations themselves are described beside their code; see `common.operation`.
+Each operation is described beside its code; see `common.operation`.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeServices:
-    """What the running node does for the operations."""
+    """The functions and services that the running node provides to the admin operations."""
 
     dial_back: Callable[..., Awaitable[None]]
     """Checks that a joining node can be reached."""
@@ -72,11 +72,11 @@ class NodeServices:
     has_identity: Callable[[], Awaitable[bool]] | None = None
     """Waits a moment for the server id and uuid of a new cluster."""
     knows_accounts: Callable[[], Awaitable[bool]] | None = None
-    """Waits a moment for a node that is catching up."""
+    """Waits briefly until a node that is catching up knows the current accounts."""
     reload: Callable[[], Awaitable[Sequence[str]]] | None = None
     """Reads the password files again; returns a sentence for each password that is not used."""
     ask_ports: AskPorts = lambda _members: {}
-    """Finds out whether members that are not reached are running."""
+    """Checks through their admin ports whether unreachable members are running."""
     storage: StorageQuestions | None = None
     archive_checks: "ArchiveChecks | None" = None
     backups_changed: Callable[[], Awaitable[str]] | None = None
@@ -84,9 +84,11 @@ class NodeServices:
 
 
 class Operations:
-    """The subjects of one node; iterating gives all their operations.
+    """Holds all objects that implement one node's admin API. Iterating over it yields all their
+    operations.
 
-    `channels` returns all that this node serves, by name. `election_timeout` is in seconds.
+    `channels` returns the channels that this node serves, by name. `election_timeout` is in
+    seconds.
     """
 
     def __init__(
@@ -286,7 +288,9 @@ class Operations:
         return iter(self._all)
 
     def channel(self, name: str) -> Channel:
-        """The channel of that name, which is empty for the default one. Raises NotFoundError."""
+        """Return the channel with this name; the default channel's name is empty. Raises
+        NotFoundError.
+        """
         channel = self._channels().get(name)
         if channel is None:
             raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")

@@ -1,9 +1,9 @@
-"""Administration by SQL, through the operations of the admin API.
+"""Executes administrative SQL statements through the operations of the admin API.
 
-Implements `sql.administration`: each order goes to the leader like an admin request to this node,
-and returns when it is applied here. A refusal becomes MySQL's own error if there is one, otherwise
-1105 with the leader's message. Passwords become verifiers here, before anything is sent. Must not
-know statements or connections.
+This module implements `sql.administration`. Each change goes to the leader like an admin request to
+this node, and returns once this node has applied it. A refusal becomes MySQL's own error if there
+is one, and otherwise error 1105 with the leader's message. Passwords are turned into verifiers
+here, before anything is sent. This module must not depend on statements or connections.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -68,9 +68,11 @@ _OPERATIONS: Final[Mapping[UserAction, str]] = {
     "grant": "GRANT",
     "revoke": "REVOKE",
 }
-"""As error 1396 names them."""
+"""The name of each user action as it appears in MySQL's error 1396."""
 NOTES_MAX: Final = 64
-"""MySQL's max_error_count before 8.0."""
+"""The most notes that a statement returns. This is the default of max_error_count before MySQL
+8.0.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,10 +84,11 @@ class _LeadersReceiver:
 
 
 class SqlAdministration:
-    """Administration of one channel.
+    """Executes the administrative SQL statements of one channel.
 
-    `operations` and `receiver` (this node's own) are called at each use; `own_users` returns those
-    of this node's listener; `users_applied` is called when the users in the log have changed.
+    `operations` and `receiver`, which returns this node's own receiver status, are called at each
+    use. `own_users` returns the users of this node's listener. `users_applied` is called when the
+    users in the log have changed.
     """
 
     def __init__(
@@ -101,8 +104,10 @@ class SqlAdministration:
         channel: str = "",
         others: Callable[[], Mapping[str, "SqlAdministration"]] = dict,
     ) -> None:
-        """`channel` is the name of the administered channel, `state` its state, `users` returns the
-        cluster's users, `others` the other channels that are administered here, by name.
+        """Set up the administration of the channel named `channel`, whose state `state` returns.
+
+        `users` returns the cluster's users, and `others` returns this node's other channels by
+        name.
         """
         self._channel = channel
         self._others = others
@@ -124,13 +129,15 @@ class SqlAdministration:
         return {**(body if isinstance(body, dict) else {}), "channel": self._channel}
 
     def of_channel(self, name: str) -> "SqlAdministration | None":
-        """The administration of another channel; None if that is not administered here."""
+        """Return the administration object of the named channel, or None if this node has none."""
         return self if name == self._channel else self._others().get(name)
 
     # --- receiver -------------------------------------------------------------------------------
 
     async def receiver(self) -> ReceiverStatus:
-        """The leader's receiver. If no leader answers, this node's own, which is idle."""
+        """Return the leader's receiver status, or this node's own idle status if no leader
+        answers.
+        """
         try:
             status = await self._operations().sources.receiver(self._channel, wait=False)
         except KingbusError:
@@ -148,7 +155,7 @@ class SqlAdministration:
         return config is not None and config.started
 
     async def change_source(self, change: SourceChange, *, is_admin: bool = False) -> None:
-        """CHANGE REPLICATION SOURCE TO."""
+        """Execute CHANGE REPLICATION SOURCE TO."""
         body = asdict(change)
         try:
             named = NamedServers(channel=self._channel, add=self._address_in(body))
@@ -160,31 +167,33 @@ class SqlAdministration:
             raise internal_error(error.explain()) from error
 
     def _address_in(self, change: Mapping[str, Any]) -> list[str]:
-        """Find the address that a change names. Without a host, the stored one is not its own."""
-        with suppress(KingbusError):  # the leader explains what is wrong with the change
+        """Return the address that a change names, or an empty list if the change gives no host."""
+        # The leader will explain what is wrong with an invalid change.
+        with suppress(KingbusError):
             if change["host"]:
                 request = validated(ChangeSource, change)
                 return changed_source(self._state().source_config, request).addresses[:1]
         return []
 
     async def start_receiver(self) -> bool:
-        """START REPLICA."""
+        """Execute START REPLICA, and return whether the receiver was stopped before."""
         config = self._state().source_config
         if config is None or not config.addresses:
             raise not_a_replica()
         was_started = config.started
-        # Even if it is running: in state `error` this means that the operator wants to try again.
+        # Send the request even if the receiver is started, because in the state `error` it triggers
+        # a retry.
         await self._ask_leader(("PUT", START_SOURCE, {}))
         return not was_started
 
     async def stop_receiver(self) -> bool:
-        """STOP REPLICA."""
+        """Execute STOP REPLICA, and return whether the receiver was started before."""
         was_started = self._is_started
         await self._ask_leader(("PUT", STOP_SOURCE, None))
         return was_started
 
     async def forget_source(self) -> None:
-        """RESET REPLICA ALL."""
+        """Execute RESET REPLICA ALL."""
         await self._ask_leader(("PUT", FORGET_SOURCE, None), conflict=replication_is_running())
 
     async def note_filtered(self, server_uuid: str, user: str) -> None:
@@ -209,7 +218,7 @@ class SqlAdministration:
             raise internal_error(error.explain()) from error
 
     async def catch_up(self) -> None:
-        """Wait until the listeners have the present users."""
+        """Wait until this node's listeners have the current users."""
         try:
             await self._operations().catch_up()
         except KingbusError as error:
@@ -229,11 +238,13 @@ class SqlAdministration:
     # --- files ----------------------------------------------------------------------------------
 
     async def purge(self, *, to: str, before: float | None) -> Sequence[Note]:
-        """PURGE BINARY LOGS; notes name the replicas that it cuts off."""
+        """Execute PURGE BINARY LOGS, and return notes that name the replicas which the purge cuts
+        off.
+        """
         when = datetime.fromtimestamp(before, UTC).isoformat() if before is not None else ""
         body = {"before": when} if when else {"to": to}
         lost: list[dict[str, str]] = []
-        with suppress(KingbusError):  # a leader of an earlier version does not know this
+        with suppress(KingbusError):  # A leader of an earlier version does not have this operation.
             lost = await self._forward("GET", PURGE, body)
         try:
             await self._forward("POST", PURGE, body)
@@ -249,11 +260,11 @@ class SqlAdministration:
     # --- users ----------------------------------------------------------------------------------
 
     def users(self) -> Sequence[ServerUser]:
-        """The users that may log in at this node."""
+        """List the users that may log in at this node."""
         return users_at(self._cluster_users(), self._own_users(), self._state().channel)
 
     async def change_users(self, order: UserOrder) -> Sequence[str]:
-        """CREATE, ALTER, DROP USER, GRANT, REVOKE."""
+        """Execute CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE."""
         if order.action in {"drop", "password"} and (own := self._own(order)):
             if order.action == "drop":
                 await self._change_own(order, partial(without_users, names=own))
@@ -261,7 +272,8 @@ class SqlAdministration:
                 those = await self._body(replace(order, users=_among(order, own)))
                 request = ChangeUsers.model_validate(those)
                 await self._change_own(order, partial(with_passwords, order=request))
-            # The cluster may also have a user of that name, created before the listener's.
+            # The cluster may also have a user of that name, which was created before the listener's
+            # user.
             others = {key for key in _keys(order) if key not in own - self._seen(order.within)}
             order = replace(order, users=_among(order, others))
             if not order.users:
@@ -275,7 +287,9 @@ class SqlAdministration:
         return left_out
 
     async def _body(self, order: UserOrder) -> dict[str, Any]:
-        """The order in the form of `schema.ChangeUsers`, with verifiers for passwords."""
+        """Convert a user statement to the body of `schema.ChangeUsers`, replacing passwords with
+        verifiers.
+        """
         body: dict[str, Any] = {
             "action": order.action,
             "users": [
@@ -293,21 +307,23 @@ class SqlAdministration:
         return body
 
     def _seen(self, within: int) -> set[str]:
-        """The keys of the cluster's users, or of those that are bound to this channel."""
+        """Return the keys of the cluster's users that are bound to channel `within`, or of all
+        users for 0.
+        """
         users = self._cluster_users()
         return {key for key, user in users.items() if within in {0, user.channel}}
 
     def _servers(self) -> dict[int, ServerConfig]:
-        """The channel's listeners, without those of removed members."""
+        """Return the channel's listener configurations, without those of removed members."""
         members = {each.id for each in self._operations().members.cluster()}
         servers = self._state().servers.items()
         return {number: server for number, server in servers if member_id_text(number) in members}
 
     def _own(self, order: UserOrder) -> set[str]:
-        """The users of the order that belong to a listener.
+        """Return the keys of the statement's users that belong to a listener.
 
-        Raises MySQLError if another one is unknown, because such an order has several steps, and
-        must be executed completely or not at all.
+        Raises MySQLError if the statement also names an unknown user, because such a statement
+        takes several steps and must be executed completely or not at all.
         """
         if order.within not in {0, self._state().channel}:
             return set()
@@ -335,8 +351,8 @@ class SqlAdministration:
         if native is None:
             native = is_native(stored[0] if stored else None)
         try:
-            # One at a time: each takes 50 ms of a core, and the threads are those that dumps read
-            # with. Anybody may change their own password, on many connections at once.
+            # Hash one password at a time. Each takes 50 ms of a core, in the threads that dumps
+            # also read with, and anybody may change their own password on many connections at once.
             async with self._hashing:
                 made = await self._present(stored, user, native=native) if user.retain else None
                 if made is None:
@@ -346,7 +362,9 @@ class SqlAdministration:
         return verifiers_of(made)
 
     def _stored(self, user: AccountPassword) -> list[User]:
-        """The account in the log. If several listeners own it, it may differ between them."""
+        """Return all stored copies of the account. Several listeners may each own a different
+        copy.
+        """
         key = account_key(user.user or "", user.host)
         own = (each for server in self._servers().values() for each in server.users)
         found = (self._cluster_users().get(key), *own)
@@ -355,8 +373,10 @@ class SqlAdministration:
     async def _present(
         self, stored: Iterable[User], user: AccountPassword, *, native: bool
     ) -> User | None:
-        """The stored user, if it already has this password. Then the statement is a repetition, and
-        must not replace the retained password with the new one.
+        """Return the stored user that already has this password, or None.
+
+        If there is such a user, the statement is a repetition, and must not replace the retained
+        password with the new password.
         """
         for each in stored:
             if bool(each.native_verifier) == native and await self._runner(
@@ -377,14 +397,14 @@ def _among(order: UserOrder, keys: Collection[str]) -> tuple[AccountPassword, ..
 def _named(user: AccountPassword) -> dict[str, str | bool]:
     assert user.user is not None
     named: dict[str, str | bool] = {"name": user.user}
-    # As above, only fields with an effect.
+    # An older leader refuses unknown fields, so send only the fields that have an effect.
     if user.host != ANY_HOST:
         named["host"] = user.host
     return named | {name: True for name in ("retain", "discard") if getattr(user, name)}
 
 
 def _sets(order: UserOrder, user: AccountPassword) -> bool:
-    """Whether the order gives the user a password. A new user needs one."""
+    """Return whether the statement sets this user's password. CREATE USER always does."""
     return order.action == "create" or (order.action == "password" and user.password is not None)
 
 

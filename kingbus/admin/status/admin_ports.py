@@ -1,4 +1,4 @@
-"""Whether members that a node does not reach are running: their admin ports are asked."""
+"""Checks whether unreachable members are still running, by connecting to their admin ports."""
 
 import http.client
 import json
@@ -17,7 +17,9 @@ ANSWER_BYTES_MAX: Final = 4096
 
 
 def of_lost_members(members: Sequence[ClusterMemberData]) -> dict[str, AdminPort]:
-    """By name, for the members that count as down. Blocks; no credentials are sent."""
+    """Return the state of each down member's admin port, by name. This blocks, and sends no
+    credentials.
+    """
     lost = [each for each in members if not each.get("isUp", True)]
     if not lost:
         return {}

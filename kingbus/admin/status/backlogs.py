@@ -1,7 +1,8 @@
-"""What a member lacks, in bytes of binary log and in seconds.
+"""Measures how far a member is behind, in bytes of binary log and in seconds.
 
-The member itself cannot know. The leader looks it up in its log, given the member's applied index.
-If it does not answer, or is of an earlier version, this node's log has to do.
+The lagging member cannot know that itself. Given the member's applied index, the leader looks up
+the answer in its log. If the leader does not answer, or runs an earlier version, this node's log is
+used.
 """
 
 import contextlib
@@ -26,7 +27,9 @@ READ_SECONDS_MAX: Final = 2.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backlog:
-    """What follows an index in the log. The oldest of it was received `seconds` ago."""
+    """The binary log data after a log index: its `size` in bytes, and the age of its oldest part in
+    `seconds`.
+    """
 
     size: int = 0
     seconds: float = 0.0
@@ -40,9 +43,10 @@ class _Lookup:
 
 
 class Backlogs:
-    """`channels` returns all that this node serves.
+    """Looks up members' backlogs in the log. `channels` returns the channels that this node serves.
 
-    A read from a stalled disk cannot be cancelled, so `run` reads, and callers only wait for it.
+    A read from a stalled disk cannot be cancelled, so the task `run` does the reading, and callers
+    only wait for the result with a timeout.
     """
 
     def __init__(
@@ -58,13 +62,15 @@ class Backlogs:
         self._ask, self._asked = trio.open_memory_channel[_Lookup](0)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Serve backlog lookups one at a time, until cancelled."""
         async for lookup in self._asked:
             lookup.found = await self._read(lookup.indexes)
             lookup.done.set()
 
     async def after(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
-        """The backlog after each index that the log has; None if it is not read in time."""
+        """Return the backlog after each index that the log has, or None if the log is not read in
+        time.
+        """
         status = self._node.status()
         if status.leader_id not in {0, status.member_id}:
             body = TypeAdapter(list[int]).dump_json(list(indexes))
@@ -77,7 +83,7 @@ class Backlogs:
         return await self._here(indexes)
 
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
-        """Answer another member."""
+        """Answer another member's request for backlogs from this node's log."""
         found = await self._here(TypeAdapter(list[int]).validate_json(body))
         return TypeAdapter(dict[int, Backlog]).dump_json(found or {})
 
@@ -94,7 +100,8 @@ class Backlogs:
         found = {}
         for index in indexes:
             if leads or index < status.applied:
-                with contextlib.suppress(KingbusError):  # purged or replaced meanwhile
+                # The entry may have been purged or replaced meanwhile.
+                with contextlib.suppress(KingbusError):
                     logs = [each.relay for each in self._channels().values()]
                     parts = [await backlog_of(each, index) for each in logs]
                     found[index] = Backlog(
@@ -105,7 +112,9 @@ class Backlogs:
 
 
 async def backlog_of(log: ChannelLog, index: int) -> Backlog:
-    """What is visible in one channel after this index. Raises the errors of reading the log."""
+    """Measure the visible data of one channel after this index. Raises the errors of reading the
+    log.
+    """
     if index >= log.state.visible.index:
         return Backlog()
     with log.reading():

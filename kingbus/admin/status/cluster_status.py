@@ -55,19 +55,23 @@ CALL_SECONDS_MAX: Final = 2.0
 CLOCK_SECONDS_MAX: Final = 5.0
 """The tolerated difference of clocks, which certificates and ages of files depend on."""
 ANSWER_BYTES_MAX: Final = 1_000_000
-"""A call has at most 1 MiB, which is enough for about 2000 replicas."""
+"""The size limit for a member's report. A call carries at most 1 MiB, which is enough for about
+2000 replicas.
+"""
 
 
 class MemberAnswer(replies.Data):
-    """A member's report about itself. `started` is in seconds since 1970; `left_out` replicas did
-    not fit the report. Earlier versions do not report `applied` and `problems`.
+    """A member's report about itself.
+
+    `started` is a Unix time, and `left_out` counts the replicas that did not fit into the report.
+    Earlier versions do not report `applied` and `problems`.
     """
 
     started: float
     version: str
     applied: int | None = None
     waiting_seconds: float = 0.0
-    """For how long it knows that it has lacked something committed."""
+    """For how long the member has known of committed entries that it has not applied."""
     warnings: list[str]
     problems: Sequence[replies.ProblemData] = ()
     replicas: list[replies.AttachedReplicaData]
@@ -78,8 +82,10 @@ class MemberAnswer(replies.Data):
 
 
 class ClusterStatus:
-    """Collects the status. `channels` returns all that this node serves, by name, and `seen` the
-    replicas that were seen on any member.
+    """Collects the status reports of all members.
+
+    `channels` returns the channels that this node serves, by name. `seen` returns the replicas that
+    any member has seen.
     """
 
     TAG = "members"
@@ -107,7 +113,7 @@ class ClusterStatus:
         """When each member reported that it exits, and why."""
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
-        """Answer another member."""
+        """Answer another member's request for this member's status report."""
         return await trio.to_thread.run_sync(_encoded, await self._own())
 
     async def handle_end(self, caller: int, body: bytes) -> bytes:
@@ -117,7 +123,7 @@ class ClusterStatus:
         return b""
 
     def _end_of(self, member_id: int) -> str:
-        """Why a silent member has exited; empty if it reported nothing."""
+        """Return the exit reason that an unreachable member has reported, or an empty string."""
         ended_at, reason = self._ends.get(member_id, (0.0, ""))
         peer = self._node.status().peers.get(member_id)
         heard_at = peer.facts.last_contact if peer is not None and peer.facts is not None else None
@@ -156,7 +162,7 @@ class ClusterStatus:
         is_large=True,
     )
     async def ask(self) -> replies.ClusterStatusData:
-        """Ask all members at once."""
+        """Query all members concurrently, and combine their reports."""
         own, asked_at = self._node.status().member_id, trio.current_time()
         answers: dict[int, MemberAnswer | str] = {own: await self._own()}
 
@@ -194,7 +200,7 @@ class ClusterStatus:
         answers: Mapping[int, "MemberAnswer | str"],
         asked_at: float,
     ) -> None:
-        """Fill in what each member lacked, when it answered, of what the most advanced one had."""
+        """Fill in how far each member was behind the most advanced member when it answered."""
         reports = {
             schema.member_id_text(member_id): (each.applied, each.waiting_seconds)
             for member_id, each in answers.items()
@@ -224,7 +230,9 @@ class ClusterStatus:
                 member.behind_seconds = int(waiting)
 
     async def replica_addresses(self, channel: str) -> list[str]:
-        """The addresses that all members' replicas of a channel report, unless they lack tables."""
+        """Return the addresses that a channel's replicas report on all members, except filtered
+        replicas.
+        """
         served = self._channels().get(channel)
         choice = served.relay.state.choice if served is not None else None
         found = set()
@@ -232,12 +240,12 @@ class ClusterStatus:
             is_filtered = filtered_as(choice, identity_of(each.uuid, each.server_id))
             if each.channel == channel and each.port and not is_filtered:
                 address = str(Address(host=each.host, port=each.port))
-                with contextlib.suppress(ValueError):  # clients may report anything
+                with contextlib.suppress(ValueError):  # A client may report any text as its host.
                     found.add(str(Address.parse(address)))
         return sorted(found)[: schema.REPLICAS_MAX]
 
     async def _answer_of(self, member_id: int) -> "MemberAnswer | str":
-        """A member's report, or why there is none."""
+        """Fetch a member's status report, or return the reason why there is none."""
         try:
             reply = await self._transport.call(
                 member_id, CALL_METHOD, timeout=CALL_SECONDS_MAX, repeatable=True
@@ -305,7 +313,9 @@ class ClusterStatus:
 
 
 def _waiting_source(state: RelayState) -> str:
-    """The source's address if its commits wait for the relay. This needs no leader."""
+    """Return the source's address if its commits wait for the relay, or else "". This needs no
+    leader.
+    """
     config, choice = state.source_config, state.choice
     if config is None or choice is None or not config.semi_sync:
         return ""
@@ -313,7 +323,9 @@ def _waiting_source(state: RelayState) -> str:
 
 
 def _clock_problems(difference: float | None) -> Iterator[Problem]:
-    """Problems with a peer's clock. `difference` to this node's clock is in seconds."""
+    """Yield a problem if a peer's clock differs too much from this node's. `difference` is in
+    seconds.
+    """
     if difference is not None and abs(difference) >= CLOCK_SECONDS_MAX:
         way = "ahead of" if difference > 0 else "behind"
         text = f"its clock is {abs(difference):.0f} s {way} that of the node asked"
@@ -321,9 +333,9 @@ def _clock_problems(difference: float | None) -> Iterator[Problem]:
 
 
 def _archive_problems(channel: Channel) -> Iterator[Problem]:
-    """Problems of the member that writes the archive."""
+    """Yield a problem if this member writes the archive and the last attempt has failed."""
     if channel.archive is None or channel.archive.key_error:
-        return  # a wrong key is a problem of its own
+        return  # A wrong archive key is reported as a separate problem.
     status = channel.archive.status()
     if status.error:
         behind = f", {status.files_behind} files behind" if status.files_behind else ""
@@ -334,7 +346,7 @@ def _archive_problems(channel: Channel) -> Iterator[Problem]:
 def _attached(
     replicas: "Sequence[tuple[str, ReplicaStatus]]",
 ) -> list[replies.AttachedReplicaData]:
-    """The replicas, given with the names of their channels."""
+    """Convert pairs of channel name and replica status to reply models."""
     return [
         replies.AttachedReplicaData(
             **dict(views.replica_data(each)), channel=channel, seen_as=each.seen_as
@@ -344,7 +356,9 @@ def _attached(
 
 
 def _encoded(answer: MemberAnswer) -> bytes:
-    """The report as JSON, without the last replicas if they do not all fit."""
+    """Encode the report as JSON, dropping replicas from the end of the list until the report
+    fits.
+    """
     data = answer.model_dump_json().encode()
     while len(data) > ANSWER_BYTES_MAX and answer.replicas:
         kept = len(answer.replicas) * ANSWER_BYTES_MAX // len(data) * 9 // 10
@@ -362,9 +376,10 @@ def _together(
     known: "Sequence[tuple[SeenReplica, str]]",
     now: float,
 ) -> replies.ClusterStatusData:
-    """The replicas of all members, and those that were seen earlier but are not attached now.
+    """Combine the members' reports into the cluster's status, with attached and disconnected
+    replicas.
 
-    `known` has all of them with the names of their channels.
+    `known` lists all replicas that the cluster remembers, with the names of their channels.
     """
     seen = [views.seen_replica(each, channel, now) for each, channel in known]
     left = {(each.channel, each.uuid): each.seconds_until_cut_off for each in seen}

@@ -1,6 +1,6 @@
-"""Examines the cluster from this node, for the page, the journal and the metrics.
+"""Examines the cluster's health from this node, for the web page, the journal and the metrics.
 
-Nothing is asked while nobody wants to know, every wait is bounded, and no leader is needed.
+Other members are queried only on demand, every wait has a timeout, and no leader is needed.
 """
 
 import time
@@ -33,14 +33,19 @@ STATUS: Final = "/cluster/status"
 FRESH_SECONDS: Final = 0.5
 LEADER_SECONDS_MAX: Final = 2.0
 ARCHIVE_SECONDS: Final = 15.0
-"""How long the archive's status is cached. It only counts as late after ten minutes."""
+"""How long the archive's status is cached. That is harmless, because the archive counts as late
+only after ten minutes.
+"""
 
 AskPorts = Callable[[Sequence[ClusterMemberData]], dict[str, AdminPort]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Examination:
-    """Of `report`, `node` has only the name, and `server` and `channels` are empty."""
+    """The result of one health check of the cluster.
+
+    In `report`, `node` has only the name, and `server` and `channels` are empty.
+    """
 
     report: Report
     findings: Sequence[Finding]
@@ -48,7 +53,10 @@ class Examination:
 
 
 class Examiner:
-    """`channels` returns the names of all channels. `ask_ports` blocks; see `admin_ports`."""
+    """Runs the health checks on the whole cluster, and caches the result briefly.
+
+    `channels` returns the names of all channels. `ask_ports` blocks; see `admin_ports`.
+    """
 
     def __init__(
         self,
@@ -75,7 +83,9 @@ class Examiner:
         self._archive_at = float("-inf")
 
     async def examine(self) -> Examination:
-        """The present state. Callers that come at about the same time share one."""
+        """Check the cluster's health. Callers that arrive at about the same time share one
+        result.
+        """
         async with self._asking:
             if self._last is None or trio.current_time() - self._last_at >= FRESH_SECONDS:
                 self._last = await self._ask()
@@ -83,7 +93,7 @@ class Examiner:
             return self._last
 
     async def archive(self) -> ArchiveData | None:
-        """The archive's status, as the examinations have it."""
+        """Return the archive's status from the cache that the health checks use."""
         await self._ask_archive()
         return self._archive
 
@@ -136,7 +146,7 @@ class Examiner:
             try:
                 findings = examined(report, time.time())
             except (LookupError, TypeError, ValueError) as error:
-                # Other members' answers are input, which must not end this node.
+                # A malformed answer from another member must not crash this node.
                 findings = list(failed_requests({**report, "failed": {STATUS: unreadable(error)}}))
             verdict = verdict_of(report["cluster"], findings)
             return Examination(report=report, findings=findings, verdict=verdict)

@@ -26,7 +26,9 @@ STEPS: Final = 120
 
 
 class Sample(NamedTuple):
-    """The values of one step for all channels together; None if unknown. Lags are the largest."""
+    """The throughput and the largest lags of all channels during one interval. A value is None if
+    unknown.
+    """
 
     bytes_a_second: FiniteFloat | None = None
     relay_lag: FiniteFloat | None = None
@@ -39,11 +41,13 @@ class Samples(replies.Data):
     steps: dict[int, Sample] = Field(default_factory=dict)
 
     def add(self, steps: Mapping[int, Sample], now: float) -> None:
-        """Merge these in and drop what is too old. Adding the same ones again changes nothing."""
+        """Merge samples into this collection, and drop old samples. Adding the same samples again
+        changes nothing.
+        """
         for step, new in steps.items():
             old = self.steps.get(step, Sample())
             self.steps[step] = Sample(
-                # Every member stores the same bytes, so any one's rate will do.
+                # Every member stores the same bytes, so any member's rate will do.
                 new.bytes_a_second if old.bytes_a_second is None else old.bytes_a_second,
                 _largest((old.relay_lag, new.relay_lag)),
                 _largest((old.replica_lag, new.replica_lag)),
@@ -52,12 +56,12 @@ class Samples(replies.Data):
         self.steps = {step: each for step, each in self.steps.items() if step in kept}
 
     def before(self, now: float) -> list[Sample]:
-        """A sample for each step that is over, oldest first."""
+        """Return one sample for each completed interval, oldest first."""
         return [self.steps.get(step_at(now) - back, Sample()) for back in range(STEPS, 0, -1)]
 
 
 def step_at(now: float) -> int:
-    """The number of the step that contains this time."""
+    """Return the number of the sampling interval that contains this Unix time."""
     return int(now // STEP_SECONDS)
 
 
@@ -66,7 +70,7 @@ def _largest(values: Iterable[float | None]) -> float | None:
 
 
 def bytes_after(files: Sequence[FileRow], ordinal: int, position: int) -> int:
-    """How many bytes these files have after a position in one of them."""
+    """Count the bytes that follow `position` in the file `ordinal`, including all later files."""
     total = 0
     for file in reversed(files):
         if file.ordinal < ordinal:
@@ -77,7 +81,9 @@ def bytes_after(files: Sequence[FileRow], ordinal: int, position: int) -> int:
 
 
 class History:
-    """The samples of one node; `run` takes them."""
+    """Samples this node's throughput and lag in `run`, and merges the samples of the other
+    members.
+    """
 
     def __init__(
         self,
@@ -105,7 +111,9 @@ class History:
                 await stop.wait()
 
     def sample(self, seconds: float | None) -> None:
-        """Note the present values; `seconds` have passed since the last time."""
+        """Record the current throughput and lags. `seconds` is the time since the previous
+        sample.
+        """
         channels = self._channels().values()
         grown, ends = 0, {}
         for state in (each.relay.state for each in channels if each.relay.state.files):
@@ -121,11 +129,11 @@ class History:
         self._samples.add({step_at(now): sample}, now)
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
-        """Answer another member."""
+        """Answer another member's request for this member's samples."""
         return self._samples.model_dump_json().encode()
 
     async def of_cluster(self) -> list[Sample]:
-        """The samples of all members together, oldest first."""
+        """Return the merged samples of all members, oldest first."""
         now = time.time()
         if step_at(now) != self._fetched_step:
             self._fetched_step = step_at(now)
@@ -136,7 +144,9 @@ class History:
         return self._samples.before(now)
 
     async def _fetch(self, member_id: int) -> None:
-        """A member that is down, or of an earlier version, leaves a gap at most."""
+        """Merge another member's samples. A member that is down or too old leaves at most a gap in
+        the charts.
+        """
         with contextlib.suppress(KingbusError, ValidationError):
             reply = await self._transport.call(
                 member_id, CALL_METHOD, timeout=CALL_SECONDS_MAX, repeatable=True

@@ -12,21 +12,21 @@ from kingbus.storage.at_rest import AtRestStatus
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeHealth:
-    """Each function returns the present value."""
+    """Callbacks that report the condition of a running node. Each returns the current value."""
 
     problems: Callable[[], Iterable[Problem]] = tuple
-    """What an operator should look at."""
+    """Returns the problems that an operator should look at."""
     certificates: Callable[[], Iterable[CertificateState]] = tuple
-    """The certificates in use."""
+    """Returns the certificates in use."""
     measures: Callable[[], MeasuresData | None] = lambda: None
-    """The measurements of this node's machine."""
+    """Returns the measurements of this node's machine."""
     copying: Callable[[], CopyData | None] = lambda: None
-    """The progress of a copy of a peer's files."""
+    """Returns the progress of copying a peer's files, or None if no copy is running."""
     attempts: Callable[[], Iterable[Attempt]] = tuple
-    """The attempts of replicas to attach here."""
+    """Returns the recent attempts of replicas to attach to this node."""
     disk_fault: Callable[[], str] = str
-    """Why the disk accepts nothing new; empty if it does."""
+    """Returns why the disk accepts no new data, or an empty string."""
     damage: Callable[[], str] = str
-    """What is damaged in the log or its index; empty if nothing is known to be."""
+    """Returns a description of any known damage to the log or its index, or an empty string."""
     at_rest: Callable[[], AtRestStatus | None] = lambda: None
-    """The form in which the log is stored."""
+    """Returns how the log is compressed and encrypted on disk."""

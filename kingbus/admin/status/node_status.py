@@ -31,7 +31,9 @@ _Lag = Annotated[str | None, Query(description="503 when further behind the sour
 
 
 class NodeOperations:
-    """`reload` reads the password files again."""
+    """The routes for this node's status, health checks and reload. `reload` rereads the password
+    files.
+    """
 
     TAG = "node"
 
@@ -62,8 +64,8 @@ class NodeOperations:
 
     @Route("GET", "/status", role=Role.READ, summary="This node's own view", is_large=True)
     async def status(self) -> replies.NodeStatusData:
-        # Formatting a set of 100,000 intervals takes 25 ms, so each gets its own turn of the event
-        # loop. A set keeps its text until it changes.
+        # Formatting a GTID set of 100,000 intervals takes 25 ms, so each set gets its own iteration
+        # of the event loop. A set caches its text until it changes.
         for gtids in (self._relays.state.executed, self._relays.state.purged):
             str(gtids)
             await trio.lowlevel.checkpoint()
@@ -91,7 +93,7 @@ class NodeOperations:
         failures=(400,),
     )
     async def reload(self) -> list[str]:
-        """Raises ConfigError if a file cannot be used."""
+        """Reread the password files. Raises ConfigError if a file cannot be used."""
         return list(await self._reload()) if self._reload is not None else []
 
     @Route(
@@ -122,8 +124,10 @@ class NodeOperations:
     async def ready(
         self, lag_seconds: _Lag = None, channel: ChannelName = ""
     ) -> replies.HealthData:
-        """Raises UnavailableError with the reason when replicas of a channel should go to another
-        node, and NotFoundError.
+        """Succeed if this node is ready for the replicas of a channel.
+
+        Raises UnavailableError with the reason if replicas should use another node, and
+        NotFoundError for an unknown channel.
         """
         return await self._checked(_seconds(lag_seconds), needs_leader=True, channel=channel)
 
@@ -133,7 +137,7 @@ class NodeOperations:
         return self._unready() is None
 
     def _unready(self, channel: str = "") -> KingbusError | None:
-        """The reason why replicas should use another node."""
+        """Return the reason why replicas should use another node, or None if this node is ready."""
         of = self._channel(channel)
         status = self._node.status()
         if copying := self._health.copying():
@@ -158,8 +162,8 @@ class NodeOperations:
                 hint="kingbus cluster upgrade-check",
                 code=CATCHING_UP,
             )
-        # A node without a listener in the log may serve other purposes. Whoever names a channel
-        # asks for its listener.
+        # A node without a stored listener may serve other purposes, so it can be ready. But a
+        # request that names a channel asks about that channel's listener.
         is_expected = bool(channel) or status.member_id in of.relay.state.servers
         if is_expected and not of.listener.is_running:
             return UnavailableError(
@@ -189,7 +193,9 @@ class NodeOperations:
         )
 
     async def _lag_seconds(self, channel: str) -> float | None:
-        """The age of the oldest transaction that this node lacks; None if unknown."""
+        """Return the age in seconds of the oldest transaction that this node lacks, or None if
+        unknown.
+        """
         try:
             with trio.fail_after(_LAG_CALL_SECONDS_MAX):
                 receiver = await self._sources.receiver(channel, wait=False)

@@ -1,7 +1,7 @@
-"""Members that accept requests without credentials while others do not.
+"""Detects members that accept requests without credentials while other members require them.
 
-That is possible only until every member is upgraded. Earlier versions announce nothing about it, so
-their admin API is asked.
+That is possible only until every member is upgraded. Earlier versions do not announce their
+authentication settings, so their admin API is probed.
 """
 
 import http.client
@@ -14,13 +14,17 @@ from kingbus.health.table import TABLE
 from kingbus.inputs.addresses import Url
 
 Openness: TypeAlias = Literal["open", "protected", "hidden"]
-"""`hidden`: it listens on the loopback of another machine, as an API without `auth` does."""
+"""Whether a member's admin API requires credentials. `hidden` means that it listens on the loopback
+interface of another machine, as an API without `auth` does.
+"""
 
 PROBE_SECONDS_MAX: Final = 2.0
 
 
 def probe(admin_url: str, peer_url: str) -> Openness | None:
-    """How a member treats a request without credentials; None if it does not say. Blocks."""
+    """Find out whether a member accepts a request without credentials, or return None. This call
+    blocks.
+    """
     try:
         url = Url.parse(admin_url, secure=True)
         if is_hidden(url, peer_url):
@@ -34,12 +38,14 @@ def probe(admin_url: str, peer_url: str) -> Openness | None:
 
 
 def is_hidden(url: Url, peer_url: str) -> bool:
-    """Whether an admin URL is on the loopback of what may be another machine."""
+    """Return whether an admin URL is a loopback address on what may be another machine."""
     return url.address.is_loopback and not Url.parse(peer_url).address.is_loopback
 
 
 def connection_to(url: Url, seconds: float) -> http.client.HTTPConnection:
-    """For requests without credentials: the member is not verified."""
+    """Create a connection that does not verify the member, only for requests without
+    credentials.
+    """
     host, port = url.address.host, url.address.port
     if not url.is_secure:
         return http.client.HTTPConnection(host, port, timeout=seconds)
@@ -51,7 +57,9 @@ def connection_to(url: Url, seconds: float) -> http.client.HTTPConnection:
 
 
 def mixed_warning(members: Mapping[str, Openness | None]) -> str:
-    """The warning for members by name, or ""."""
+    """Return a warning if only some of these members require credentials, or else an empty
+    string.
+    """
     named = [
         name if each == "open" else f"probably {name} (it listens on loopback only)"
         for name, each in sorted(members.items())

@@ -1,4 +1,6 @@
-"""Decides which refused logins of replicas still matter, from the attempts at all members. Pure."""
+"""Pure code that decides which refused logins of replicas still matter, from the attempts at all
+members.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -9,7 +11,7 @@ from kingbus.state.retention import Need
 from kingbus.texts import and_more
 
 RECENT_SECONDS: Final = 300.0
-"""By default a replica tries once a minute."""
+"""A refusal stays relevant for at least this long. By default a replica retries once a minute."""
 SEEN_LATE_SECONDS: Final = 15.0
 """A replica may count as seen for this long after it has left."""
 NAMED_MAX: Final = 5
@@ -18,10 +20,11 @@ NAMED_MAX: Final = 5
 def refusal_problems(
     attempts: Mapping[str, Sequence[Attempt]], away: Sequence[Need], *, has_replicas: bool
 ) -> dict[str, Problem]:
-    """A problem for each member that refuses replicas; `attempts` are by member too.
+    """Return a problem for each member that refuses replicas' logins. `attempts` is keyed by member
+    too.
 
-    A refusal is over once a replica from that address attaches to any member. MySQL 9 gives up
-    after ten attempts, so an old refusal counts as long as it explains a replica that is `away`.
+    A refusal is resolved once a replica from that address attaches to any member. MySQL 9 gives up
+    after ten attempts, so an old refusal counts as long as it explains why a replica is `away`.
     """
     attached_ago: dict[str, float] = {}
     for at_member in attempts.values():

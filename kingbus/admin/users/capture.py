@@ -1,4 +1,6 @@
-"""A user's options for change data capture: its tables, and its account at the source. Pure."""
+"""Pure checks of a user's options for change data capture: its table list and its account on the
+source.
+"""
 
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
@@ -13,16 +15,20 @@ from kingbus.security.secrets import QUERIES_PASSWORD, ClusterSecret, WrongKeyEr
 from kingbus.state.contents import copy_of
 
 TABLES_BYTES_MAX: Final = 256 << 10
-"""They are part of every stored relay state."""
+"""The size limit for all users' table patterns together, which are part of every stored relay
+state.
+"""
 
 
 def packed_account(account: SourceAccount) -> str:
-    """The form of `schema.ChangeUsers.queries`."""
+    """Encode a source account in base64, as `schema.ChangeUsers.queries` expects."""
     return b64encode(account.SerializeToString()).decode()
 
 
 def with_options(user: User, order: schema.ChangeUsers) -> User:
-    """Give the user the options that the order names; it keeps the others."""
+    """Set the user's tables and source account where the request gives them, and keep the other
+    options.
+    """
     if order.tables is not None:
         user.tables[:] = order.tables
     if order.queries:
@@ -33,7 +39,7 @@ def with_options(user: User, order: schema.ChangeUsers) -> User:
 
 
 def has_options(user: User) -> bool:
-    """Whether the user has tables, or an account at the source."""
+    """Return whether the user has a table list or an account on the source."""
     return bool(user.tables) or user.HasField("queries")
 
 
@@ -47,7 +53,9 @@ def check_size(users: Iterable[User]) -> None:
 
 
 def check_rights(user: User) -> None:
-    """Raise ConflictError if the user's rights do not go with its options."""
+    """Raise ConflictError if the user has a right that is incompatible with --tables or
+    --queries-as.
+    """
     beyond = set(user.rights) - {REPLICATION, MONITOR}
     if user.tables and beyond:
         raise ConflictError(
@@ -75,13 +83,17 @@ def check_receiver(users: Iterable[User], channel: int, receiver: str) -> None:
 
 
 def check_unshadowed(users: Iterable[User], name: str) -> None:
-    """Raise ConflictError if a listener's own user of this name would void a user's options."""
+    """Raise ConflictError if a listener's own user of this name would override a user that has
+    options.
+    """
     if any(user.name == name and has_options(user) for user in users):
         raise shadowed(name)
 
 
 def shadowed(name: str) -> ConflictError:
-    """The error for a name that both a listener and a user with options would have."""
+    """Build the error for a name that would belong both to a listener's user and to a user with
+    options.
+    """
     return ConflictError(
         f"user {name} cannot both be a listener's own and have --tables or --queries-as",
         hint="use a separate user for that",
@@ -89,7 +101,9 @@ def shadowed(name: str) -> ConflictError:
 
 
 def loopholes(user: replies.UserData, caller: Caller) -> Iterator[str]:
-    """Ways around a user's tables that only the administrator can close."""
+    """Yield warnings about ways around a user's table restriction that only the administrator can
+    close.
+    """
     if user.tables and caller is ANYONE:
         yield (
             "the admin API asks for no credentials, so whoever reaches it can read every table: "
@@ -103,14 +117,16 @@ def loopholes(user: replies.UserData, caller: Caller) -> Iterator[str]:
 
 
 def resealed(users: Iterable[User], secret: ClusterSecret) -> Iterator[User]:
-    """The users whose password for the source is sealed with another key, now with this one."""
+    """Yield copies of the users whose source password uses another key, re-encrypted with this
+    key.
+    """
     for user in users:
         if not user.HasField("queries") or user.queries.password.key_id == secret.key_id:
             continue
         try:
             password = secret.open(user.queries.password, QUERIES_PASSWORD)
         except WrongKeyError:
-            continue  # it was unreadable before, and must not hold up the change of the key
+            continue  # The password was already unreadable, and must not block the key rotation.
         changed = copy_of(user)
         changed.queries.password.CopyFrom(secret.seal(password, QUERIES_PASSWORD))
         yield changed

@@ -1,6 +1,8 @@
-"""Tries a user's tables and its account at the source, so that a slip shows when it is made.
+"""Tests a user's table patterns and its account on the source, so that mistakes are noticed at
+once.
 
-All findings are warnings: a user may be created before its tables, or while the source is down.
+All findings are warnings, because a user may be created before its tables, or while the source is
+down.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -40,7 +42,9 @@ _Names = list[tuple[str, str]]
 async def slips(
     user: User, log: ChannelLog, access: SourceAccess | None, *, ignore_case: bool
 ) -> list[str]:
-    """What seems wrong with the user's options, and what could not be checked."""
+    """Return warnings about likely mistakes in the user's options, and about what could not be
+    checked.
+    """
     patterns = TablePatterns.of(user.tables, ignore_case) if user.tables else None
     unchecked = [cascades.unchecked(patterns)] if patterns else []
     if access is None or source_of(log.state) is None:
@@ -84,7 +88,9 @@ async def _slips_at_source(
 async def _names_at_source(
     link: StatementLink, patterns: TablePatterns
 ) -> tuple[_Names, list[ForeignKey]]:
-    """The tables and keys of the patterns' databases, in any case."""
+    """Query the source for the tables and foreign keys in the patterns' databases, ignoring
+    case.
+    """
     databases = {pattern.db.lower() for pattern in (*patterns.inclusions, *patterns.exclusions)}
     found = await link.ask(
         "SELECT table_schema, table_name FROM information_schema.tables"  # noqa: S608
@@ -112,13 +118,15 @@ def _is_among(column: str, databases: Collection[NamePattern]) -> str:
 
 
 async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
-    """Whether the account may read all of these tables; the keys of others are hidden from it.
+    """Return whether the account may read all of these tables. It cannot see the foreign keys of
+    others.
 
-    Only an account that may read a whole database is told that a table is missing there.
+    A whole database is tested with a table that does not exist, because only an account that may
+    read the whole database gets the error for a missing table.
     """
     for pattern in patterns.inclusions:
         db, table = pattern.db.literal, pattern.table.literal
-        if db is None:  # the wildcard may match databases that are hidden from the account
+        if db is None:  # The wildcard may match databases that are hidden from the account.
             return False
         name = ".".join(f"`{each.replace('`', '``')}`" for each in (db, table or _MISSING_TABLE))
         try:
@@ -130,18 +138,20 @@ async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
 
 
 async def _names_in_log(log: Readable, patterns: TablePatterns) -> _Names:
-    """Some tables that the patterns match in any case. Each gets a share of the time left."""
+    """Search the log for some tables that match the patterns, ignoring case. The patterns share the
+    time limit.
+    """
     names: _Names = []
     wanted = (*patterns.inclusions, *patterns.exclusions)
     deadline = trio.current_time() + SEARCH_SECONDS_MAX
     for done, pattern in enumerate(wanted):
         share = max(deadline - trio.current_time(), 0) / (len(wanted) - done)
         texts = [pattern.text.removeprefix("!")]
-        if not pattern.text.startswith("!"):  # excluded tables must not use up the results
+        if not pattern.text.startswith("!"):  # Excluded tables must not use up the limited results.
             texts += (each.text for each in patterns.exclusions)
         search = Search(log, Criteria.of_tables(TablePatterns.of(texts)), limit=_FOUND_MAX)
         db = pattern.db.lower()
-        with trio.move_on_after(share), suppress(KingbusError):  # a purge may end the search
+        with trio.move_on_after(share), suppress(KingbusError):  # A purge may end the search early.
             while (found := await search.step()) is not None:
                 # A result has `DB.TABLE` as one text, and either name may contain dots.
                 names += [

@@ -13,7 +13,9 @@ from kingbus.texts import plain
 
 
 def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
-    """A warning if any of these keys is one."""
+    """Yield a warning if any of these foreign keys cascades from an unlisted table into a listed
+    table.
+    """
     outward = [
         (str(key.child), pattern_for(key.parent.schema, key.parent.name))
         for key in keys
@@ -33,7 +35,9 @@ def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
 
 
 def unchecked(patterns: TablePatterns) -> str:
-    """The warning for a source that cannot be asked. It ends with the query to run there."""
+    """Build the warning for a source that cannot be queried. It ends with the query to run there by
+    hand.
+    """
     parent = "unique_constraint_schema", "referenced_table_name"
     return (
         "could not check for foreign keys that cascade from other tables, whose changes a replica "  # noqa: S608
@@ -53,7 +57,7 @@ def _lifting(patterns: TablePatterns) -> str:
 
 def _is_listed(patterns: TablePatterns, *columns: str) -> str:
     """Write the SQL condition that the database and table in these columns are in the list."""
-    # As bytes, because most servers' information_schema ignores case and accents.
+    # Compare as bytes, because the information_schema of most servers ignores case and accents.
     form = "CAST(LOWER({}) AS BINARY)" if patterns.ignore_case else "CAST({} AS BINARY)"
     db_column, table_column = map(form.format, columns)
     included = _matches_any(patterns.inclusions, db_column, table_column)
@@ -86,6 +90,8 @@ def _like(column: str, name: NamePattern) -> str:
 
 
 def _literal(name: str) -> str:
-    """Means the same in any SQL mode and character set, and within a shell's double quotes."""
+    """Quote a name so that it means the same in any SQL mode and character set, and in a shell's
+    double quotes.
+    """
     is_plain = re.fullmatch(r"[\w%|-]+", name, re.ASCII)
     return f"'{name}'" if is_plain else f"X'{name.encode().hex()}'"

@@ -1,7 +1,8 @@
-"""The cluster's users as credentials: for the API, the command line and the SQL prompt alike.
+"""Creates, changes and drops the cluster's users, who log in to the API, the command line and SQL
+alike.
 
 The node that receives the request creates the password and its verifier, so only the client gets
-the password itself. Like a SQL statement, the request becomes a `ChangeUsers`, which the leader
+the password itself. Like an SQL statement, the request becomes a `ChangeUsers`, which the leader
 turns into a command with `plan`.
 """
 
@@ -60,18 +61,21 @@ from kingbus.texts import shell_arguments
 
 CHANGE_USERS: Final = "/internal/users"
 STORE_USER: Final = "/internal/users/store"
-"""Only members of 0.2.0 send this."""
+"""The path of an internal call that only members of 0.2.0 send."""
 _HINTS_MAX: Final = 5
 _SECRET_BYTES: Final = 24
-"""32 characters as text, the maximum for CHANGE REPLICATION SOURCE TO."""
+"""The random bytes of a generated password. They make 32 characters, the maximum for CHANGE
+REPLICATION SOURCE TO.
+"""
 
 _log = get_logger("admin")
 
 
 async def send_order(forward: Forward, order: dict[str, Any]) -> list[str]:
-    """Have the leader perform a `ChangeUsers`; returns the users that were left out.
+    """Have the leader perform a `ChangeUsers`, and return the users that were skipped.
 
-    An older leader refuses fields that it does not know, so it gets the order in its own terms.
+    An older leader refuses fields that it does not know, so after a refusal the request is sent
+    again in an older format.
     """
     left_out: list[str]
     try:
@@ -88,14 +92,17 @@ async def send_order(forward: Forward, order: dict[str, Any]) -> list[str]:
             ) from error
         if "only_rights" in order:
             return await _send_in_steps(forward, order)
-        # Digests only save a full login.
+        # The digests can be dropped, because they only save a full login.
         users = [_without(user, "sha2_digest") for user in order["users"]]
         left_out = await forward("PUT", CHANGE_USERS, {**order, "users": users})
     return left_out
 
 
 async def _send_in_steps(forward: Forward, order: dict[str, Any]) -> list[str]:
-    """For a leader of 0.2.0. GRANT comes first, so that a user never lacks both roles."""
+    """Change a user's rights on a leader of 0.2.0, with separate GRANT and REVOKE requests.
+
+    GRANT comes first, so that the user never lacks both the old and the new role.
+    """
     rights, first = order["only_rights"], _without(order, "only_rights")
     left_out = await send_order(forward, first)
     users = [_without(user, "sha2", "native", "sha2_digest", "discard") for user in order["users"]]
@@ -115,14 +122,16 @@ def _are_dropped(applied: Applied, body: Any) -> bool:
 
 
 class UserRecords:
-    """The leader's part: the users in the log."""
+    """The leader's operations that store users in the log."""
 
     def __init__(self, *, node: RaftDriver, relays: Relays, keys: KeyDistribution) -> None:
         self._keys = keys
         self._node = node
         self._relays = relays
         self.lock = trio.Lock()
-        """Held while users change, so that two requests do not decide with the same state."""
+        """This lock is held while users change, so that two requests do not both decide on the same
+        state.
+        """
 
     @LeaderCall(
         "PUT",
@@ -130,7 +139,7 @@ class UserRecords:
         repeat=Repeat(refused=404, is_done=_are_dropped, answer=lambda _applied, _body: []),
     )
     async def change_users(self, request: schema.ChangeUsers) -> list[str]:
-        """Change the cluster's users; returns the names of those that were left out."""
+        """Change the cluster's users, and return the names of the users that were skipped."""
         async with self.lock:
             change = plan_users(self._relays.state, request)
             if change.changes is not None:
@@ -154,13 +163,18 @@ class UserRecords:
                 capture.check_receiver(users.values(), number, source.user)
 
     def _check_key(self, account: SourceAccount) -> None:
-        """A seal of the former key that arrives after `reseal` would become unreadable."""
+        """Raise UnavailableError if the password was encrypted with a key other than the current
+        one.
+
+        A password that is encrypted with the former key and arrives after `reseal` would become
+        unreadable.
+        """
         announced = self._relays.state.cluster_key
         if announced is not None and announced.key_id != account.password.key_id:
             raise UnavailableError("the cluster key has just changed", hint="repeating is safe")
 
     async def reseal(self) -> None:
-        """Seal the passwords of the users' source accounts with the present cluster key."""
+        """Re-encrypt the passwords of the users' source accounts with the current cluster key."""
         async with self.lock:
             state, secret = self._relays.state, self._keys.secret
             users = list(capture.resealed(state.users.values(), secret)) if secret else []
@@ -169,25 +183,27 @@ class UserRecords:
 
     @LeaderCall("POST", STORE_USER)
     async def store_new(self, body: object) -> str:
-        """For members of 0.2.0, which send a user instead of a `ChangeUsers`."""
+        """Create a user for a member of 0.2.0, which sends a `User` instead of a `ChangeUsers`."""
         await self.change_users(order_of(unpacked(body, User()), is_new=True))
         return ""
 
     @LeaderCall("PUT", STORE_USER)
     async def store_changed(self, body: object) -> str:
-        """Like `store_new`, for an existing user."""
+        """Change an existing user for a member of 0.2.0; see `store_new`."""
         await self.change_users(order_of(unpacked(body, User()), is_new=False))
         return ""
 
 
 def no_user(name: str) -> NotFoundError:
-    """The error if the cluster has no user with this name."""
+    """Build the error for a user name that the cluster does not have."""
     return NotFoundError(f"no such user: {masked(name)}", hint="kingbus user list")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Account:
-    """The account that a request names. The cluster and listeners may both have it."""
+    """The account that a request names. It may exist as a cluster user, as a listener's own user,
+    or as both.
+    """
 
     name: str
     host: str
@@ -196,9 +212,10 @@ class _Account:
 
 
 class NamedUsers:
-    """The routes for users, on the node that was asked.
+    """The routes for users, which run on the node that received the request.
 
-    `states` returns the state of each channel by name; `slips` tries a user's options in one.
+    `states` returns the state of each channel by name. `slips` tests a user's options in a channel,
+    and returns warnings.
     """
 
     TAG = "users"
@@ -222,7 +239,9 @@ class NamedUsers:
 
     @Route("GET", "/users", name="list_users", role=Role.ADMIN, summary="Who may log in")
     def all(self, channel: ChannelName = "") -> list[replies.UserData]:
-        """The users that may log in, by name; with a channel, only those bound to it."""
+        """List the users that may log in, sorted by name. With a channel, list only the users bound
+        to it.
+        """
         names = {number: name for name, number in self._states()[""].channels.items()}
         users = self._states()[""].users
         found = [
@@ -248,7 +267,8 @@ class NamedUsers:
         captured = await self._capture_fields(request, request.name, User())
         password = request.password or secrets.token_urlsafe(_SECRET_BYTES)
         right = right_of(Role[request.role.upper()])
-        # Only replicas depend on the logins that need unsalted digests.
+        # Store the unsalted digests only for the replication role, because only replicas depend on
+        # the logins that need them.
         user = await _made(request.name, password, native=right == REPLICATION)
         user.MergeFrom(User(host=host, rights=[right], channel=number))
         await self._send(order_of(user, is_new=True).model_copy(update=captured))
@@ -292,7 +312,8 @@ class NamedUsers:
             password = secrets.token_urlsafe(_SECRET_BYTES)
         user = User(name=account.name)
         if password:
-            # With a role it is stored as for a new account, otherwise as before.
+            # With a new role, store the password as for a new account. Otherwise keep the format of
+            # the old password.
             native = account.is_own or (REPLICATION in rights if rights else is_native(stored))
             user = await _made(account.name, password, native=native)
         user.MergeFrom(User(host=account.host, channel=self._number(request.channel)))
@@ -321,7 +342,9 @@ class NamedUsers:
     async def _capture_fields(
         self, request: schema.CaptureOptions, name: str, stored: User
     ) -> dict[str, object]:
-        """The fields of `ChangeUsers` that set these options. The password is sealed here."""
+        """Build the `ChangeUsers` fields for the user's tables and source account, encrypting the
+        password.
+        """
         fields: dict[str, object] = {"tables": request.tables} if request.tables else {}
         if has_wildcards_or_exclusions(request.tables or ()):
             fields["has_wildcards"] = True
@@ -348,11 +371,11 @@ class NamedUsers:
         await send_order(self._forward, order.model_dump(exclude_defaults=True))
 
     def administers(self, name: str) -> bool:
-        """Whether a user with this name has the role admin, at this node or at another one."""
+        """Return whether a user with this name has the role admin, on this node or on another."""
         return any((each.name, each.role) == (name, str(Role.ADMIN)) for each in self.all())
 
     def _of_listeners(self) -> Iterable[replies.UserData]:
-        """The users with which listeners were started."""
+        """Yield the users with which listeners were started."""
         nodes: dict[tuple[str, str, Role], list[str]] = defaultdict(list)
         for channel, state in self._states().items():
             for member in self._node.cluster:
@@ -367,14 +390,15 @@ class NamedUsers:
     def _find(
         self, request: schema.NameUser, command: str, options: Mapping[str, object]
     ) -> _Account:
-        """The account that a request names. Without a host it is that of any host, as in SQL, or
-        else the only one of that name.
+        """Find the account that a request names.
 
-        Raises NotFoundError, or ConflictError with `command` and `options` for each candidate.
+        If the request gives no host, use the only account of that name, or else the account for any
+        host, as SQL does. Raises NotFoundError, or ConflictError with a hint that repeats `command`
+        and `options` for each matching account.
         """
         number, listed = self._number(request.channel), self.all(request.channel)
         name, host = request.name, request.host
-        # A name may contain an @ itself.
+        # Try the whole text as a name first, because a name may itself contain an @.
         is_name = host is not None or any(each.name == name for each in listed)
         if not is_name and (parts := split_account(name)) is not None:
             with suppress(HostError):
@@ -403,7 +427,7 @@ class NamedUsers:
         )
 
     def _listeners(self) -> Iterator[Mapping[int, ServerConfig]]:
-        """The listeners of each channel, without those of removed members."""
+        """Yield the listener configurations of each channel, without those of removed members."""
         members = {member.id for member in self._node.cluster}
         for state in self._states().values():
             yield {number: each for number, each in state.servers.items() if number in members}
@@ -429,7 +453,7 @@ class NamedUsers:
         for each in self.all():
             if (each.name, each.host, bool(each.listener_of)) == (name, host, is_own):
                 return replies.NewUserData(**dict(each), password=password or None)
-        raise no_user(name)  # dropped meanwhile
+        raise no_user(name)  # The user was dropped meanwhile.
 
 
 def _data(user: User, channel: str) -> replies.UserData:
@@ -444,7 +468,9 @@ def _data(user: User, channel: str) -> replies.UserData:
 
 
 async def _made(name: str, password: str, *, native: bool) -> User:
-    """The stored form. Raises BadRequestError for an unusable password."""
+    """Hash a password in a thread and return the user for storing. Raises BadRequestError if it is
+    unusable.
+    """
     try:
         make = partial(new_user, name, password, (), native=native)
         return await trio.to_thread.run_sync(make)

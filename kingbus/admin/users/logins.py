@@ -1,7 +1,7 @@
-"""Logins to the admin API with the accounts of the SQL prompt: name and password.
+"""Checks logins to the admin API, which use the same names and passwords as the SQL prompt.
 
-A password is first compared with the stored digests for fast logins. Otherwise the check takes 50
-ms in a thread; after a successful login, the next ones are fast.
+A password is first compared with the stored digests for fast logins. If none matches, the full
+check takes 50 ms in a thread. After a successful login, further logins are fast.
 """
 
 import secrets
@@ -19,8 +19,10 @@ from kingbus.security.requirement import PLAIN, Secured
 
 
 class Logins:
-    """The accounts. `users` returns the cluster's users, `listener` this node's own listener with
-    its users, `channels` the number of each channel by name.
+    """Authenticates accounts for the admin API.
+
+    `users` returns the cluster's users, `listener` returns this node's own listener with its users,
+    and `channels` returns the number of each channel by name.
     """
 
     def __init__(
@@ -32,8 +34,10 @@ class Logins:
         catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         knows_accounts: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
-        """`catch_up` waits until `users` returns the present users. `knows_accounts` says
-        whether they are recent enough for a login, and needs no leader.
+        """Set up the login checks.
+
+        `catch_up` waits until `users` returns the current users. `knows_accounts` returns whether
+        the users are recent enough for a login, and needs no leader.
         """
         self._knows_accounts = knows_accounts
         self.catch_up = catch_up
@@ -42,7 +46,8 @@ class Logins:
         self._channels = channels
         self._users = Users()
         self._seen: tuple[object, object] = (None, None)
-        self._hashing = trio.Lock()  # strangers must not keep more than one core busy
+        # The lock keeps unauthenticated clients from occupying more than one core.
+        self._hashing = trio.Lock()
 
     async def require_recent(self) -> None:
         """Raise LaggingError while this node is too far behind to know the current accounts."""
@@ -53,26 +58,31 @@ class Logins:
             )
 
     def knows(self, name: str) -> bool:
-        """Whether there is an account of this name."""
+        """Return whether there is an account with this name."""
         self._follow()
         return self._users.knows(name)
 
     def have_administrator(self) -> bool:
-        """Whether any account has the role admin."""
+        """Return whether any account has the role admin."""
         self._follow()
         return self._users.have(ADMIN)
 
     async def check(
         self, name: str, password: str, *, host: str, client: Secured = PLAIN
     ) -> Caller | None:
-        """The account; None for a wrong password, and if it is not for this host or needs TLS."""
+        """Check a name and a password, and return the caller.
+
+        Returns None if the password is wrong, the account is not for this host, or its TLS
+        requirement is not met.
+        """
         self._follow()
         user, given = self._users.find(name, host), password.encode()
         account = self._users.account(name, user)
         if not 0 < len(given) <= auth.PASSWORD_BYTES_MAX:
             is_right = False
         elif not (is_right := _is_fast(account, given)):
-            # Even if there is a digest, because the time must not reveal which names exist.
+            # Do the slow check even if there is a digest, because the timing must not reveal which
+            # names exist.
             async with self._hashing:
                 is_right = await trio.to_thread.run_sync(self._users.check_password, account, given)
         # A recovery's user sees only part of the log, which the API does not support.
@@ -82,7 +92,9 @@ class Logins:
         return self._caller(user)
 
     def certified(self, client: Secured, *, host: str) -> Caller | None:
-        """The account that a verified certificate names, if it needs no password as well."""
+        """Return the caller that a verified client certificate names, if that account needs no
+        password too.
+        """
         if not client.name:
             return None
         self._follow()
@@ -92,9 +104,9 @@ class Logins:
         return self._caller(user)
 
     def accept_certificates(self, names: Iterable[str]) -> bool:
-        """Whether somebody may use the API with a certificate of one of these names.
+        """Return whether somebody may use the API with a certificate for one of these names.
 
-        The accounts of replicas that require one do not count.
+        Replication-only accounts that require a certificate do not count.
         """
         self._follow()
         named = (user for name in names for user in self._users.named(name))
@@ -112,10 +124,13 @@ class Logins:
         if not number:
             return ""
         names = {each: name for name, each in self._channels().items()}
-        return names.get(number, f"number {number}")  # it stays bound to a removed channel
+        # An account whose channel was removed stays bound to that channel.
+        return names.get(number, f"number {number}")
 
     def _follow(self) -> None:
-        """Use the present users of the log, which are replaced at each change."""
+        """Reload the users if the log's user table has changed. Each change replaces the table
+        object.
+        """
         users, listener = self._stored(), self._listener()
         if self._seen[0] is not users or self._seen[1] is not listener:
             own: Sequence[User] = listener.users if listener is not None else ()
@@ -124,15 +139,15 @@ class Logins:
 
 
 def _is_enough(user: ServerUser) -> bool:
-    """Whether a certificate stands for the account's password.
+    """Return whether a certificate can replace the account's password.
 
-    As in MySQL, an account that requires a certificate needs the password, too.
+    As in MySQL, an account that requires a certificate needs the password too.
     """
     return user.end is None and not user.require.needs_certificate
 
 
 def _is_fast(account: auth.Account, password: bytes) -> bool:
-    """Whether a digest for fast logins confirms the account's password."""
+    """Return whether one of the account's digests for fast logins matches the password."""
     digest = auth.sha2_fast_digest(password)
     known = (each.fast_digest for each in account.with_retained)
     return any(each is not None and secrets.compare_digest(digest, each) for each in known)

@@ -1,9 +1,8 @@
-"""Plans a change of users: the whole change, or an error.
+"""Pure functions that turn a change of users into one command for the log, or refuse it as a whole.
 
-There are two kinds of users. Users of the cluster are in the log once and may log in at every
-member's listener; they are created, changed and dropped here. A listener's own user is stored with
-the listener that was started with it; the cluster cannot use its name. Pure: state and order go in,
-the command comes out.
+There are two kinds of users. A cluster user is stored once in the log and may log in at every
+member's listener; these users are created, changed and dropped here. A listener's own user is
+stored with the listener that was started with that user, and a cluster user cannot take its name.
 """
 
 from base64 import b64decode, b64encode
@@ -24,22 +23,24 @@ from kingbus.state.relay_state import RelayState
 from kingbus.texts import shell_arguments
 
 USERS_MAX: Final = 1000
-"""Each adds about 150 bytes to every stored relay state."""
+"""The most users that a cluster may have. Each adds about 150 bytes to every stored relay state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlannedChange:
-    """The command, None if nothing has to be done, and the keys of the users that were left out."""
+    """The result of planning: the changes to propose, or None if there are none, and the keys of
+    skipped users.
+    """
 
     changes: UserChanges | None
     left_out: list[str] = field(default_factory=list)
 
 
 def plan_users(state: RelayState, order: schema.ChangeUsers) -> PlannedChange:
-    """The command to propose.
+    """Plan the changes to propose for a user request.
 
-    Raises NotFoundError for missing users (unless `lenient`), ConflictError for users that exist
-    already or belong to a listener, BadRequestError for an unusable verifier or host.
+    Raises NotFoundError for missing users (unless `lenient`), ConflictError for users that already
+    exist or belong to a listener, and BadRequestError for an unusable verifier or host.
     """
     if order.action == "create":
         return _created(state, order, listeners_own(state.servers))
@@ -62,7 +63,9 @@ def plan_users(state: RelayState, order: schema.ChangeUsers) -> PlannedChange:
 
 
 def _check_unowned(state: RelayState, order: schema.ChangeUsers) -> None:
-    """Raise ConflictError for users that cannot be changed this way."""
+    """Raise ConflictError if the request may not change a user that belongs to a listener or a
+    recovery.
+    """
     owned = listeners_own(state.servers)
     for user in order.users:
         if user.key in owned and order.action != "password":
@@ -84,11 +87,12 @@ def _shown(key: str) -> str:
 
 def _created(state: RelayState, order: schema.ChangeUsers, owned: Collection[str]) -> PlannedChange:
     requested = {user.key: _new(user, order) for user in order.users}
-    # With the same random salt, an earlier attempt of the same order created it.
+    # A stored user with the same random salt was created by an earlier attempt of the same request.
     done = [key for key, user in requested.items() if state.users.get(key) == user]
     taken = [key for key in requested if key not in done and (key in state.users or key in owned)]
     if order.within:
-        # An account with a more specific host would be used instead of the other channels' one.
+        # A request that is limited to one channel must not reuse another channel's user name,
+        # because an account with a more specific host would take precedence over the other account.
         others = {user.name for user in state.users.values() if user.channel != order.within}
         others.update(owned)
         taken += [
@@ -97,7 +101,7 @@ def _created(state: RelayState, order: schema.ChangeUsers, owned: Collection[str
     if taken and not order.lenient:
         name, _, host = taken[0].partition("\0")
         arguments = shell_arguments(name, host=host, new_password=True)
-        # Otherwise it is the name that is taken, by an account that the order cannot reach.
+        # Suggest `user set` only if the requester could change the existing account.
         is_settable = not order.within and (
             taken[0] in owned or not state.users[taken[0]].HasField("end")
         )
@@ -124,7 +128,8 @@ def _changed(stored: User, user: schema.ChangedUser, order: schema.ChangeUsers) 
         changed = with_options(changed, order)
         if user.discard:
             changed.ClearField("retained")
-        # With the same random salt, an earlier attempt of the same order set it.
+        # If the stored verifier has the same random salt, an earlier attempt of the same request
+        # set it, and the retained password must stay.
         if user.retain and b64encode(stored.sha2_verifier).decode() != user.sha2:
             changed.retained.CopyFrom(_password_of(stored))
         return _with_verifiers(changed, user) if user.sha2 else changed
@@ -159,7 +164,7 @@ def _requiring(user: User, order: schema.ChangeUsers) -> User:
 
 
 def verifiers_of(user: User) -> dict[str, str]:
-    """A user's password in the form of `schema.ChangedUser`."""
+    """Encode a user's password verifiers as the fields of `schema.ChangedUser`."""
     return {
         "sha2": b64encode(user.sha2_verifier).decode(),
         "native": b64encode(user.native_verifier).decode(),
@@ -168,7 +173,9 @@ def verifiers_of(user: User) -> dict[str, str]:
 
 
 def order_of(user: User, *, is_new: bool) -> schema.ChangeUsers:
-    """The order that creates this user, or gives it the password and the rights that are set."""
+    """Build the request that creates this user, or that applies the password and the rights set in
+    `user`.
+    """
     changed: dict[str, object] = {"name": user.name, "host": user.host or ANY_HOST}
     if user.sha2_verifier:
         changed |= {**verifiers_of(user), "discard": not is_new}
@@ -198,9 +205,9 @@ def _with_verifiers(user: User, given: schema.ChangedUser) -> User:
 def without_users(
     servers: Mapping[int, ServerConfig], names: Collection[str]
 ) -> list[ServerConfig]:
-    """The listeners that own these users, without them.
+    """Remove these users from the listeners that own them, and return the changed configurations.
 
-    Raises ConflictError for the user that a listener was started with last.
+    Raises ConflictError for the user with which a listener was most recently started.
     """
     for server in servers.values():
         if server.users and server.users[0].name in names:
@@ -214,7 +221,9 @@ def without_users(
 def with_passwords(
     servers: Mapping[int, ServerConfig], order: schema.ChangeUsers
 ) -> list[ServerConfig]:
-    """The listeners that own users of the order, with the new passwords."""
+    """Set the new passwords in the listeners that own these users, and return the changed
+    configurations.
+    """
     given = {user.key: user for user in order.users}
     return _with_users(
         servers,
@@ -228,7 +237,9 @@ def with_passwords(
 def _with_users(
     servers: Mapping[int, ServerConfig], change: Callable[[Sequence[User]], Sequence[User]]
 ) -> list[ServerConfig]:
-    """The listeners whose own users differ after the change."""
+    """Apply `change` to each listener's own users, and return the configurations that have
+    changed.
+    """
     changed: list[ServerConfig] = []
     for server in servers.values():
         config = copy_of(server)
@@ -240,15 +251,16 @@ def _with_users(
 
 
 def listeners_own(servers: Mapping[int, ServerConfig]) -> set[str]:
-    """The names of the listeners' own users."""
+    """Return the names of the listeners' own users."""
     return {user.name for server in servers.values() for user in server.users}
 
 
 def users_at(cluster: Mapping[str, User], own: Sequence[User], channel: int) -> list[ServerUser]:
-    """The users of a channel's listener: its own, then the cluster's.
+    """List the users of a channel's listener: first its own users, then the cluster's users.
 
-    A listener's own users are known nowhere else, so those of a named channel are bound to it.
-    One that a configuration file names must not take away a user's tables or source account.
+    A listener's own users are known nowhere else, so on a named channel they are bound to that
+    channel. An own user, which a configuration file may name, is dropped if it would override a
+    cluster user that has tables or a source account.
     """
     own = [user for user in own if not has_options(cluster.get(key_of(user), user))]
     keys = {key_of(user) for user in own}

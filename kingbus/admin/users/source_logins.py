@@ -17,7 +17,7 @@ from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 5.0
 FRESH_SECONDS: Final = 5.0
-"""How long a result stands, so that callers cannot flood the source with logins."""
+"""How long a result is cached, so that callers cannot flood the source with logins."""
 _ACCESS_DENIED: Final = 1045
 
 _Login = tuple[str, SourceAccount]
@@ -25,7 +25,11 @@ _Login = tuple[str, SourceAccount]
 
 
 class SourceLogins:
-    """`state` returns that of the default channel, and `access` takes a channel's name."""
+    """Tests whether the sources accept the users' `--queries-as` accounts.
+
+    `state` returns the default channel's state, and `access` returns the source access for a
+    channel's name.
+    """
 
     TAG = "users"
 
@@ -82,7 +86,7 @@ class SourceLogins:
             return self._results
 
     async def _attempt(self, channel: str, account: SourceAccount) -> tuple[str, str]:
-        """The result and its reason."""
+        """Try one login to a channel's source, and return the result and its reason."""
         access = self._access(channel)
         if access is None:
             return "unchecked", "this node passes no statements on"

@@ -1,4 +1,4 @@
-"""The newest lines of the journal and of the audit log, as sentences. Pure.
+"""Pure functions that turn the newest journal and audit lines into sentences for the web page.
 
 A change is described by the summary of its route, so a new route needs nothing here.
 """
@@ -15,13 +15,16 @@ from kingbus.problems import CHANGE_STARTED
 
 EVENTS_MAX: Final = 50
 OLD_SOURCE_LINES_MAX: Final = 10
-"""An old source that comes and goes must not make the steps of a failover endless."""
+"""The most lines about former sources in a failover's steps, so that a flapping server cannot make
+the list endless.
+"""
 _PROMOTION: Final = re.compile(r"promotion (?P<id>\d+)(?:/\S+)?(?: (?P<channel>.+))?")
 _OLD_SOURCE: Final = re.compile(r"former-source (?P<address>\S+)(?: (?P<channel>.+))?")
 """These two patterns match the subjects of `kingbus.admin.journal.failovers`."""
 _SIGHTING: Final = "PUT /instances/sighting"
-"""Commands and guards send this for each server that they log in to. It is nobody's decision, so
-the page leaves it to `kingbus audit`."""
+"""Commands and guards send this request for each server that they log in to. It is routine and not
+a decision, so the page hides it; `kingbus audit` still shows it.
+"""
 _PAST: Final = {
     "add": "added",
     "bind": "bound",
@@ -44,9 +47,11 @@ _PAST: Final = {
     "store": "stored",
     "transfer": "transferred",
 }
-"""What people do themselves. With any other verb they tell kingbus to do it."""
+"""The past tense of the verbs that are shown as the user's own action. Any other verb is shown as
+"told kingbus to ...".
+"""
 _NAMING_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
-"""The first of these in a request's body says what it is about."""
+"""The first of these fields in a request's body names the object of the request."""
 _WITHOUT_NAME: Final = {
     ADMIN_TOKEN.name: "somebody with the admin token",
     READ_TOKEN.name: "somebody with the read token",
@@ -56,7 +61,9 @@ _WITHOUT_NAME: Final = {
 
 
 class Event(TypedDict):
-    """A line on the page. `kind` is the journal's, or `change` or `refusal`."""
+    """An event as the page shows it. `kind` is the journal entry's kind, or `change` or
+    `refusal`.
+    """
 
     time: str
     kind: str
@@ -64,7 +71,7 @@ class Event(TypedDict):
 
 
 def summaries_of(operations: Iterable[Operation]) -> dict[str, str]:
-    """The summaries of routes, by the action that the audit log has for them."""
+    """Map each route's audit log action, such as `PUT /path`, to the route's summary."""
     routes = (each for each in operations if isinstance(each, Route) and each.summary)
     return {f"{each.method} {each.path}": each.summary for each in routes}
 
@@ -74,7 +81,7 @@ def lately(
     journal: Sequence[replies.JournalData],
     summaries: Mapping[str, str],
 ) -> list[Event]:
-    """Who changed what, and what happened, the newest first."""
+    """Merge recent audit lines and journal entries into one list of events, newest first."""
     events = [
         Event(
             time=each.time,
@@ -141,10 +148,10 @@ def _sentence(line: replies.AuditData, summaries: Mapping[str, str]) -> str:
 
 
 def _words(line: replies.AuditData, summary: str | None) -> tuple[str, str]:
-    """What was asked for, in the infinitive and in the past tense."""
+    """Describe the requested action twice: in the infinitive and in the past tense."""
     if line.action == "join":
         return "add a member", "added a member"
-    if summary is None:  # an SQL statement, or a route of a later version
+    if summary is None:  # The action is an SQL statement, or a route of a later version.
         return f"run {line.action}", f"ran {line.action}"
     verb, _, rest = summary.replace("this node", line.node).partition(" ")
     wish = f"{verb.lower()} {rest}".rstrip()

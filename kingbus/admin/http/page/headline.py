@@ -1,7 +1,8 @@
-"""Words the first line of the page. Pure.
+"""Pure functions that compose the headline of the web page.
 
 The verdict stays `OK` while there are only warnings, because scripts rely on that. A person who
-sees a green OK reads no further, so the headline also tells of a failover and of lost protection.
+sees a green OK reads no further, so the headline also reports a recent failover, and commits or
+failover that are no longer protected.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -27,7 +28,9 @@ class Headline(TypedDict):
 
 
 def headline_of(verdict: Verdict, sites: Sequence[Site]) -> Headline:
-    """Lead with a verdict that is not OK, or else with the most important news of the databases."""
+    """Build the headline from the verdict if it is not OK, or else from the databases' most
+    important news.
+    """
     failovers = [_of_channel(site, text) for site in sites if (text := site["recent_failover"])]
     risks = [_of_channel(site, text) for site in sites for text in _lost_protection(site)]
     troubles = [_of_channel(site, text) for site in sites for text in _troubled_servers(site)]
@@ -47,7 +50,8 @@ def headline_of(verdict: Verdict, sites: Sequence[Site]) -> Headline:
 
 
 def _lost_protection(site: Site) -> Iterator[str]:
-    # The verdict itself says that commits wait, or that there is no leader.
+    # Worse states need no sentence here, because the verdict already says that commits wait or that
+    # there is no leader.
     if site["commits"]["severity"] in {"warning", "degraded"}:
         yield "Commits are not fully protected."
     if site["successor"]["severity"] != "ok":

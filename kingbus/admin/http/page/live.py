@@ -41,11 +41,13 @@ _SOURCE_FIELDS: Final = (
     "tls",
     "current_gtid",
 )
-"""What the page shows of a source. The last two are only for other readers of `/live`."""
+"""The fields of a source's status that `/live` sends. The page ignores the last two, which are kept
+for other clients.
+"""
 
 
 class Live:
-    """The latest data, as JSON."""
+    """Collects the page's data and caches it as JSON for all viewers."""
 
     def __init__(self, operations: Operations) -> None:
         self._operations = operations
@@ -55,7 +57,9 @@ class Live:
         self._good_until = float("-inf")
 
     async def snapshot(self) -> bytes:
-        """One JSON object; the very same one until there is new data."""
+        """Return the page's data as one JSON object. The identical object is returned until there
+        is new data.
+        """
         async with self._asking:
             if trio.current_time() >= self._good_until:
                 await self._collect()
@@ -81,7 +85,9 @@ class Live:
         self._good_until = trio.current_time() + min(pause, PAUSE_SECONDS_MAX)
 
     def _past(self, samples: Sequence[Sample]) -> dict[str, Any]:
-        """Events, the charts' data, and how far back logs and archive reach."""
+        """Collect the recent events, the charts' data, and how far back the logs and the archive
+        reach.
+        """
         operations = self._operations
         names = operations.channels.names()
         audit, journal = operations.audit.last(events.EVENTS_MAX), operations.journal.events()
@@ -95,7 +101,7 @@ class Live:
 
 
 def shown(examination: Examination, now: float) -> dict[str, Any]:
-    """What the page has of the present state of the cluster. `now` is in seconds since 1970."""
+    """Build the page's data about the cluster's current state, as of the Unix time `now`."""
     report, verdict = examination.report, examination.verdict
     status, archive = report["cluster_status"], report["archive"]
     assert status is not None
@@ -131,12 +137,12 @@ def shown(examination: Examination, now: float) -> dict[str, Any]:
 
 
 def _of_first_page(status: ClusterStatusData, findings: Sequence[Finding]) -> dict[str, Any]:
-    """The keys of 0.2.0 that the page no longer reads. Scripts may."""
+    """Build the keys that `/live` had in 0.2.0. The page no longer reads them, but scripts may."""
     names = ReplicaNames.in_cluster(status)
     return {
         "warnings": [each.text for each in together(findings)],
         "away": [{**each, "name": names.of(each)} for each in sorted(status["away"], key=urgency)],
-        "left_out": 0,  # the lists are no longer cut
+        "left_out": 0,  # The lists are no longer truncated.
     }
 
 

@@ -7,7 +7,9 @@ from kingbus.pb.record_pb2 import FileRow
 
 
 class Reach(TypedDict):
-    """The oldest file, the time of its first event in seconds since 1970, and the files' number."""
+    """How far back stored files reach: the oldest file, its first event's Unix time, and the number
+    of files.
+    """
 
     oldest: str
     since: int | None
@@ -15,13 +17,15 @@ class Reach(TypedDict):
 
 
 def of_log(channel: Channel) -> Reach | None:
-    """None while the log has no file."""
+    """Return how far back the channel's log reaches, or None while the log has no file."""
     files = channel.relay.state.files
     return _reach(files[0], len(files)) if files else None
 
 
 def of_archive(channel: Channel) -> Reach | None:
-    """None without an archive, or while it has no whole file."""
+    """Return how far back the archive reaches, or None if there is no archive or no archived
+    file.
+    """
     files = channel.archive.files() if channel.archive is not None else []
     return _reach(files[0].row, len(files)) if files else None
 

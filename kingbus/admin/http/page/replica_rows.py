@@ -1,4 +1,6 @@
-"""The rows of the page's table: all replicas, attached or away. Pure."""
+"""Pure functions that build the rows of the page's table of replicas, both attached and
+disconnected.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
@@ -16,8 +18,10 @@ from kingbus.state.identity import identity_of
 
 
 class Row(TypedDict):
-    """A replica. `state` is attached, lagging, away, cut off or refused; `severity` is that of its
-    worst problem, and empty if all is well. Only one that is attached has a `node`.
+    """One replica in the page's table. `state` is attached, lagging, away, cut off or refused.
+
+    `severity` is that of the replica's worst problem, and is empty if there is none. Only an
+    attached replica has a `node`.
     """
 
     name: str
@@ -35,19 +39,21 @@ class Row(TypedDict):
     tls: NotRequired[str | None]
     semi_sync: NotRequired[bool]
     since: str | None
-    """When it attached, or was last seen."""
+    """When the replica attached, or when a disconnected replica was last seen."""
 
 
 def rows_of(
     status: ClusterStatusData, worst: Mapping[str, str], archive: ArchiveData | None
 ) -> Iterator[Row]:
-    """A row for each replica, attached or away. `worst` has the severities by subject."""
+    """Yield a row for each replica, attached or away. `worst` maps each subject to its worst
+    severity.
+    """
     names = ReplicaNames.in_cluster(status)
 
     def common(replica: ClusterReplicaData | SeenReplicaData, state: str) -> Any:
         name, left = names.of(replica), replica["seconds_until_cut_off"]
         return {
-            **replica,  # `/live` has always had these keys, although the page needs few of them
+            **replica,  # `/live` has always had these keys, although the page needs few of them.
             "name": name,
             "uuid": replica["uuid"],
             "channel": replica["channel"],
@@ -71,16 +77,16 @@ def rows_of(
         state = replica_states.of_absent(gone, archive)
         row = common(gone, state) | {"since": gone["last_seen"]}
         if gone["is_cut_off"] and state != "cut off":
-            row["seconds_until_cut_off"] = None  # the purge has not cut it off
+            row["seconds_until_cut_off"] = None  # The purge has not cut this replica off.
         yield row
 
 
 def with_instances(
     rows: Iterable[Row], instances: Mapping[str, Iterable[InstanceData]]
 ) -> Iterator[Row]:
-    """Add the address to each replica that is one of its channel's `instances`.
+    """Add the instance's address to each replica that is one of its channel's recorded `instances`.
 
-    The picture would otherwise show such a server twice.
+    The topology diagram would otherwise show such a server twice.
     """
     addresses = {
         (channel, each["identity"]): each["address"]

@@ -40,7 +40,7 @@ _MEDIA_TYPES: Final = {".css": "text/css", ".js": "text/javascript"}
 
 
 def files() -> dict[str, Raw]:
-    """The style sheet and the scripts, by path."""
+    """Read the page's style sheet and scripts, and return them by URL path."""
     return {
         f"/{file.name}": Raw(content=file.read_bytes(), media_type=kind, headers=HEADERS)
         for file in sorted(_HERE.iterdir())
@@ -49,7 +49,7 @@ def files() -> dict[str, Raw]:
 
 
 def file_routes() -> Iterator[Route]:
-    """A route for each of the `files`."""
+    """Yield a route for each of the page's static files."""
     for path, file in files().items():
         yield _file_route(path, file)
 
@@ -64,7 +64,11 @@ def _file_route(path: str, file: Raw) -> Route:
 
 
 class Page:
-    """The files are read at the start, so that they fit the running version after an upgrade."""
+    """Serves the web page and its data stream.
+
+    The files are read when the node starts, so that they still match the running version after an
+    upgrade has replaced them on disk.
+    """
 
     TAG = "node"
 
@@ -116,11 +120,12 @@ class _Stream(LongReply):
         await self.begin(send)
         end = trio.current_time() + STREAM_SECONDS_MAX
         sent = b""
-        with suppress(UnauthorizedError, ForbiddenError):  # the page's next request gets the reason
+        # The stream just ends, and the page's next request gets the error.
+        with suppress(UnauthorizedError, ForbiddenError):
             await send_event(b"data: " + self._first)
             while trio.current_time() < end:
-                # The data takes seconds if a member hangs, and the page takes silence for this
-                # node's death. So a comment is sent first.
+                # Collecting the data takes seconds if a member hangs, and the page would conclude
+                # from the silence that this node is down. So a comment line is sent first.
                 await send_event(b": asking")
                 if (data := await self._live.snapshot()) is not sent:
                     await send_event(b"data: " + data)
