@@ -1,6 +1,7 @@
 """The blocking client with which commands log in to a MySQL server.
 
-The server's settings change no answer, and no text in an answer raises an error.
+The client's results do not depend on the server's session defaults, and text that is not valid
+UTF-8 raises no error.
 """
 
 import codecs
@@ -38,9 +39,11 @@ from kingbus.statements.statement import Table
 Row = dict[str, Any]
 
 _LOST: Final = frozenset((0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169, 4031))
-"""Errors for a shutdown of the server or a lost connection."""
+"""The error numbers that mean a shutdown of the server or a lost connection."""
 _WITHOUT_GRANT_TABLES: Final = 1290
-"""The answer to SHOW GRANTS with `--skip-grant-tables`, where everybody may do everything."""
+"""The error that SHOW GRANTS returns under `--skip-grant-tables`, where everybody may do
+everything.
+"""
 _OF_WORKERS: Final = (
     "SELECT last_error_number, last_error_message"
     " FROM performance_schema.replication_applier_status_by_worker"
@@ -48,9 +51,13 @@ _OF_WORKERS: Final = (
     " ORDER BY last_error_timestamp DESC LIMIT 1"
 )
 _OP_LEGACY_SERVER_CONNECT: Final = 0x4
-"""For a server without secure renegotiation. `ssl` names it from Python 3.12 on."""
+"""The OpenSSL option for servers without secure renegotiation. `ssl` has a name for it from Python
+3.12 on.
+"""
 _ANY_BYTES: Final = "kingbus_utf8"
-"""UTF-8 that escapes invalid bytes. A server cuts statements in the process list anywhere."""
+"""The name of a UTF-8 codec that escapes invalid bytes. A server may cut statements in the process
+list in the middle of a character.
+"""
 _CODEC: Final = codecs.CodecInfo(
     codecs.utf_8_encode,
     lambda data, _errors="": codecs.utf_8_decode(data, "backslashreplace", True),
@@ -69,11 +76,12 @@ def connected(
     write_seconds: float,
     policy: LoginPolicy = ANY_SERVER,
 ) -> "pymysql.Connection[Any]":
-    """Log in, with the TLS that `policy` asks for. A path is its Unix socket. Blocks.
+    """Connect and log in, with the TLS that `policy` requires. A path means a Unix socket. This
+    call blocks.
 
-    Raises the errors of PyMySQL and sockets, and SourceRefusedError for a server that asks for
-    more than it may have; see `clear_login`, also for `is_trusted`. Raises CertificateRefusedError
-    for a server that fails the policy.
+    Raises the errors of PyMySQL and sockets, and CertificateRefusedError for a server that fails
+    the policy. Raises SourceRefusedError for a server that demands the password itself but may not
+    have it; see `clear_login`, which also explains `is_trusted`.
     """
     tls = policy.tls
     place: dict[str, Any] = (
@@ -90,12 +98,12 @@ def connected(
             user=user,
             password=password.reveal().encode(),
             charset="utf8mb4",
-            autocommit=None,  # `set_up_session` sets it
+            autocommit=None,  # `set_up_session` sets autocommit.
             connect_timeout=connect_seconds,
             read_timeout=read_seconds,
             write_timeout=write_seconds,
             program_name="kingbus",
-            ssl_disabled=True,  # `set_tls` enables it
+            ssl_disabled=True,  # `set_tls` enables TLS afterwards.
             defer_connect=True,
         )
         set_tls(cast("Parts", connection), tls, context)
@@ -109,7 +117,8 @@ def connected(
         policy.check_failure(str(address), error)
         if not is_tls_too_old(error):
             raise
-    # A server without any TLS is accepted too, so the old kind of MySQL before 5.7.28 is no loss.
+    # Retry with the old TLS of MySQL before 5.7.28. That is no loss of security, because a server
+    # without any TLS is accepted too.
     context = bare_context(tls)
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
     context.options |= _OP_LEGACY_SERVER_CONNECT
@@ -118,7 +127,8 @@ def connected(
 
 
 class Client:
-    """A connection that is opened by its first use. For one thread.
+    """A blocking connection to a database server, which logs in on first use. It is not
+    thread-safe.
 
     All methods block, and raise ServerLostError and ServerRefusedError.
     """
@@ -136,9 +146,11 @@ class Client:
         reconnects: bool = True,
         policy: LoginPolicy = ANY_SERVER,
     ) -> None:
-        """`login_seconds` limits each packet of the login, `seconds` the answer to a query.
+        """Store the connection settings without connecting.
 
-        See `clear_login` for `is_trusted`. If it `reconnects`, the use after a loss logs in again.
+        `login_seconds` is the timeout for each packet of the login, and `seconds` for the answer to
+        a query. See `clear_login` for `is_trusted`. With `reconnects`, the next use after a lost
+        connection logs in again.
         """
         self._is_trusted = is_trusted
         self._policy = policy
@@ -186,7 +198,9 @@ class Client:
             return cursor.execute(statement), cursor.warning_count
 
     def interrupt(self) -> None:
-        """Make the statement that another thread waits for fail as lost."""
+        """Shut down the socket, so that a statement for which another thread waits fails with
+        ServerLostError.
+        """
         with contextlib.suppress(OSError, AttributeError):
             cast("Any", self._connection)._sock.shutdown(socket.SHUT_RDWR)  # noqa: SLF001
 
@@ -202,14 +216,16 @@ class Client:
         return self._dialect
 
     def replica_status(self, *, seconds: float = 0.0) -> list[ReplicaStatus]:
-        """Ask for all channels; none only if the server is not set up as a replica."""
+        """Read the status of all replication channels. The list is empty only if the server is no
+        replica.
+        """
         rows = self.ask(self.dialect().status, seconds=seconds)
         return [self._with_worker_error(ReplicaStatus.of(row), seconds) for row in rows]
 
     def grants(self) -> Grants:
         """Ask for the user's privileges."""
         try:
-            # MariaDB appends the hash of the password.
+            # Cut off the password hash that MariaDB appends.
             lines = tuple(str(row[0]).split(" IDENTIFIED ")[0] for row in self.rows("SHOW GRANTS"))
         except ServerRefusedError as error:
             if error.code != _WITHOUT_GRANT_TABLES:
@@ -238,9 +254,10 @@ class Client:
         )
 
     def own_events(self, skipped: GtidSet) -> Generator[bytes, None, None]:
-        """Yield the events of the server's binary log, through a connection of their own.
+        """Yield the events of the server's binary log that are not in `skipped`, over a separate
+        connection.
 
-        MariaDB skips everything up to the set's position.
+        MariaDB skips everything up to the GTID position that corresponds to the set.
         """
         command = by_set(skipped, server_id=0, flags=DumpFlag.NON_BLOCK)
         is_mariadb = self.dialect().is_mariadb
@@ -285,21 +302,24 @@ class Client:
         return self._connection
 
     def _with_worker_error(self, channel: ReplicaStatus, seconds: float) -> ReplicaStatus:
-        """Add the reason, which the status lacks if workers of MySQL apply in parallel."""
+        """Add the failed worker's error, which the replica status lacks if MySQL applies in
+        parallel.
+        """
         if not channel.apply_error or self.dialect().is_mariadb:
             return channel
         try:
             failed = self.rows(_OF_WORKERS, (channel.name,), seconds=seconds)
         except ServerRefusedError:
-            return channel  # it still has its error, which says where to look
+            # The status still has the coordinator's error, which says where to look.
+            return channel
         return replace(channel, apply_error=ThreadError(*failed[0])) if failed else channel
 
     @contextlib.contextmanager
     def _explained(self) -> Iterator[None]:
-        """Map the errors of the connection, and close it if it is lost.
+        """Translate the driver's errors, and close the connection if it is lost.
 
-        It is also closed after Ctrl-C, which may leave half an answer unread. The statements with
-        which a command then cleans up get a new connection.
+        The connection is also closed after Ctrl-C, which may leave half an answer unread. The
+        statements with which a command then cleans up get a new connection.
         """
         try:
             with _mapped(self.address):
@@ -325,7 +345,8 @@ def _mapped(address: str) -> Iterator[None]:
         raise ServerLostError(f"{address}: {error.message}") from error
     except KingbusError:
         raise
-    except Exception as error:  # PyMySQL raises almost anything for bytes that are not MySQL's
+    # PyMySQL can raise almost any exception for data that is not the MySQL protocol.
+    except Exception as error:
         raise ServerLostError(
             f"{address} does not answer as a MySQL server does ({error})"
         ) from error

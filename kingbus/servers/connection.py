@@ -1,9 +1,10 @@
-"""The connection to a source: connect, log in, start the dump, read.
+"""The receiver's connection to a source: connect, log in, start the dump, and read it.
 
-Up to the dump command PyMySQL's blocking code runs in a thread; after it the socket is
-non-blocking and read on the event loop. Must not know what the dump's bytes mean.
+Up to the dump command, PyMySQL's blocking code runs in a thread. After that command the socket is
+non-blocking and is read on the event loop. This module must not depend on what the dump's bytes
+mean.
 
-Cancelling a call shuts the socket down, which wakes the thread that waits on it.
+Cancelling a call shuts the socket down, which wakes the thread that waits on the socket.
 """
 
 import contextlib
@@ -60,18 +61,24 @@ from kingbus.servers.wire.tls import SourceContexts
 from kingbus.texts import sql_string
 
 CONNECT_SECONDS_MAX: Final = 9.0
-"""For the TCP connection. Less than the time of a check, so that a check can tell a missing host
-from a source that is slow to greet, for example because its DNS does not answer."""
+"""The timeout for the TCP connection. It is shorter than the timeout of a source check, so that a
+check can distinguish a missing host from a source that is slow to greet, for example because of its
+DNS.
+"""
 
 HEARTBEAT_SECONDS: Final = 1.0
-"""Short, so that a frozen source shows within seconds."""
+"""The heartbeat period that is requested from the source. It is short, so that a frozen source is
+noticed within seconds.
+"""
 SILENCE_SECONDS_MAX: Final = 30.0
-"""The least time for which a dump may be silent. It is `connect-timeout` if that is longer, because
-a source sends nothing while it searches for the beginning of a dump."""
+"""How long a dump may be silent before the connection counts as lost. A longer `connect-timeout`
+applies instead, because a source sends nothing while it searches for the beginning of a dump.
+"""
 
 _THREADS_MAX: Final = 1000
-"""Threads that wait for sources: a few for each channel. They are not taken from trio's own 40,
-which other tasks need to look up host names."""
+"""The limit for threads that wait for sources, of which each channel needs a few. They do not count
+against trio's default limit of 40, which other tasks need to look up host names.
+"""
 _threads = trio.CapacityLimiter(_THREADS_MAX)
 
 _PRIVILEGE_CODES: Final = frozenset((1044, 1045, 1227))
@@ -81,7 +88,7 @@ _T = TypeVar("_T")
 
 
 class SourceConnection:
-    """One connection to a source; made by `open`."""
+    """One connection to a source. Use `open` to create it."""
 
     def __init__(
         self, connection: "Connection[Any]", address: str, user: str, seconds: float
@@ -114,15 +121,16 @@ class SourceConnection:
         traits: ClientTraits | None = None,
         port: int = 0,
     ) -> "SourceConnection":
-        """Connects and logs in. `compression` is empty, zlib or zstd; the source must support it.
-        `contexts` keeps those of TLS from one connection to the next. For `is_trusted` see
-        `clear_login`. A connection with `traits` is for a client's statements, and not compressed.
+        """Connect to a source and log in.
 
-        The source has `seconds` for each step and, later, for each answer. A `port` is dialled in
-        place of the address's own; see `extra_port`.
+        `compression` is empty, zlib or zstd, and the source must support it. `contexts` caches the
+        TLS contexts from one connection to the next. For `is_trusted` see `clear_login`. A
+        connection with `traits` carries a client's statements, and is not compressed. `seconds` is
+        the timeout for each step of the login and for each later answer. A `port` is used instead
+        of the address's own port; see `extra_port`.
 
-        Raises SourceUnreachableError, SourceRefusedError (with the source's own text) and
-        SourceUnfitError (TLS files).
+        Raises SourceUnreachableError, SourceRefusedError with the source's own text, and
+        SourceUnfitError for unusable TLS files.
         """
         try:
             target = Address.parse(address)
@@ -134,14 +142,15 @@ class SourceConnection:
             "host": target.host,
             "port": target.port,
             "user": user,
-            # Bytes: PyMySQL would encode text in latin-1, and MySQL's are UTF-8.
+            # Pass bytes, because PyMySQL would encode text as latin-1, while MySQL's passwords are
+            # UTF-8.
             "password": password.reveal().encode(),
             "charset": "utf8mb4",
             "autocommit": None,
             "read_timeout": seconds,
             "write_timeout": seconds,
             "program_name": "kingbus",
-            "ssl_disabled": True,  # `set_tls` enables it
+            "ssl_disabled": True,  # `set_tls` enables TLS afterwards.
             "is_trusted": is_trusted,
             "tls_mode": tls.mode,
             "defer_connect": True,
@@ -155,7 +164,7 @@ class SourceConnection:
             connection = GuardedConnection(**options)
         self = cls(connection, address, user, seconds)
         if is_encrypted:
-            # In a thread: loading the system's CA certificates takes a tenth of a second.
+            # Use a thread, because loading the system's CA certificates takes a tenth of a second.
             context = await trio.to_thread.run_sync((contexts or SourceContexts()).context, tls)
             set_tls(self._parts, tls, context)
         opened = await _connect(target, min(seconds, CONNECT_SECONDS_MAX))
@@ -167,7 +176,8 @@ class SourceConnection:
                 self._set_up_session()
 
         try:
-            with opened.dup() as twin:  # TLS takes the descriptor away from `opened`
+            # Keep a duplicate for cancelling, because TLS takes the descriptor away from `opened`.
+            with opened.dup() as twin:
                 await _in_thread(twin, lambda: with_mapped_errors(address, log_in))
         except BaseException:
             self._parts._force_close()  # noqa: SLF001
@@ -201,20 +211,22 @@ class SourceConnection:
 
     @property
     def is_encrypted(self) -> bool:
-        """Whether it uses TLS; with the mode `preferred`, the source decides."""
+        """Whether the connection uses TLS. With the mode `preferred`, that depends on the
+        source.
+        """
         used = self._parts._sock  # noqa: SLF001
         return isinstance(used.plain if isinstance(used, CompressedSocket) else used, SSLSocket)
 
     async def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
-        """The source's gtid_executed, gtid_purged and gtid_owned, now."""
+        """Read the source's current gtid_executed, gtid_purged and gtid_owned."""
         return await self._run(self._questions.gtid_sets)
 
     async def introduce(self, *, replica_uuid: str) -> None:
-        """Tells the source which replica this is, on a connection that only registers."""
+        """Send this replica's uuid to the source, on a connection that only registers."""
         await self._run(lambda: self._questions.introduce(replica_uuid))
 
     async def settings(self) -> SourceSettings:
-        """The settings that can change while the source is connected."""
+        """Read the source's settings that can change while it is connected."""
         return await self._run(self._questions.settings)
 
     async def is_read_only(self) -> bool:
@@ -228,7 +240,9 @@ class SourceConnection:
         return await self._run(lambda: ask(self._questions))
 
     async def is_over_limit(self) -> bool:
-        """Tell whether this connection may be the one that is reserved for administrators."""
+        """Return whether this connection may be the extra connection that is reserved for
+        administrators.
+        """
         return await self._run(self._questions.is_over_limit)
 
     async def extra_port(self) -> int:
@@ -236,16 +250,24 @@ class SourceConnection:
         return await self._run(self._questions.extra_port)
 
     async def lockout(self) -> Problem | None:
-        """Report if this account may not use the connection that is reserved for administrators."""
+        """Return a problem if this account may not use the connection that is reserved for
+        administrators.
+        """
         return await self._run(self._questions.lockout)
 
     async def make_spare(self) -> SpareAccount:
-        """After `ask`: from now on, `ask` sends nothing that a waiting commit can block."""
+        """Turn this into a spare connection, on which `ask` sends nothing that a waiting commit can
+        block.
+
+        Call `ask` once before this method.
+        """
         self.is_spare = True
         return await self._run(self._questions.make_spare)
 
     async def ping(self) -> bool:
-        """Like `is_read_only`, but waits for as long as the source keeps a spare connection."""
+        """Read `read_only` like `is_read_only`, but wait as long as the source keeps an idle spare
+        connection.
+        """
         parts = self._parts
         usual, parts._read_timeout = parts._read_timeout, SPARE_IDLE_SECONDS  # noqa: SLF001
         try:
@@ -254,45 +276,55 @@ class SourceConnection:
             parts._read_timeout = usual  # noqa: SLF001
 
     async def pulse(self) -> Pulse:
-        """Whether the server takes writes, and whether its commits wait for replicas."""
+        """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         return await self._run(self._questions.pulse)
 
     async def replication(self, files: Sequence[str]) -> Replication:
-        """Whether the server replicates. `files` are of the servers that it may replicate from."""
+        """Find out whether the server replicates. `files` are binlog file names of its possible
+        sources.
+        """
         return await self._run(lambda: self._questions.replication(files))
 
     async def survey(self) -> Survey:
-        """What an operator should know before this source is stored."""
+        """Read the further settings that an operator should know about before this source is
+        stored.
+        """
         return await self._run(lambda: ask_survey(self._questions))
 
     async def newest_end(self) -> tuple[str, int]:
-        """Name and size of the file that the source is writing.
+        """Return the name and the size of the binlog file that the source is writing.
 
-        Needs the privilege REPLICATION CLIENT.
+        This needs the privilege REPLICATION CLIENT.
         """
         return await self._run(self._questions.newest_end)
 
     async def has_place(self, file: str, position: int) -> bool:
-        """Whether the source's binary log goes up to this place, or further."""
+        """Return whether the source's binary log reaches at least this file and position."""
         return await self._run(lambda: self._questions.has_place(file, position))
 
     async def begins_empty(self) -> bool:
-        """Whether a dump by GTID set would leave out the source's first files, which are empty."""
+        """Return whether a dump by GTID set would skip the source's first files because they are
+        empty.
+        """
         return await self._run(self._questions.begins_empty)
 
     async def request_semi_sync(self) -> str:
-        """Asks for semi-sync: "source" or "master" as the source's plugin is named, "" without one.
+        """Request semi-sync, and return "source" or "master" after the plugin's name, or "" without
+        a plugin.
 
-        A source with the plugin sends its two bytes from then on, whether it is enabled or not.
+        From then on, a source with the plugin sends the two-byte semi-sync header, whether
+        semi-sync is enabled or not.
         """
         return await self._run(self._questions.request_semi_sync)
 
     async def end_former_dump(self, server_id: int) -> None:
-        """End this replica's previous dump at MariaDB; call it before a semi-sync dump."""
+        """End this replica's previous dump on MariaDB. Call this before starting a semi-sync
+        dump.
+        """
         await self._run(lambda: self._questions.end_former_dump(server_id))
 
     async def register(self, *, server_id: int, host: str, port: int) -> None:
-        """COM_REGISTER_SLAVE, which also fails if the user may not replicate."""
+        """Send COM_REGISTER_SLAVE. Raises SourcePrivilegeError if the user may not replicate."""
         body = register_command(server_id=server_id, host=host, port=port)
 
         def register() -> None:
@@ -313,13 +345,15 @@ class SourceConnection:
         self.registered = host, port
 
     async def go_on_from(self, position: str) -> None:
-        """Tells MariaDB what the relay has, so that the dump starts after it."""
+        """Send the relay's GTID position to MariaDB, so that the dump starts after that
+        position.
+        """
         await self._run(lambda: self._questions.go_on_from(position))
 
     # -- a client's statements --------------------------------------------------------------
 
     async def server_uuid(self) -> str:
-        """Which server this is."""
+        """Read the uuid that identifies this server."""
         return await self._run(self._questions.server_uuid)
 
     @property
@@ -328,7 +362,7 @@ class SourceConnection:
         return self._parts.server_thread_id[0], self._parts.server_version
 
     def take_socket(self) -> socket.socket:
-        """The socket, which no longer blocks; only `close` may follow."""
+        """Hand over the socket in non-blocking mode. Afterwards only `close` may be called."""
         opened = self._parts._sock  # noqa: SLF001
         assert isinstance(opened, socket.socket), "it is open, and not compressed"
         opened.setblocking(False)
@@ -338,7 +372,9 @@ class SourceConnection:
     # -- the dump ---------------------------------------------------------------------------
 
     async def start_dump(self, command: int, body: bytes) -> None:
-        """Sends a dump command; then use only the methods below."""
+        """Send a dump command and make the socket non-blocking. Afterwards use only the methods
+        below.
+        """
 
         def send() -> None:
             self._parts._execute_command(command, body)  # noqa: SLF001
@@ -348,14 +384,16 @@ class SourceConnection:
         assert opened is not None, "the command was sent"
         opened.setblocking(False)
         self._socket = opened
-        if isinstance(opened, socket.socket):  # a compressed one has a buffer of its own
+        # A compressed socket cannot be polled, because it has a buffer of its own.
+        if isinstance(opened, socket.socket):
             self._poll = select.poll()
             self._poll.register(opened, select.POLLIN)
 
     def read_now(self, room: memoryview) -> int | None:
-        """Bytes read into `room`: None if there is nothing yet, 0 if the source has closed.
+        """Read available data into `room` without waiting, and return the number of bytes.
 
-        A TLS connection gives at most one record, 16 KiB. Raises SourceUnreachableError.
+        Returns None if nothing has arrived, and 0 if the source has closed the connection. A TLS
+        connection yields at most one record, which is 16 KiB. Raises SourceUnreachableError.
         """
         assert self._socket is not None, "the dump was started"
         try:
@@ -384,21 +422,26 @@ class SourceConnection:
         )
 
     async def readable(self, read: Callable[[], bool]) -> bool:
-        """Like `idle_reads.wait_readable`, for a caller that limits the wait itself."""
+        """Wait for data through `idle_reads.wait_readable`. The caller must limit the wait
+        itself.
+        """
         assert self._socket is not None, "the dump was started"
         return await idle_reads.wait_readable(self._socket.fileno(), read)
 
     def has_more(self) -> bool:
-        """Whether `read_now` may give more, after a read that left room.
+        """Return whether `read_now` may return more data, after a read that did not fill the
+        buffer.
 
-        Much cheaper than the exception of a read that finds nothing.
+        This is much cheaper than the exception from a read that finds nothing.
         """
         return self._poll is None or bool(self._poll.poll(0))
 
     def send_steady(self, data: bytes) -> int:
-        """Sends what the socket takes at once, and returns how many bytes; never raises.
+        """Send as much as the socket accepts without waiting, and return the number of bytes. Never
+        raises.
 
-        The rest must be the next thing given to `send`, which also reports a lost connection.
+        The remaining bytes must be the next data passed to `send`, which also reports a lost
+        connection.
         """
         if self._is_sending or not isinstance(self._socket, socket.socket):
             return 0
@@ -408,9 +451,11 @@ class SourceConnection:
             return 0
 
     async def send(self, data: bytes) -> None:
-        """Sends to the source during a dump; one caller at a time. Waits only if it has to.
+        """Send data to the source during a dump, waiting only if necessary. Only one caller may
+        send at a time.
 
-        Raises SourceUnreachableError, also after a cancelled call that may have sent only a part.
+        Raises SourceUnreachableError, also after a cancelled call that may have sent only part of a
+        packet.
         """
         assert self._socket is not None, "the dump was started"
         assert not isinstance(self._socket, CompressedSocket), "see unfit_config"
@@ -435,7 +480,9 @@ class SourceConnection:
         self._is_sending = False
 
     def close(self) -> None:
-        """Sends COM_QUIT unless a dump was started, as a real replica does, and closes."""
+        """Close the connection. Like a real replica, first send COM_QUIT unless a dump was
+        started.
+        """
         if self._socket is not None:
             self._parts._force_close()  # noqa: SLF001
         else:
@@ -450,7 +497,7 @@ class SourceConnection:
 
 
 async def _connect(target: Address, seconds: float) -> socket.socket:
-    """A connected, blocking socket; raises SourceUnreachableError."""
+    """Open a TCP connection and return its socket. Raises SourceUnreachableError."""
     try:
         with trio.fail_after(seconds):
             stream = await trio.open_tcp_stream(target.host, target.port)
@@ -469,7 +516,9 @@ async def _connect(target: Address, seconds: float) -> socket.socket:
 
 
 async def _in_thread(opened: socket.socket | CompressedSocket, call: Callable[[], _T]) -> _T:
-    """Runs a blocking call on a socket; a cancellation shuts the socket down and waits for it."""
+    """Run a blocking socket call in a thread. A cancellation shuts the socket down and waits for
+    the thread.
+    """
 
     async def wake_when_cancelled() -> None:
         try:

@@ -33,12 +33,12 @@ class Dialect:
 
     @classmethod
     def of(cls, flavor: str, version: str) -> "Dialect":
-        """`version` is what the server calls itself, as `8.4.6-log`."""
+        """Create the dialect for a flavor and a version string such as `8.4.6-log`."""
         return cls(flavor=flavor or MYSQL, version=version_of(version).numbers or _ASSUMED)
 
     @classmethod
     def of_server(cls, version: str) -> "Dialect":
-        """Take the flavor, too, from what a server calls itself."""
+        """Create the dialect from a server's version string alone, which also shows the flavor."""
         return cls.of(version_of(version).flavor, version)
 
     @property
@@ -47,7 +47,7 @@ class Dialect:
 
     @property
     def can_persist(self) -> bool:
-        """Whether it has SET PERSIST."""
+        """Whether the server supports SET PERSIST."""
         return not self.is_mariadb and self.version >= _PERSISTS
 
     @property
@@ -57,7 +57,9 @@ class Dialect:
 
     @property
     def lasting_scope(self) -> str:
-        """The scope of SET that lasts longest."""
+        """The scope of SET that lasts longest on this server: PERSIST if available, or else
+        GLOBAL.
+        """
         return "PERSIST" if self.can_persist else "GLOBAL"
 
     @property
@@ -67,7 +69,9 @@ class Dialect:
 
     @property
     def has_source_lists(self) -> bool:
-        """Whether it supports a source list that the sources manage."""
+        """Whether the server supports a managed source list for asynchronous connection
+        failover.
+        """
         return not self.is_mariadb and self.version >= SOURCE_LISTS
 
     def attach(
@@ -80,10 +84,10 @@ class Dialect:
         tls: bool | Mapping[str, str] = False,
         moves: bool = False,
     ) -> str:
-        """The statement that makes the server a replica with auto-positioning.
+        """Build the statement that makes the server a replica with auto-positioning.
 
-        If it `moves`, it connects to the next source of its list after it has lost one. `tls`
-        may be the settings of a channel, as in `ReplicaStatus.tls`.
+        With `moves`, the replica connects to the next source in its list after losing a source.
+        `tls` may be the settings of a channel, as in `ReplicaStatus.tls`.
         """
         options = self.attach_options(host, port, user, password, tls=tls, moves=moves)
         return self.change_source(options)
@@ -135,24 +139,26 @@ class Dialect:
 
     @property
     def has_channels(self) -> bool:
-        """Whether it can replicate from several sources."""
+        """Whether the server can replicate from several sources."""
         return self.is_mariadb or self.version >= _CHANNELS
 
     def for_channel(self, statement: str, name: str) -> str:
-        """The statement, from `attach` or `start`, for one of several channels."""
+        """Adapt a statement from `attach` or `start` so that it applies to the named channel."""
         if not self.is_mariadb:
             return f"{statement} FOR CHANNEL {quoted(name)}"
         verb = "CHANGE MASTER" if statement.startswith("CHANGE") else "START SLAVE"
         return f"{verb} {quoted(name)}{statement.removeprefix(verb)}"
 
     def on_channel(self, verb: str, name: str, rest: str = "") -> str:
-        """A statement about one channel, such as `stop` with the rest `IO_THREAD`."""
+        """Build a statement for one channel from a verb such as `stop` and a `rest` such as
+        `IO_THREAD`.
+        """
         if self.is_mariadb:
             return f"{verb} {quoted(name)} {rest}".rstrip()
         return f"{f'{verb} {rest}'.rstrip()} FOR CHANNEL {quoted(name)}"
 
     def undelaying(self, name: str) -> list[str]:
-        """The statements that let a channel apply without its delay."""
+        """Build the statements that remove a channel's replication delay."""
         word = self.source_word
         verb = "CHANGE REPLICATION SOURCE" if word == "SOURCE" else "CHANGE MASTER"
         return [
@@ -172,7 +178,9 @@ class Dialect:
 
     @property
     def has_source_variables(self) -> bool:
-        """Whether its variables and plugins say source and replica."""
+        """Whether the server's variables and plugins are named source and replica, not master and
+        slave.
+        """
         return not self.is_mariadb and self.version >= _REPLICA_VARIABLES
 
     @property
@@ -190,15 +198,15 @@ class Dialect:
 
     @property
     def reset(self) -> str:
-        """The statement that deletes received transactions that were not applied.
+        """The statement that deletes the relay log.
 
-        The server requests them again.
+        The server then requests again the transactions that it had received but not applied.
         """
         return f"RESET {self._replica}"
 
     @property
     def detach(self) -> str:
-        """The statement that removes the source."""
+        """The statement that removes the server's replication configuration."""
         return f"RESET {self._replica} ALL"
 
     @property
@@ -220,11 +228,15 @@ class Dialect:
 
     @property
     def source_word(self) -> str:
-        """The start of the options of `attach`."""
+        """The prefix of the options in CHANGE REPLICATION SOURCE on this server: SOURCE or
+        MASTER.
+        """
         return "SOURCE" if not self.is_mariadb and self.version >= _CHANGE_SOURCE else "MASTER"
 
     def leave_out(self, gtid: str) -> Sequence[str]:
-        """The statements for an empty transaction that replaces the one with this GTID (MySQL)."""
+        """Build the statements that commit an empty transaction with this GTID, so that MySQL skips
+        the real one.
+        """
         return (
             f"SET GTID_NEXT={quoted(gtid)}",
             "BEGIN",
@@ -238,7 +250,7 @@ def tls_options(tls: Mapping[str, str]) -> dict[str, str]:
     return {
         name: value if value in {"0", "1"} else quoted(value)
         for name, value in tls.items()
-        if name.isidentifier()  # it becomes SQL
+        if name.isidentifier()  # The name becomes part of an SQL statement.
     }
 
 

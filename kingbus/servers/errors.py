@@ -1,4 +1,6 @@
-"""How a request to a server fails. The `Source` errors also tell the receiver when to retry."""
+"""The errors of requests to a database server. The `Source` errors also tell the receiver when to
+retry.
+"""
 
 from typing import Final
 
@@ -10,7 +12,9 @@ _UNSUPPORTED: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
 
 
 class ServerError(KingbusError):
-    """A request has failed. `code` is the server's error number; 0 if it has sent none."""
+    """A request to a database server has failed. `code` is the server's error number, or 0 if it
+    sent none.
+    """
 
     def __init__(self, message: str, code: int = 0, *, hint: str = "") -> None:
         super().__init__(message, hint=hint)
@@ -37,7 +41,7 @@ class ServerLostError(ServerError):
 
     @property
     def is_down(self) -> bool:
-        """Whether its host has answered that nothing listens at the address."""
+        """Whether the connection was refused because nothing listens at the server's address."""
         cause = getattr(self.__cause__, "original_exception", self.__cause__)
         return isinstance(cause, ConnectionRefusedError | FileNotFoundError)
 
@@ -47,7 +51,7 @@ class ServerRefusedError(ServerError):
 
 
 class SourceUnreachableError(ServerLostError):
-    """No connection, or it was lost: retry soon, or try another candidate."""
+    """The connection to the source failed or was lost. Retry soon, or try another candidate."""
 
 
 class SourceDownError(SourceUnreachableError):
@@ -55,14 +59,14 @@ class SourceDownError(SourceUnreachableError):
 
 
 class SourceBusyError(SourceUnreachableError):
-    """The server runs, but has answered with an error that will pass."""
+    """The source is running, but has answered with a temporary error."""
 
 
 class SourceRefusedError(ServerRefusedError):
     """The source answered with an error that an operator must deal with."""
 
     problem = "source-error"
-    """Its code in `health.table`."""
+    """The code of the corresponding problem in `health.table`."""
 
 
 class SourceLoginError(SourceRefusedError):
@@ -72,7 +76,9 @@ class SourceLoginError(SourceRefusedError):
 
 
 class SourceAccountError(SourceRefusedError):
-    """The source refuses the account whatever the password: it is locked, for example."""
+    """The source refuses the account whatever the password, for example because the account is
+    locked.
+    """
 
 
 class SourcePrivilegeError(SourceRefusedError):
@@ -82,7 +88,7 @@ class SourcePrivilegeError(SourceRefusedError):
 
 
 class SourceUnfitError(KingbusError):
-    """The configuration, here or at the source, makes pulling impossible."""
+    """The configuration of the relay or of the source makes replication impossible."""
 
 
 class SourceMissesError(SourceUnfitError):

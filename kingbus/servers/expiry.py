@@ -1,4 +1,6 @@
-"""How long a source keeps closed binary log files: by MySQL's rules, or by its provider's. Pure."""
+"""Pure functions that find how long a source keeps closed binlog files, by MySQL's or its
+provider's rules.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -6,36 +8,42 @@ from typing import Any, Final
 from kingbus.servers.server_info import EXPIRY_VARIABLES, kept_seconds
 
 VARIABLES: Final = (*EXPIRY_VARIABLES, "aad_auth_only", "aurora_version", "basedir")
-"""All that the functions here look at."""
+"""The server variables that the functions in this module read."""
 RDS_QUESTION: Final = "CALL mysql.rds_show_configuration"
 AT_ONCE: Final = -1
-"""In place of seconds, as 0 means that files stay."""
+"""The retention value for a server that deletes closed files at once. The value 0 means that files
+stay.
+"""
 
 _AURORA_SECONDS: Final = 86400
-"""Without a retention it keeps them for about a day anyway."""
+"""Without a configured retention, Aurora still keeps binlog files for about a day."""
 _RDS_DIRECTORY: Final = "/rdsdbbin/"
 _RDS_RETENTION: Final = "binlog retention hours"
 
 
 def is_rds(variables: Mapping[str, str]) -> bool:
-    """Whether the server is one of Amazon RDS or Aurora."""
+    """Return whether the server runs on Amazon RDS or Aurora."""
     return _RDS_DIRECTORY in variables.get("basedir", "") or "aurora_version" in variables
 
 
 def is_azure(version: str, variables: Mapping[str, str]) -> bool:
-    """Whether the server is an Azure Database for MySQL."""
+    """Return whether the server is an Azure Database for MySQL."""
     return "aad_auth_only" in variables or "-azure" in version
 
 
 def rds_hours(rows: Iterable[Sequence[Any]]) -> str | None:
-    """The retention in the answer to RDS_QUESTION, as text; None if it is not there."""
+    """Extract the retention in hours from the result of RDS_QUESTION as text, or return None if it
+    is absent.
+    """
     return next((str(row[1]) for row in rows if len(row) > 1 and row[0] == _RDS_RETENTION), None)
 
 
 def keeps_seconds(version: str, variables: Mapping[str, str], hours: str | None) -> int:
-    """AT_ONCE if it keeps nothing; 0 if until somebody purges the files, or if that is unknown.
+    """Return for how many seconds the server keeps closed binlog files.
 
-    `hours` are `rds_hours`. RDS ignores MySQL's variables, and on Azure their 0 means the opposite.
+    The result is AT_ONCE if the server keeps nothing, and 0 if it keeps files until somebody purges
+    them or if that is unknown. `hours` is the result of `rds_hours`. RDS ignores MySQL's expiry
+    variables, and on Azure their value 0 means that nothing is kept.
     """
     if hours is not None:
         if hours.isdecimal() and int(hours):

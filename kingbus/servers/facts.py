@@ -1,4 +1,4 @@
-"""What `look` has read at a server, as plain values. Pure."""
+"""The observed state of a database server, as plain values that `look` has read."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -14,15 +14,18 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import SemiSync
 
 GUARDS: Final = ("tx_read_only", "transaction_read_only", "super_read_only", "read_only")
-"""The read-only variables, in the order of switching off: the last lets applications write."""
+"""The read-only variables in the order in which they are switched off. The last one lets
+applications write.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """A database server at one moment.
+    """The observed state of a database server at one moment.
 
-    `uuid` is its `identity_of`. `guards` are the variables that are on and keep
-    somebody from writing, `persisted` those that will be on after a restart by SET PERSIST.
+    `uuid` is the server's identity, as `identity_of` gives it. `guards` holds the read-only
+    variables that are on, and `persisted` holds those that SET PERSIST will switch on after a
+    restart.
     """
 
     address: str
@@ -34,43 +37,58 @@ class Facts:
     persisted: frozenset[str] = frozenset()
     semi_sync: SemiSync | None = None
     persisted_semi_sync: frozenset[str] = frozenset()
-    """The persisted variables of semi-sync, of those that kingbus sets."""
+    """The semi-sync variables that are persisted on the server, among those that kingbus sets."""
     configures_semi_sync: bool = False
-    """Whether its configuration is known to enable semi-sync, so only a persisted OFF lasts."""
+    """Whether the server's configuration is known to enable semi-sync, so that only a persisted OFF
+    survives a restart.
+    """
     links: tuple[ReplicaStatus, ...] = ()
-    """Its replication channels; empty if the user lacks `SEE_REPLICATION`, which all steps need."""
+    """The server's replication channels. Empty if the user lacks `SEE_REPLICATION`, which all steps
+    need.
+    """
     has_one_channel: bool = False
-    """MySQL 5.7 that keeps its replication state in files."""
+    """Whether the server is a MySQL 5.7 that keeps its replication state in files, and so has only
+    one channel.
+    """
     is_in_group: bool = False
     unlogged: str = ""
-    """The setting that is off, if the server does not log what it applies."""
+    """The name of the setting that is off if the server does not log the transactions that it
+    applies.
+    """
     grants: Grants = field(default_factory=Grants)
     persisted_guard: str = ""
-    """Its persisted `super_read_only`: ON, OFF, or "" for none."""
+    """The server's persisted `super_read_only`: ON, OFF, or "" if it is not persisted."""
     runs_events: bool = False
     filters: tuple[str, ...] = ()
-    """MariaDB's replication filters, which it has without a channel too."""
+    """MariaDB's replication filters, which exist even without a channel."""
     binlog_filters: Mapping[str, str] | None = None
-    """The filters of its binary log; None if they were not asked for."""
+    """The filters of the server's binary log, or None if they were not read."""
     version: str = ""
     started: int = 0
-    """The Unix time of its start, by its own clock. It changes only with a restart."""
+    """The Unix time at which the server started, by its own clock. The value changes only with a
+    restart.
+    """
     purged: GtidSet = field(default_factory=GtidSet)
-    """Executed transactions that its binary log lacks, as after loading a dump. On MariaDB, only
-    those that it has never logged."""
+    """The executed transactions that the binary log lacks, as after loading a dump. On MariaDB,
+    only the transactions that the server has never logged.
+    """
     skips: tuple[str, ...] = ()
-    """The settings with which its applier passes over errors or transactions."""
+    """The settings with which the server's applier skips errors or transactions."""
     lax_flushing: tuple[str, ...] = ()
-    """The settings with which a crash can separate its tables from its binary log."""
+    """The flush settings with which a crash can leave the tables inconsistent with the binary
+    log.
+    """
     backup_lock: str = ""
     """The backup lock or global read lock that a session holds, as far as the user can see."""
     loading: str = ""
     """The session that is loading a dump, as far as the user can see."""
     is_applier_blocked: bool = False
     set_by_hand: frozenset[str] = frozenset()
-    """Those of `GUARDS` and the switch of semi-sync that are known to be set since its start."""
+    """The variables among `GUARDS` and semi-sync's `enabled` that are known to have been set since
+    the server started.
+    """
     is_full: bool = False
-    """Whether the look may have used the connection that is reserved for administrators."""
+    """Whether this check may have used the extra connection that is reserved for administrators."""
 
     @property
     def is_writable(self) -> bool:
@@ -78,7 +96,9 @@ class Facts:
 
     @property
     def may_have_switched(self) -> bool:
-        """Whether semi-sync may have been switched since its start. MySQL 5.7 does not tell."""
+        """Whether semi-sync may have been switched since the server started. MySQL 5.7 does not
+        show that.
+        """
         tells = self.dialect.is_mariadb or self.dialect.can_persist
         return self.semi_sync is not None and (
             not tells or self.semi_sync.variable("enabled") in self.set_by_hand
@@ -92,7 +112,10 @@ class Facts:
         )
 
     def lacks(self, gtids: GtidSet) -> GtidSet:
-        """The part of a set that it has not executed. Of a MariaDB domain only the end counts."""
+        """Return the part of `gtids` that the server has not executed.
+
+        On MariaDB only the last GTID of each domain is compared.
+        """
         if not self.dialect.is_mariadb:
             return gtids.subtract(self.executed)
         return GtidSet.parse(str(Position.of(gtids).beyond(Position.of(self.executed))))

@@ -1,6 +1,6 @@
-"""A server's foreign keys: the queries for them, and what the answers mean. Pure.
+"""The queries for a server's foreign keys, and pure functions that parse their results.
 
-MariaDB hides the rules of a key from an account that may only read the table, but shows the key.
+MariaDB shows a foreign key to an account that may only read the table, but hides the key's rules.
 """
 
 from collections.abc import Iterable
@@ -18,15 +18,17 @@ RULES: Final = (
     "SELECT constraint_schema, table_name, constraint_name, update_rule, delete_rule"
     " FROM information_schema.referential_constraints WHERE TRUE"
 )
-"""Both may be continued with AND."""
+"""Both queries end in a WHERE clause, so a caller may append further conditions with AND."""
 HIDDEN: Final = "(hidden from this user)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForeignKey:
-    """`columns` of the child refer to `referenced` of the parent; both are in lower case.
+    """A foreign key, by which the child table's `columns` refer to the parent table's `referenced`
+    columns.
 
-    The parent need not exist. A rule is CASCADE, SET NULL or HIDDEN, or "" if it changes no rows.
+    Column names are in lower case, and the parent table need not exist. A rule is CASCADE, SET NULL
+    or HIDDEN, or "" if it changes no rows.
     """
 
     name: str
@@ -50,7 +52,7 @@ class ForeignKey:
 def keys_of(
     keys: Iterable[Iterable[object]], rules: Iterable[Iterable[object]]
 ) -> list[ForeignKey]:
-    """From the rows of both queries, sorted by table and name."""
+    """Build the foreign keys from the rows of `KEYS` and `RULES`, sorted by table and name."""
     known = {
         row[:3]: ["" if rule in {"RESTRICT", "NO ACTION"} else rule for rule in row[3:]]
         for row in (tuple(map(str, each)) for each in rules)

@@ -1,8 +1,8 @@
-"""Sources that are members of a replication group, each of which the relay can pull from.
+"""Pure functions for sources that are members of a MySQL replication group.
 
-Every member has the whole log, so when one is lost, the relay continues with the next. The member
-that the relay pulls from reports the group, which is stored with that source's settings in the log
-for later leaders. Plain functions.
+Every member has the whole log, so when one member is lost, the relay continues with the next. The
+member from which the relay replicates reports the group's membership, which is stored in the log
+with that source's settings for later leaders.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -14,7 +14,9 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 
 MEMBERS: Final = "replication_group"
 FOUND_BY: Final = "replication_group_found_by"
-"""The first candidate when the group was found: its members may know it by another address."""
+"""The key for the first candidate's address when the group was found. The group's members may know
+that server by another address.
+"""
 OUTSIDE: Final = "it takes writes outside of its replication group"
 PRIMARY: Final = "primary"
 SECONDARY: Final = "secondary"
@@ -31,16 +33,22 @@ class Group:
     members: tuple[str, ...]
     """The addresses of the members that are up."""
     problem: str = ""
-    """Why the queried member receives nothing more; "" if it takes part."""
+    """Why the queried member no longer receives the group's transactions, or "" if it takes
+    part.
+    """
     is_left: bool = False
-    """Group replication was stopped there, and it is read-only: it will rejoin, or is no source."""
+    """Whether Group Replication is stopped on the member and the member is read-only. It will
+    either rejoin or is not a source.
+    """
     is_outside: bool = False
-    """It is set up there and does not run, but clients may write: the others never get that."""
+    """Whether Group Replication is configured but not running on a writable member. The other
+    members never get its writes.
+    """
     role: str = ""
-    """Of the queried member; "" while no primary is known."""
+    """The queried member's role, primary or secondary, or "" while no primary is known."""
     primaries: tuple[str, ...] = ()
     secondaries: tuple[str, ...] = ()
-    """Both have only members that are ONLINE."""
+    """`primaries` and `secondaries` list only members that are ONLINE."""
 
 
 def group_of(
@@ -51,14 +59,15 @@ def group_of(
     name: str,
     primaries: Collection[str] = (),
 ) -> Group:
-    """The group by id, host, port and state of each member; without members if there is none.
+    """Build a `Group` from the id, host, port and state of each member. Without a group it has no
+    members.
 
-    `primaries` are ids in lower case. `name` is the one that is configured at the server. Group
-    Replication makes a member read-only when it stops, but not one that is started without it
-    (`group_replication_start_on_boot=OFF`).
+    `primaries` holds member ids in lower case, and `name` is the group name configured on the
+    server. Group Replication makes a member read-only when it stops, but not a member that starts
+    without it (`group_replication_start_on_boot=OFF`).
 
-    A member that was expelled shows its own ERROR, and one that has lost the majority the others as
-    UNREACHABLE: both still answer, and look like an idle source.
+    An expelled member shows itself as ERROR, and a member that has lost the majority shows the
+    others as UNREACHABLE. Both still answer, and would look like an idle source.
     """
     found = [row for row in rows if row[3] != "OFFLINE"]
     if not found:
@@ -88,13 +97,15 @@ def group_of(
 
 
 def reason_to_leave(group: Group | None, members: Sequence[str], *, is_present: bool = True) -> str:
-    """Why to go on with other `members` of the source's group; "" to stay with this one.
+    """Return why the relay should switch to another of the group's `members`, or "" to stay with
+    this member.
 
-    `is_present`: the relay pulled from it last, and knows the members by it.
+    `is_present` means that the relay last replicated from this member, and learned the member list
+    from it.
     """
     if group is None:
         return ""
-    others = len(members) - is_present  # the last member may be used alone
+    others = len(members) - is_present  # The last remaining member may be used on its own.
     if others > 0:
         if group.is_outside:
             return OUTSIDE
@@ -106,11 +117,10 @@ def reason_to_leave(group: Group | None, members: Sequence[str], *, is_present: 
 def with_group(
     variables: Mapping[str, str], group: Group | None, known: Mapping[str, str], *, found_by: str
 ) -> dict[str, str]:
-    """A source's variables, with the state of its group for the log; `known` is the stored
-    group.
+    """Add the group's membership to a source's variables, for storing in the log.
 
-    A stopped member and a source without this information change nothing. `found_by` is the first
-    candidate, for a new group.
+    `known` is the stored group, which is kept if the member has stopped or gives no group
+    information. `found_by` is the first candidate's address, which is recorded for a new group.
     """
     if group is None or group.is_left:
         kept = {MEMBERS, FOUND_BY} & set(known)
@@ -125,16 +135,16 @@ def with_group(
 
 
 def members_of(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
-    """The members of the configured source's group, as far as they are known."""
+    """Return the known members of the configured source's replication group."""
     known = known_group(config, source)
     return known[MEMBERS].split(",") if known else []
 
 
 def known_group(config: SourceConfig, source: ReceiverSession | None) -> Mapping[str, str]:
-    """What the log knows of the configured source's group.
+    """Return what the log has stored about the configured source's replication group.
 
-    It does not count once another server is the first candidate, such as a replica of the relay
-    that replaces the group.
+    The stored group no longer applies once the first candidate is a server outside it, such as a
+    replica of the relay that replaces the group.
     """
     if source is None or MEMBERS not in source.variables:
         return {}
@@ -144,5 +154,5 @@ def known_group(config: SourceConfig, source: ReceiverSession | None) -> Mapping
 
 
 def candidates_of(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
-    """The stored candidates, and then the other members of their group."""
+    """List the stored candidates, followed by the other members of their replication group."""
     return list(dict.fromkeys([*config.addresses, *members_of(config, source)]))

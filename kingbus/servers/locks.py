@@ -1,7 +1,7 @@
-"""Finds the locks at a replica that would block its promotion, such as those of a backup.
+"""Finds the locks on a replica that would block its promotion, such as a backup's locks.
 
-Only the Performance Schema lists them, and it is often off. So this runs statements that need
-the same locks and change nothing.
+Only the Performance Schema lists such locks, and it is often off. So this module runs statements
+that need the same locks but change nothing.
 """
 
 from typing import Final
@@ -41,7 +41,9 @@ def blocking_lock(server: Client, dialect: Dialect) -> str:
 
 
 def blocks_applier(server: Client, *, seconds: int = 2) -> bool:
-    """Tell whether a replication thread is waiting for a table, and is that many seconds late."""
+    """Return whether a replication thread is waiting for a lock and is at least `seconds`
+    behind.
+    """
     return any(
         row["User"] == "system user" and row["State"] in _WAITS and (row["Time"] or 0) >= seconds
         for row in server.ask("SHOW PROCESSLIST")

@@ -27,12 +27,17 @@ class CertificateRefusedError(ServerRefusedError):
 
 
 class UnapprovedAddressError(ServerRefusedError):
-    """A guard has not connected to an address. It is unknown whether a server runs there."""
+    """A guard did not connect to an address that is not approved, so it is unknown whether a server
+    runs there.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoginPolicy:
-    """`check_address` raises UnapprovedAddressError for an address that must not be contacted."""
+    """The addresses and TLS conditions under which a client may send the operator's password.
+
+    `check_address` raises UnapprovedAddressError for an address that must not be contacted.
+    """
 
     tls_mode: str = "preferred"
     ca: Path | None = None
@@ -47,12 +52,14 @@ class LoginPolicy:
         return self.tls_mode != "preferred"
 
     def options(self) -> list[str]:
-        """List the words that give a suggested command the same TLS settings."""
+        """List the command-line arguments that give a suggested command the same TLS settings."""
         words = ["--target-tls", self.tls_mode] if self.requires_tls else []
         return [*words, "--target-tls-ca", str(self.ca)] if self.ca else words
 
     def context(self) -> ssl.SSLContext:
-        """Build a login's context. The file is read each time, so a guard notices a new one."""
+        """Build the TLS context for one login. The CA file is read each time, so that a guard
+        notices a new file.
+        """
         context = bare_context(self.tls)
         if self.ca is not None:
             try:
@@ -83,4 +90,6 @@ class LoginPolicy:
 
 
 ANY_SERVER: Final = LoginPolicy()
-"""Logs in at any address, with TLS if the server offers it, and verifies no certificate."""
+"""The policy that logs in at any address, uses TLS if the server offers it, and verifies no
+certificate.
+"""

@@ -1,6 +1,7 @@
-"""Reads the facts of a server, in one form for MySQL and MariaDB. Changes nothing there.
+"""Reads a server's state into `Facts`, in one form for MySQL and MariaDB, without changing the
+server.
 
-`questions` lists the statements that a commit blocks while it waits for semi-sync.
+The module `questions` lists the statements that a commit blocks while it waits for semi-sync.
 """
 
 from collections.abc import Mapping
@@ -44,10 +45,11 @@ _VARIABLES: Final = (
 
 
 def look(server: Server, *, is_brief: bool = False) -> Facts:
-    """Read a server's facts. Blocks, and raises ServerLostError and ServerRefusedError.
+    """Read a server's current state. This call blocks, and raises ServerLostError and
+    ServerRefusedError.
 
-    A brief look leaves out the privileges and all that needs one: on MariaDB, a GRANT that waits
-    for semi-sync blocks SHOW GRANTS.
+    With `is_brief`, the privileges and everything that needs a privilege are skipped, because on
+    MariaDB a GRANT that waits for semi-sync blocks SHOW GRANTS.
     """
     values = server.variables(_VARIABLES)
     version, server_id = values["version"], int(values["server_id"])
@@ -55,14 +57,17 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     if server.known_grants is None and not is_brief:
         server.known_grants = server.grants()
     grants = server.known_grants or Grants()
-    # Some versions have both names. Only MariaDB is fenced with it.
+    # Some versions have both names for this variable. Only MariaDB is fenced with it.
     values.pop("transaction_read_only" if dialect.is_mariadb else "tx_read_only", None)
-    # Not refused here, so that `steps` can name all that the user lacks at once.
+    # A missing privilege is not an error here, so that `steps` can name all missing privileges at
+    # once.
     sees_links = grants.meet(SEE_REPLICATION, dialect)
     semi_sync, persisted = server.semi_sync(), _persisted(server) if dialect.can_persist else {}
     if values["read_only"] == "OFF":
-        values.pop("super_read_only", None)  # it is shown as ON while it waits for commits
-    # This needs the lock of the binary log, which commits keep while they wait.
+        # `super_read_only` already shows as ON while setting it is still waiting for commits.
+        values.pop("super_read_only", None)
+    # Reading the binary log's status needs the log's lock, which commits hold while they wait for
+    # semi-sync.
     is_stuck = semi_sync is not None and semi_sync.waiting
     sees_filters = grants.meet(SEE_FILTERS, dialect)
     if server.known_filters is None and sees_filters and not is_stuck:
@@ -107,14 +112,17 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
 
 
 def _is_loading(server: Server) -> bool:
-    """Whether a session is loading a dump. MariaDB does not show whether it has finished."""
-    if not server.first_allowed(_LOADS.format("")):  # much cheaper than the joins
+    """Return whether a session is loading a dump. MariaDB does not show whether the load has
+    finished.
+    """
+    # This query is much cheaper than the joins below.
+    if not server.first_allowed(_LOADS.format("")):
         return False
     return bool(server.first_allowed(_LOADS.format(_UNFINISHED), _LOADS.format(_ACTIVE)))
 
 
 def _gtids(server: Server, dialect: Dialect) -> tuple[GtidSet, GtidSet]:
-    """Read `executed` and `purged`."""
+    """Read the server's executed and purged GTID sets."""
     if not dialect.is_mariadb:
         purged, executed = server.rows("SELECT @@GLOBAL.gtid_purged, @@GLOBAL.gtid_executed")[0]
         return GtidSet.parse(executed), GtidSet.parse(purged)
@@ -159,9 +167,9 @@ def _configures(server: Server, semi_sync: SemiSync | None, persisted: Mapping[s
 
 
 def _is_member(server: Server) -> bool:
-    """Whether the server is in a replication group.
+    """Return whether the server is a member of a replication group.
 
-    Raises KingbusError if the user may not see that.
+    Raises KingbusError if the user may not see the group's members.
     """
     try:
         rows = server.ask(f"SELECT member_state AS state FROM {_MEMBERS}")  # noqa: S608

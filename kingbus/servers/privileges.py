@@ -1,7 +1,9 @@
-"""What a procedure needs at a server, and whether a login has it. Pure.
+"""Pure code that declares the privileges a procedure needs on a server, and checks a login's
+grants.
 
-Without some privileges a server hides rows and reports no error, so they are checked beforehand. A
-procedure declares tuples of `Need`. Tuples can be added, and a privilege counts once.
+Without some privileges a server hides rows and reports no error, so the privileges are checked
+beforehand. A procedure declares tuples of `Need`. Tuples can be concatenated, and each privilege
+counts once.
 """
 
 import re
@@ -16,14 +18,16 @@ from kingbus.texts import sql_name
 
 ALL: Final = "ALL PRIVILEGES"
 EVERYWHERE: Final = Table("", "")
-"""The place `*.*`. A place without a table's name is a whole schema."""
+"""The privilege level `*.*`. A `Table` with a schema but no table name stands for the whole
+schema.
+"""
 
 _NAME: Final = r"\*|`(?:[^`]|``)+`|[\w$]+"
 _GRANT: Final = re.compile(rf"(GRANT|REVOKE) (.+?) ON ({_NAME})\.({_NAME}) ")
 _OF_SCHEMAS: Final = frozenset(
     ("SELECT", "INSERT", "UPDATE", "DELETE", "EVENT", "TRIGGER", "CREATE TEMPORARY TABLES")
 )
-"""Of the privileges that are asked for, those that a partial revoke can take away."""
+"""The privileges, among those that kingbus needs, that a partial revoke can take away."""
 _SYSTEM_SCHEMAS: Final = frozenset(("mysql", "information_schema", "performance_schema", "sys"))
 _MYSQL_PARTS_OF_SUPER: Final = frozenset(
     (
@@ -54,15 +58,18 @@ _MYSQL_INTRODUCED: Final = {
     "SYSTEM_USER": (8, 0, 16),
     "TRANSACTION_GTID_TAG": (8, 3),
 }
-"""Earlier releases ask for nothing in their place."""
+"""The MySQL release that introduced each privilege. Earlier releases require no other privilege
+instead.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Need:
-    """The privileges for one purpose, by their names in the latest releases.
+    """The privileges that are needed for one purpose, by their names in the latest releases.
 
-    `purpose` continues "to". `on` is None for the tables that the procedure works on, or with
-    `on_schemas` for their schemas.
+    `purpose` completes a phrase that begins with "to". `on` is the privilege level. If `on` is
+    None, the privileges are needed on the tables that the procedure works on, or with `on_schemas`
+    on their schemas.
     """
 
     purpose: str
@@ -113,7 +120,7 @@ EXPLAIN_WORKERS: Final[Needs] = (
         on=Table("performance_schema", "replication_applier_status_by_worker"),
     ),
 )
-"""Not checked: without it the status still has the error's number."""
+"""This need is not checked, because without it the replica status still has the error's number."""
 CONTROL_REPLICATION: Final[Needs] = (
     Need(
         purpose="set up and remove replication",
@@ -125,16 +132,20 @@ CONTROL_REPLICATION: Final[Needs] = (
 SET_VARIABLES: Final = Need(
     purpose="set read-only and semi-sync",
     mysql=("SYSTEM_VARIABLES_ADMIN",),
-    mariadb=("READ_ONLY ADMIN", "REPLICATION MASTER ADMIN", "SUPER"),  # SUPER for `tx_read_only`
+    # SUPER is needed to set `tx_read_only`.
+    mariadb=("READ_ONLY ADMIN", "REPLICATION MASTER ADMIN", "SUPER"),
 )
 PROMOTE: Final[Needs] = (*SEE_REPLICATION, *CONTROL_REPLICATION, SET_VARIABLES, *SEE_FILTERS)
-"""Needed at the candidate of a promotion."""
+"""The privileges that a promotion needs on the candidate."""
 _INSTALLING: Final = "install the semi-sync plugin"
 INSTALL_PLUGIN: Final[Needs] = (
     Need(purpose=_INSTALLING, mysql=("INSERT",), on=Table("mysql", "plugin")),
-    Need(purpose=_INSTALLING, mysql=("CONNECTION_ADMIN",)),  # because `read_only` is on
+    # This is needed because `read_only` is on.
+    Need(purpose=_INSTALLING, mysql=("CONNECTION_ADMIN",)),
 )
-"""Needed at a candidate without the semi-sync plugin, which MariaDB has built in."""
+"""The privileges that are needed on a candidate without the semi-sync plugin. MariaDB has it built
+in.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,14 +159,17 @@ class Grants:
     account: str = ""
 
     def allow(self, privilege: str, place: Table = EVERYWHERE) -> bool:
-        """Whether a line grants this very privilege, or all, for the whole place.
+        """Return whether exactly this privilege, or ALL, is granted on the whole table, schema or
+        `*.*`.
 
-        A partial revoke takes a schema out of the grant on `*.*`, and out of no other.
+        A partial revoke removes a schema from the grant on `*.*`, but from no other grant.
         """
         granted, revoked = self._places("GRANT", privilege), self._places("REVOKE", privilege)
         if place != EVERYWHERE:
             is_revoked = Table(place.schema, "") in revoked
-        else:  # managed servers withhold the system's schemas from everybody
+        # Revokes on system schemas are ignored, because managed servers withhold those from
+        # everybody.
+        else:
             schemas = {on.schema for on in revoked} - _SYSTEM_SCHEMAS
             is_revoked = privilege in _OF_SCHEMAS and bool(schemas)
         return any(_covers(on, place) if on.schema else not is_revoked for on in granted)
@@ -208,9 +222,10 @@ class Grants:
         is_logged: bool = False,
         is_super_read_only: bool = False,
     ) -> list[str]:
-        """List the statements that grant the lacking privileges; none if nothing is lacking.
+        """List the statements that grant the missing privileges, or nothing if none is missing.
 
-        Unless the statements are logged, they leave the server's GTID set as it is.
+        Unless `is_logged` is set, the statements bypass the binary log and leave the server's GTID
+        set unchanged.
         """
         lacked = self._lacked(needs, dialect, tables)
         granted = _by_place((name, place) for _, name, place in lacked)
@@ -218,7 +233,7 @@ class Grants:
             return []
         user, _, host = self.account.rpartition("@")
         statements = [f"GRANT {what} TO {quoted(user)}@{quoted(host)}" for what in granted]
-        if is_super_read_only:  # `read_only` stays on meanwhile
+        if is_super_read_only:  # `read_only` stays on while `super_read_only` is off.
             setting = "SET GLOBAL super_read_only = {}".format
             statements = [setting("OFF"), *statements, setting("ON")]
         if not is_logged:
@@ -240,7 +255,9 @@ UNRESTRICTED: Final = Grants(lines=(f"GRANT {ALL} ON *.* TO anybody",))
 
 
 def grantable(needs: Needs, dialect: Dialect, tables: Collection[Table] = ()) -> list[str]:
-    """List exactly these privileges, each item as it stands between GRANT and TO."""
+    """Format the needed privileges as the texts that stand between GRANT and TO, one per privilege
+    level.
+    """
     return _by_place(
         (name, place)
         for need in needs
@@ -260,7 +277,9 @@ def _by_place(privileges: Iterable[tuple[str, Table]]) -> list[str]:
 
 
 def _name_at(dialect: Dialect, name: str) -> str:
-    """Translate a privilege for a release that may not have it yet; "" if it needs none."""
+    """Return a privilege's name on this release, which may be older, or "" if no privilege is
+    needed there.
+    """
     if not dialect.is_mariadb:
         if dialect.version < _MYSQL_INTRODUCED.get(name, ()):
             return ""
@@ -283,7 +302,9 @@ def _implied_by_super(dialect: Dialect) -> frozenset[str]:
 
 
 def _covers(on: Table, place: Table) -> bool:
-    """Whether a grant on a table or a schema includes the place. Only the latter has wildcards."""
+    """Return whether a grant on the table or schema `on` includes `place`. Only schema grants have
+    wildcards.
+    """
     if on.name or not place.schema:
         return on == place
     pattern = "".join(

@@ -53,7 +53,9 @@ from kingbus.state.identity import galera_uuid, identity_of
 from kingbus.texts import sql_string
 
 SPARE_IDLE_SECONDS: Final = 900
-"""After so long without a ping, the source drops the spare connection of a node that vanished."""
+"""After this long without a ping, the source drops a spare connection, in case its node has
+vanished.
+"""
 _BRIEFLY: Final = "/*+ MAX_EXECUTION_TIME(100) */ "
 _TIMED_OUT: Final = frozenset((3024, 3547))
 """The errors of a statement that timed out; 3547 if it waited for the lock on the accounts."""
@@ -66,7 +68,7 @@ _MARIADB_PREFIX: Final = "5.5.5-"
 """The prefix of the version in greetings of MariaDB 10, for replicas that expect one digit."""
 
 _UNSEEN_CODES: Final = frozenset((1044, 1049, 1054, 1109, 1142, 1143, 1146, 1235))
-"""The table does not exist, or the user may not read it."""
+"""The error numbers that mean that a table does not exist, or that the user may not read it."""
 
 EMPTY_FILES_MAX: Final = 20
 _HEAD_EVENTS: Final = 4
@@ -95,7 +97,7 @@ _SEMI_SYNC: Final = ("rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabl
 
 
 class Questions(Reader):
-    """Blocking calls on a connection that is logged in."""
+    """The receiver's queries to a source, as blocking calls on a connection that is logged in."""
 
     def __init__(self, connection: "Connection[Any]", address: str) -> None:
         self._connection = connection
@@ -103,14 +105,14 @@ class Questions(Reader):
         self._version = ""
         self._is_spare = False
         self._shown: dict[str, str] = {}
-        """The variables as SHOW last listed them."""
+        """The variables as SHOW VARIABLES last listed them."""
         self._hours: str | None = None
 
     @property
     def version(self) -> str:
         """The server's version. The greeting may be a proxy's, with a version of its own."""
-        # Not `cached_property`: in Python 3.11 all instances share its lock, so a frozen server
-        # would hold up the connections to every other.
+        # `cached_property` is not used, because in Python 3.11 all instances share its lock. A
+        # frozen server would then block the connections to all other servers.
         self._version = self._version or self._value("SELECT VERSION()")
         return self._version.removeprefix(_MARIADB_PREFIX)
 
@@ -123,7 +125,8 @@ class Questions(Reader):
         period = int(heartbeat_seconds * 1_000_000_000)
         clock = int(self._value("SELECT UNIX_TIMESTAMP()"))
         server_id = int(self._value("SELECT @@GLOBAL.SERVER_ID"))
-        # Older servers know the first name of each pair; user variables may have any.
+        # Set both names of each pair, because older servers know only the first. Any name is valid
+        # for a user variable.
         self.rows(f"SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}")
         self.rows(
             "SET @master_binlog_checksum = @@global.binlog_checksum, "
@@ -133,12 +136,15 @@ class Questions(Reader):
         is_mariadb = self._flavor == MARIADB
         if is_mariadb:
             self.rows(f"SET @mariadb_slave_capability = {_MARIADB_CAPABILITY}")
-            gtid_mode, server_uuid = "ON", identity_of("", server_id)  # it always writes GTIDs
+            # MariaDB always writes GTIDs.
+            gtid_mode, server_uuid = "ON", identity_of("", server_id)
         else:
             gtid_mode = self._value("SELECT @@GLOBAL.GTID_MODE", unknown="OFF")
             server_uuid = self._value("SELECT @@GLOBAL.SERVER_UUID", unknown="")
             if server_uuid:
-                UUID(server_uuid)  # a ValueError here, before it is compared with those in GTIDs
+                # Raise ValueError for a malformed uuid here, before it is compared with the uuids
+                # in GTIDs.
+                UUID(server_uuid)
             self.introduce(replica_uuid)
         has_binlog = self._value("SELECT @@GLOBAL.LOG_BIN") in {"1", "ON"}
         binlog_size = self._value("SELECT @@GLOBAL.MAX_BINLOG_SIZE", unknown="0")
@@ -188,7 +194,9 @@ class Questions(Reader):
         )
 
     def _drop_roles(self) -> bool:
-        """Deactivate the session's roles; False if it may only replicate with them."""
+        """Deactivate the session's roles. Return False, and keep them, if the account needs them to
+        replicate.
+        """
         version, roles = version_of(self.version), "NONE"
         if version.is_mysql_from(8):
             with _unless_refused():
@@ -196,7 +204,7 @@ class Questions(Reader):
         if roles == "NONE":
             return True
         self.rows("SET ROLE NONE")
-        try:  # this needs the same privilege as a dump
+        try:  # This statement needs the same privilege as a dump.
             self.rows("SHOW REPLICAS" if version.is_mysql_from(8, 0, 22) else "SHOW SLAVE HOSTS")
         except ServerError as error:
             if error.code != _NO_PRIVILEGE:
@@ -206,9 +214,11 @@ class Questions(Reader):
         return True
 
     def is_over_limit(self) -> bool:
-        """Tell whether the server has more connections than `max_connections`, counting this one.
+        """Return whether the server has more connections than `max_connections`, counting this
+        connection.
 
-        A source that does not say is taken to have room, and so is a relay, whose limit is 0.
+        A source that does not report these values counts as below the limit, and so does a relay,
+        whose limit is 0.
         """
         try:
             count = self.named("STATUS LIKE 'Threads_connected'").get("threads_connected", "")
@@ -229,7 +239,7 @@ class Questions(Reader):
         """Read `port` and `extra_port` if the server is a MariaDB with a thread pool."""
         if not Dialect.of_server(self.version).is_mariadb:
             return None
-        # A relay or a proxy may refuse this.
+        # A relay or a proxy may refuse this query.
         query = "SELECT @@thread_handling AS kind, @@port AS port, @@extra_port AS extra"
         for row in self.first_allowed(query) or ():
             if row["kind"] == "pool-of-threads":
@@ -237,11 +247,13 @@ class Questions(Reader):
         return None
 
     def lockout(self) -> Problem | None:
-        """Report if this account may not use the reserved connection; None also if unknown."""
+        """Return a problem if this account may not use the reserved connection, and None if it may
+        or if unknown.
+        """
         rows = self.first_allowed("SHOW GRANTS")
         if not rows:
             return None
-        # MariaDB appends the hash of the password.
+        # Cut off the password hash that MariaDB appends.
         lines = [str(line).split(" IDENTIFIED ")[0] for row in rows for line in row.values()]
         grants = Grants(lines=lines, account=self._value("SELECT CURRENT_USER()"))
         found = lockout(self._address, grants, Dialect.of_server(self.version))
@@ -250,10 +262,12 @@ class Questions(Reader):
         return found
 
     def end_former_dump(self, server_id: int) -> None:
-        """End this replica's last semi-sync dump at MariaDB, and mark the session as the next.
+        """Kill this replica's previous semi-sync dump on MariaDB, and mark this session with a
+        named lock.
 
-        MariaDB would end it too. But if its host has vanished, the server then waits for that
-        socket with its list of sessions locked, and takes no login until TCP gives up.
+        MariaDB would end the old dump by itself. But if that dump's host has vanished, the server
+        then waits for the socket with its list of sessions locked, and accepts no login until TCP
+        gives up.
         """
         lock = f"'kingbus_dump_{server_id}'"
         with _unless_refused():
@@ -263,9 +277,9 @@ class Questions(Reader):
             self.rows(f"DO GET_LOCK({lock}, {_FORMER_DUMP_SECONDS})")
 
     def server_uuid(self) -> str:
-        """The server's identity in lower case.
+        """Read the server's identity, in lower case.
 
-        Needs no privilege, and leaves the session as it is.
+        This needs no privilege, and does not change the session.
         """
         if self._flavor != MARIADB:
             return self._value("SELECT @@GLOBAL.SERVER_UUID", unknown="").lower()
@@ -286,12 +300,15 @@ class Questions(Reader):
         return ""
 
     def _variables(self, names: Sequence[str]) -> dict[str, str]:
-        """Those of these global variables that the server has, as SHOW gives them."""
+        """Read those of these global variables that the server has, in the format of SHOW
+        VARIABLES.
+        """
         if not self._is_spare:
             found = self.variables(names)
             self._shown |= found
             return found
-        # SELECT fails for a name that does not exist, and a plugin's may come and go.
+        # SELECT fails for a variable that does not exist, and a plugin's variables may appear or
+        # disappear.
         known = [name for name in names if name in self._shown and name not in _SEMI_SYNC]
         row = self.rows("SELECT " + ", ".join(f"@@GLOBAL.{name}" for name in known))[0]
         found = {
@@ -307,7 +324,7 @@ class Questions(Reader):
         return self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0") not in _WRITABLE
 
     def pulse(self) -> Pulse:
-        """Whether the server takes writes, and whether its commits wait for replicas."""
+        """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         read_only = self.is_read_only()
         if self._flavor != MARIADB:
             logging = owned_set(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
@@ -319,7 +336,9 @@ class Questions(Reader):
         return Pulse(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
 
     def replication(self, files: Sequence[str]) -> Replication:
-        """Whether the server replicates. `files` are of the servers that it may replicate from."""
+        """Find out whether the server replicates. `files` are binlog file names of its possible
+        sources.
+        """
         channels = self._replica_status()
         if channels is None:
             return self._signs_of_replication(files)
@@ -328,15 +347,18 @@ class Questions(Reader):
         return "stopped" if channels else "none"
 
     def _replica_status(self) -> list[dict[str, Any]] | None:
-        """One row for each channel; None if the user may not see them."""
+        """Read the replica status, one row per channel, or return None if the user may not see
+        it.
+        """
         words = ("ALL SLAVES",) if self._flavor == MARIADB else ("REPLICA", "SLAVE")
         return self.first_allowed(*(f"SHOW {each} STATUS" for each in words))
 
     def _signs_of_replication(self, files: Sequence[str]) -> Replication:
-        """What a user without REPLICATION CLIENT can tell.
+        """Infer whether the server replicates, for a user without REPLICATION CLIENT.
 
-        MariaDB counts its running channels. MySQL's SOURCE_POS_WAIT needs no privilege; it is NULL
-        unless the applier runs and its source's files have the given base name.
+        MariaDB has a status variable that counts its running channels. MySQL's SOURCE_POS_WAIT
+        needs no privilege, and returns NULL unless the applier runs and its source's files have the
+        given base name.
         """
         if self._flavor == MARIADB:
             count = self.named("STATUS LIKE 'Slaves_running'").get("slaves_running", "0")
@@ -344,7 +366,8 @@ class Questions(Reader):
         own = self._value("SELECT IFNULL(@@GLOBAL.LOG_BIN_BASENAME, '')", unknown="")
         for base in {*(each.rpartition(".")[0] for each in files), own.rpartition("/")[2]} - {""}:
             first = self._connection.escape(f"{base}.000001")
-            # Servers with the older function may round a fraction down to 0, which means for ever.
+            # Servers with the older function may round a fractional timeout down to 0, which means
+            # forever.
             for call in (f"SOURCE_POS_WAIT({first}, 4, 0.05)", f"MASTER_POS_WAIT({first}, 4, 1)"):
                 try:
                     if self.rows(f"SELECT {call}")[0][0] is not None:
@@ -360,7 +383,7 @@ class Questions(Reader):
         self.rows(f"SET @slave_uuid = '{replica_uuid}', @replica_uuid = '{replica_uuid}'")
 
     def settings(self) -> SourceSettings:
-        """The settings that can change while the source is connected."""
+        """Read the source's settings that can change while it is connected."""
         variables = (*SOURCE_VARIABLES, "gtid_mode", *LOGS_APPLIED, *expiry.VARIABLES, *_SEMI_SYNC)
         values = self._variables(variables)
         logs = {name: values.pop(name) for name in LOGS_APPLIED if name in values}
@@ -381,14 +404,18 @@ class Questions(Reader):
         )
 
     def rds_hours(self) -> str | None:
-        """RDS's own retention; None if the user may not see it."""
+        """Read the binlog retention of Amazon RDS in hours, or return None if the user may not see
+        it.
+        """
         try:
             return expiry.rds_hours(self.rows(expiry.RDS_QUESTION))
         except (SourceRefusedError, SourceBusyError):
             return None
 
     def _group(self) -> Group | None:
-        """The replication group. None also if the user may not see it, or cannot just now."""
+        """Read the state of the replication group, or return None if it is hidden from the user or
+        times out.
+        """
         try:
             rows = self._group_members("MEMBER_ID, MEMBER_HOST, MEMBER_PORT, MEMBER_STATE")
             name = self._group_name()
@@ -413,7 +440,7 @@ class Questions(Reader):
         return self._value("SELECT IFNULL(@@GLOBAL.GROUP_REPLICATION_GROUP_NAME, '')", unknown="")
 
     def _primaries(self) -> set[str]:
-        """The ids of the group's primaries, in lower case."""
+        """Read the ids of the group's primaries, in lower case."""
         try:
             rows = self._group_members("MEMBER_ID", " WHERE MEMBER_ROLE = 'PRIMARY'")
         except ServerError as error:
@@ -424,9 +451,10 @@ class Questions(Reader):
         return {str(row[-1]).lower() for row in rows} - {"", "undefined"}
 
     def _applies(self) -> bool:
-        """Whether the server is a replica, too: by its status, if the user may see that.
+        """Return whether the server is also a replica.
 
-        If not, by what it has applied and not written to its binary log.
+        The replica status is used if the user may see it. Otherwise the server counts as a replica
+        if it has applied transactions that it did not write to its binary log.
         """
         channels = self._replica_status()
         if channels is not None:
@@ -450,9 +478,11 @@ class Questions(Reader):
         return replace(info, applied=Position.parse(applied))
 
     def _mariadb_sets(self) -> tuple[GtidSet, GtidSet, Position]:
-        """What MariaDB has logged, what it has purged, and where its binary log ends."""
-        # The GTID position at the start of its oldest file is what was purged. Queried first,
-        # because that only grows.
+        """Read MariaDB's logged GTID set, its purged GTID set, and the position at which its binary
+        log ends.
+        """
+        # The GTID position at the start of the oldest file shows what was purged. It is queried
+        # first, because it only grows.
         oldest = self.rows("SELECT BINLOG_GTID_POS('', 4)")[0][0] or b""
         text = oldest.decode() if isinstance(oldest, bytes) else str(oldest)
         state = self._value("SELECT @@GLOBAL.GTID_BINLOG_STATE")
@@ -464,11 +494,11 @@ class Questions(Reader):
         return executed, GtidSet.parse(str(Position.parse(text))), position
 
     def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
-        """gtid_executed, gtid_purged and gtid_owned."""
+        """Read gtid_executed, gtid_purged and gtid_owned."""
         if self._flavor == MARIADB:
             return *self._mariadb_sets()[:2], GtidSet()
-        # Queried before gtid_executed, so that a transaction which leaves the one set is in the
-        # other.
+        # Query gtid_owned before gtid_executed, so that a transaction which commits in between is
+        # in at least one of the sets.
         owned = owned_set(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
         purged = GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_PURGED"))
         return GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_EXECUTED")), purged, owned
@@ -488,7 +518,9 @@ class Questions(Reader):
             raise error_of(self._address, error) from error
 
     def _value(self, statement: str, *, unknown: str | None = None) -> str:
-        """The only value of a statement's result as text; `unknown` without such a variable."""
+        """Run a statement and return its only value as text. Return `unknown` if the variable does
+        not exist.
+        """
         try:
             rows = self.rows(statement)
         except ServerError as error:
@@ -501,11 +533,11 @@ class Questions(Reader):
         return value.decode() if isinstance(value, bytes) else str(value)
 
     def newest_end(self) -> tuple[str, int]:
-        """Name and size of the file that the source is writing."""
+        """Return the name and the size of the binlog file that the source is writing."""
         try:
             rows = self.rows("SHOW BINARY LOG STATUS")
         except ServerError as error:
-            if not error.is_unsupported:  # before 8.2 it has another name
+            if not error.is_unsupported:  # Before MySQL 8.2 the statement has another name.
                 raise
             rows = self.rows("SHOW MASTER STATUS")
         if not rows:
@@ -513,9 +545,10 @@ class Questions(Reader):
         return str(rows[0][0]), int(rows[0][1])
 
     def has_place(self, file: str, position: int) -> bool:
-        """Whether the binary log goes up to this place, or further; True if that is unknown.
+        """Return whether the binary log reaches at least this file and position, or True if that is
+        unknown.
 
-        A user without REPLICATION CLIENT only sees which files exist.
+        A user without REPLICATION CLIENT can only see which files exist.
         """
         try:
             return _reaches(*self.newest_end(), file, position)
@@ -525,10 +558,13 @@ class Questions(Reader):
         oldest = self._first_file()
         if not oldest or self._first_file(file):
             return True
-        return not _reaches(file, 0, oldest, 0)  # otherwise it was purged
+        # A missing file that is older than the oldest file was purged, so the log has passed it.
+        return not _reaches(file, 0, oldest, 0)
 
     def _first_file(self, file: str = "") -> str:
-        """The oldest file's name, or this file's; "" if there is none or it is unknown."""
+        """Return the name of `file` if it exists, by default of the oldest file, or "" if absent or
+        unknown.
+        """
         where = f"IN {self._connection.escape(file)} " if file else ""
         try:
             rows = self.rows(f"SHOW BINLOG EVENTS {where}LIMIT 1")
@@ -539,10 +575,12 @@ class Questions(Reader):
         return str(rows[0][0]) if rows else ""
 
     def begins_empty(self) -> bool:
-        """Whether the oldest file has no transaction, and the first one after it has a GTID.
+        """Return whether the oldest file has no transaction, and the first later transaction has a
+        GTID.
 
-        A dump by GTID set then begins with a later file: the newest that needs nothing before it.
-        False if the user may not see events: MariaDB wants BINLOG MONITOR for that.
+        A dump by GTID set then begins with a later file, namely the newest file that needs nothing
+        before it. Returns False if the user may not see events, for which MariaDB requires BINLOG
+        MONITOR.
         """
         name = ""
         limit = _MARIADB_HEAD_EVENTS if self._flavor == MARIADB else _HEAD_EVENTS
@@ -562,8 +600,11 @@ class Questions(Reader):
         return False
 
     def request_semi_sync(self) -> str:
-        """Asks for semi-sync; the word by which the source's plugin is named, "" without one."""
-        # New and old plugins at a source differ in both names; it looks only at its own.
+        """Request semi-sync, and return "source" or "master" after the plugin's name, or "" without
+        a plugin.
+        """
+        # The new and the old plugin use different names for both variables, and each reads only its
+        # own.
         for name in ("source", "master"):
             if self._value(f"SELECT @@GLOBAL.RPL_SEMI_SYNC_{name.upper()}_ENABLED", unknown=""):
                 self.rows("SET @rpl_semi_sync_replica = 1, @rpl_semi_sync_slave = 1")
@@ -571,22 +612,26 @@ class Questions(Reader):
         return ""
 
     def go_on_from(self, position: str) -> None:
-        """Tells MariaDB what the relay has, so that the dump starts after it."""
+        """Send the relay's GTID position to MariaDB, so that the dump starts after that
+        position.
+        """
         self.rows(f"SET @slave_connect_state = '{position}'")
         self.rows("SET @slave_gtid_strict_mode = 1")
         self.rows("SET @slave_gtid_ignore_duplicates = 0")
 
 
 def _as_shown(selected: object, *, like: str) -> str:
-    """A variable's value in the form of SHOW, which has ON and OFF where SELECT has 1 and 0."""
+    """Convert a selected value to the format of SHOW, which has ON and OFF where SELECT has 1 and
+    0.
+    """
     text = "" if selected is None else str(selected)[:VARIABLE_CHARS_MAX]
     return {"0": "OFF", "1": "ON"}.get(text, text) if like in {"ON", "OFF"} else text
 
 
 def _reaches(end_file: str, end: int, file: str, position: int) -> bool:
-    """Whether a log that ends here has the place; True for files with other names.
+    """Return whether a log that ends at `end_file` and `end` includes `file` and `position`.
 
-    Files are numbered in their order.
+    Files are compared by their numbers. The result is True if their base names differ.
     """
     (base, _, last), (other, _, number) = end_file.rpartition("."), file.rpartition(".")
     return base != other or (int(last), end) >= (int(number), position)

@@ -1,4 +1,4 @@
-"""The queries that commands and the receiver share, on either's blocking connection."""
+"""The queries that commands and the receiver share. Both run them on a blocking connection."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
@@ -8,9 +8,11 @@ from kingbus.servers.errors import ServerRefusedError, SourceBusyError
 from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, semi_sync_of
 
 VARIABLE_CHARS_MAX: Final = 1024
-"""Limits each value, since a source's variables are in every stored relay state."""
+"""The length limit for a variable's value, because a source's variables are in every stored relay
+state.
+"""
 LOGS_APPLIED: Final = ("log_replica_updates", "log_slave_updates")
-"""The option by its present name, and by that of older servers."""
+"""The option that makes a replica log what it applies, by its current name and by its old name."""
 _CLOCK_TRIES: Final = 5
 
 
@@ -24,7 +26,9 @@ class Reader(ABC):
     def ask(self, statement: str) -> list[dict[str, Any]]: ...
 
     def first_allowed(self, *statements: str) -> list[dict[str, Any]] | None:
-        """The rows of the first statement that the server does not refuse, if any."""
+        """Run the statements until the server accepts one, and return its rows, or None if it
+        refuses all.
+        """
         for statement in statements:
             try:
                 return self.ask(statement)
@@ -38,21 +42,26 @@ class Reader(ABC):
         return {str(name).lower(): str(value)[:VARIABLE_CHARS_MAX] for name, value in rows}
 
     def variables(self, names: Iterable[str]) -> dict[str, str]:
-        """Those of these global variables that the server has."""
+        """Read those of these global variables that the server has."""
         listed = ", ".join(f"'{name}'" for name in names)
         return self.named(f"VARIABLES WHERE Variable_name IN ({listed})")
 
     def semi_sync(self) -> SemiSync | None:
-        """Settings and state of semi-sync; None without the plugin."""
+        """Read the settings and the state of semi-sync, or return None if the plugin is not
+        installed.
+        """
         variables = self.named(f"VARIABLES LIKE '{SEMI_SYNC_PREFIX}%'")
         status = self.named(f"STATUS LIKE '{SEMI_SYNC_PREFIX}%'") if variables else {}
         return semi_sync_of(variables, status)
 
     def started(self) -> int:
-        """When the server was started, by its own clock; 0 if it does not say."""
+        """Return the Unix time at which the server started, by its own clock, or 0 if it reports no
+        uptime.
+        """
         for _ in range(_CLOCK_TRIES):
             now = self.rows("SELECT UNIX_TIMESTAMP()")
             uptime = self.named("STATUS LIKE 'Uptime'").get("uptime")
-            if self.rows("SELECT UNIX_TIMESTAMP()") == now:  # `uptime` was read in the second `now`
+            # The clock has not ticked, so `uptime` was read in the second `now`.
+            if self.rows("SELECT UNIX_TIMESTAMP()") == now:
                 break
         return int(now[0][0]) - int(uptime) if uptime else 0

@@ -22,16 +22,20 @@ _TLS_COLUMNS: Final = {
     "TLS_VERSION": "Source_TLS_Version",
 }
 _IDLE: Final = "has read all relay log"
-"""Recognizes an idle applier by its text, since servers give this state no number."""
+"""The state text of an idle applier. Servers give this state no number, so it is recognized by its
+text.
+"""
 _ACCESS_DENIED: Final = 1045
 _INSECURE_TRANSPORT: Final = 3159
 _FATAL_DUMP_ERRORS: Final = frozenset((1236, 13114))
-"""MySQL 8 reports the source's 1236 under a number of its own."""
+"""The errors of a refused dump. MySQL 8 reports the source's error 1236 under a number of its
+own.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ThreadError:
-    """The last error of a replication thread; false if there is none."""
+    """The last error of a replication thread. The object is falsy if there is no error."""
 
     number: int = 0
     text: str = ""
@@ -51,7 +55,8 @@ class ReplicaStatus:
     """One replication channel of a server.
 
     `receives` is Yes, No or Connecting. `received` is None if the server does not list the GTIDs in
-    its relay log; then `has_backlog` says whether some of it is not applied.
+    its relay log. In that case `has_backlog` says whether a part of the relay log is not applied
+    yet.
     """
 
     name: str = ""
@@ -63,23 +68,27 @@ class ReplicaStatus:
     applies: bool = False
     is_by_gtid: bool = False
     counts_own_writes: bool = False
-    """MariaDB: whether it connects with `gtid_current_pos`, which includes the binary log."""
+    """On MariaDB, whether the channel connects with `gtid_current_pos`, which includes the server's
+    own writes.
+    """
     received: GtidSet | None = None
     has_backlog: bool = False
     read_until: tuple[str, int] = ("", 0)
     executed_until: tuple[str, int] = ("", 0)
-    """Both are places in the source's binary log."""
+    """`read_until` and `executed_until` are file and position in the source's binary log."""
     applied_until: tuple[str, int] = ("", 0)
-    """A place in the relay log."""
+    """The applier's file and position in the relay log."""
     receive_error: ThreadError = NO_ERROR
     apply_error: ThreadError = NO_ERROR
     state: str = ""
-    """What the applier does, for display."""
+    """The applier's state text, for display."""
     delay: int = 0
     seconds_behind: int = 0
     filters: Sequence[str] = ()
     tls: Mapping[str, str] = field(default_factory=dict)
-    """Its TLS options, as in CHANGE REPLICATION SOURCE without `SOURCE_`. Empty without TLS."""
+    """The channel's TLS options, named as in CHANGE REPLICATION SOURCE without `SOURCE_`. Empty
+    without TLS.
+    """
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "ReplicaStatus":
@@ -134,7 +143,9 @@ class ReplicaStatus:
 
     @property
     def cannot_connect(self) -> bool:
-        """Whether it keeps trying to connect, and fails for another reason than its login."""
+        """Whether the channel keeps trying to connect, and fails for a reason other than its login
+        or TLS.
+        """
         is_refused = self.is_login_refused or self.lacks_tls
         return self.receives == "Connecting" and bool(self.receive_error) and not is_refused
 
@@ -144,7 +155,7 @@ class ReplicaStatus:
 
     @property
     def lacks_tls(self) -> bool:
-        """Whether the source has refused it because it did not use TLS."""
+        """Whether the source has refused the channel because it did not use TLS."""
         return self.receive_error.number == _INSECURE_TRANSPORT
 
     @property
@@ -158,7 +169,8 @@ def _tls(row: Mapping[str, str]) -> dict[str, str]:
         return {}
     found = {option: row[column] for option, column in _TLS_COLUMNS.items() if row.get(column)}
     for wrong, real in (("SSL_CRL", "SSL_CA"), ("SSL_CRLPATH", "SSL_CAPATH")):
-        if found.get(wrong) == found.get(real):  # older servers show the CA in these columns
+        # Older servers wrongly show the CA in the CRL columns.
+        if found.get(wrong) == found.get(real):
             found.pop(wrong, None)
     return {option: {"Yes": "1", "No": "0"}.get(value, value) for option, value in found.items()}
 

@@ -31,17 +31,20 @@ def least_privilege(dialect: Dialect) -> str:
 
 
 def is_admitted(grants: Grants, dialect: Dialect) -> bool:
-    """Tell whether an account with these privileges may use the reserved connection."""
+    """Return whether an account with these privileges may use the reserved connection."""
     if dialect.is_mariadb:
-        # A role's privileges are not relied on. Its lines name a grantee without a host.
+        # Ignore the privileges of roles, which cannot be relied on here. Their lines name a grantee
+        # without a host.
         grants = replace(grants, lines=[line for line in grants.lines if "@" in line])
     return grants.allow(least_privilege(dialect)) or grants.meet((_CONNECTION_ADMIN,), dialect)
 
 
 def protects_replicas(dialect: Dialect) -> bool:
-    """Tell whether `granting` is harmless at a replica that lacks the account.
+    """Return whether the statements from `granting` are harmless on a replica that lacks the
+    account.
 
-    MySQL 5.7 does not log a CREATE USER IF NOT EXISTS for an account that exists.
+    They are not on MySQL 5.7, which does not log a CREATE USER IF NOT EXISTS for an account that
+    exists.
     """
     return dialect.version >= ((10, 4, 2) if dialect.is_mariadb else (8,))
 

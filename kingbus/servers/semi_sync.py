@@ -1,7 +1,9 @@
-"""The promise of semi-sync: a commit that returned to its client is in the relay. Pure.
+"""Pure checks of the semi-sync guarantee: every commit that has returned to its client is in the
+relay.
 
-It holds only while the source waits for the relay's acknowledgement, and for no other that would do
-instead. Any user may see the variables and status values that show this.
+The guarantee holds only while the source waits for the relay's acknowledgement, and no other
+replica's acknowledgement would do instead. Any user may read the variables and status values that
+show this.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,15 +15,18 @@ from kingbus.servers.dialect import Dialect
 
 SEMI_SYNC_PREFIX: Final = "rpl_semi_sync_"
 TIMEOUT_MILLISECONDS_MAX: Final = 0xFFFF_FFFF
-"""MySQL's limit, 49 days."""
+"""The longest semi-sync timeout that MySQL accepts, which is 49 days."""
 TIMEOUT_SECONDS_MIN: Final = 86400.0
 """The shortest semi-sync timeout that counts as safe.
 
-A source that was replaced while it hung must not confirm commits before somebody has seen it.
+A source that was replaced while it hung must not time out and confirm commits before somebody has
+noticed it.
 """
 MARKER_VALUE: Final = "32"
 OFF_BY_HAND: Final = 2
-"""An unused bit of `marker`. On MySQL 5.7 it tells guards that an operator switched it off."""
+"""An unused bit in the `marker` variable. On MySQL 5.7 it shows guards that an operator has
+switched semi-sync off.
+"""
 SWITCH_ON: Final = "kingbus source semi-sync on --as USER"
 ACKNOWLEDGE: Final = "kingbus source set --semi-sync"
 CONNECT_DIRECTLY: Final = (
@@ -37,7 +42,7 @@ SAFE_SETTINGS: Final = {
     "timeout": str(TIMEOUT_MILLISECONDS_MAX),
     "wait_no_replica": "ON",
 }
-"""What `SWITCH_ON` sets."""
+"""The semi-sync settings that the command `SWITCH_ON` applies."""
 
 _SETTINGS: Final = {
     "enabled": ("enabled",),
@@ -46,27 +51,33 @@ _SETTINGS: Final = {
     "wait_for_replica_count": ("wait_for_replica_count", "wait_for_slave_count"),
     "wait_no_replica": ("wait_no_replica", "wait_no_slave"),
 }
-"""The ends of the variables' names, in new and in old words."""
+"""For each setting, the suffix of its variable's name in the new and in the old terminology."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SemiSync:
-    """Semi-sync at a source."""
+    """The settings and the status of semi-sync on a source."""
 
     word: str
-    """`source` or `master`, as in the names of its variables."""
+    """`source` or `master`, whichever word the server uses in the names of its semi-sync
+    variables.
+    """
     settings: Mapping[str, str]
-    """By the keys of `_SETTINGS`, as far as the server has them."""
+    """The values of the semi-sync variables that the server has, keyed as in `_SETTINGS`."""
     is_waiting: bool = True
-    """False once a wait has timed out, until a replica has caught up."""
+    """Whether the source waits for acknowledgements. It is false after a timeout, until a replica
+    has caught up.
+    """
     clients: int = 0
-    """Attached replicas that acknowledge."""
+    """The number of attached semi-sync replicas."""
     waiting: int = 0
-    """Commits that wait for an acknowledgement now."""
+    """The number of commits that are waiting for an acknowledgement now."""
     acknowledged: int = 0
-    """Commits that it confirmed after an acknowledgement."""
+    """The number of commits that the source confirmed after an acknowledgement."""
     unacknowledged: int = 0
-    """Commits that it confirmed without an acknowledgement, since its start or FLUSH STATUS."""
+    """The number of commits that the source confirmed without an acknowledgement, since its start
+    or FLUSH STATUS.
+    """
 
     @property
     def is_enabled(self) -> bool:
@@ -94,18 +105,20 @@ class SemiSync:
         return _number(self.settings.get("timeout", "")) / 1000
 
     def variable(self, setting: str) -> str:
-        """The name of a setting at this server."""
+        """Return the name of a setting's variable on this server."""
         names = _SETTINGS[setting]
         return f"{SEMI_SYNC_PREFIX}{self.word}_{names[0 if self.word == 'source' else -1]}"
 
     def needing(self, count: int) -> str:
-        """The statement after which a commit waits for so many acknowledgements."""
+        """Build the statement that makes each commit wait for `count` acknowledgements."""
         return _set(self, "wait_for_replica_count", str(count))
 
     @property
     def marker(self) -> str:
-        """A variable that is persisted with its default to record that the server's configuration
-        enables semi-sync. MySQL forgets where a value came from as soon as it is set.
+        """The name of a variable that kingbus uses as a marker.
+
+        It is persisted with its default value to record that the server's configuration enables
+        semi-sync, because MySQL forgets where a value came from as soon as the value is set.
         """
         return f"{SEMI_SYNC_PREFIX}{self.word}_trace_level"
 
@@ -121,7 +134,9 @@ def plugin_for(dialect: Dialect) -> SemiSync:
 
 
 def semi_sync_of(variables: Mapping[str, str], status: Mapping[str, str]) -> SemiSync | None:
-    """From a server's variables and status values, with names in lower case; None without it."""
+    """Parse semi-sync from variables and status values with lower-case names, or return None if
+    absent.
+    """
     for word in ("source", "master"):
         prefix = f"{SEMI_SYNC_PREFIX}{word}_"
         if f"{prefix}enabled" in variables:
@@ -143,9 +158,10 @@ def semi_sync_of(variables: Mapping[str, str], status: Mapping[str, str]) -> Sem
 
 
 def breach(address: str, semi_sync: SemiSync | None, *, others: int) -> Problem | None:
-    """Why a commit that the source confirms now may be missing in the relay; None if it is safe.
+    """Return a problem if a commit that the source confirms now may be missing from the relay, or
+    else None.
 
-    `others` is the number of its semi-sync replicas besides the relay.
+    `others` is the number of the source's semi-sync replicas besides the relay.
     """
 
     def problem(code: str, text: str, advice: str = "", action: str = "") -> Problem:
@@ -192,17 +208,21 @@ def breach(address: str, semi_sync: SemiSync | None, *, others: int) -> Problem 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loophole:
-    """A setting under which the promise ends, though the source waits for the relay now."""
+    """A semi-sync setting that can lose confirmed commits later, although the source waits for the
+    relay now.
+    """
 
     setting: str
     shown: str
     effect: str
     remedy: str
-    """The value that closes it."""
+    """The safe value for the setting."""
 
 
 def loopholes(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Loophole]:
-    """The settings that may lose confirmed commits, for both `source check` and the status."""
+    """Yield the settings that may lose confirmed commits, for both `source check` and the
+    status.
+    """
     settings = semi_sync.settings
     if (point := settings.get("wait_point", "AFTER_SYNC")) != "AFTER_SYNC":
         yield Loophole(
@@ -231,13 +251,17 @@ def loopholes(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Loophole]:
 
 
 def waits_longer(settings: Mapping[str, str], seconds: float) -> bool:
-    """Whether a source with these settings holds commits for so long while the relay is away."""
+    """Return whether a source with these settings blocks commits for at least `seconds` while the
+    relay is away.
+    """
     semi_sync = SemiSync(word="", settings=settings)
     return semi_sync.lacks_acknowledger and semi_sync.timeout_seconds >= seconds
 
 
 def weakness(address: str, semi_sync: SemiSync | None, *, is_in_group: bool) -> Problem | None:
-    """All loopholes as one problem, whose action closes them."""
+    """Combine all unsafe semi-sync settings into one problem whose action corrects them, or return
+    None.
+    """
     if semi_sync is None or not semi_sync.is_enabled:
         return None
     found = list(loopholes(semi_sync, is_in_group=is_in_group))

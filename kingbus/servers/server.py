@@ -23,7 +23,7 @@ _MYSQL_ORIGINS: Final = (
     " WHERE variable_name IN ('read_only', 'super_read_only')"
 )
 LOCK_SECONDS: Final = 15
-"""A lock outlives a host that has vanished by this long."""
+"""How long a named lock survives after its holder's host has vanished."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +35,13 @@ class Account:
     policy: LoginPolicy = ANY_SERVER
 
     def command(self, name: str, *words: str) -> str:
-        """A command of `kingbus source` that logs in as this user."""
+        """Format a `kingbus source` command line that logs in as this user."""
         named = "".join(f" {shell_word(word)}" for word in words)
         tls = "".join(f" {shell_word(word)}" for word in self.policy.options())
         return f"kingbus source {name}{named} --as {shell_word(self.user)}" + tls
 
     def at(self, address: str, *, login_seconds: float = 0.0, seconds: float = 10.0) -> "Server":
-        """A connection that is opened by its first use."""
+        """Create a connection to this address, which logs in on first use."""
         return Server(
             address,
             user=self.user,
@@ -53,13 +53,16 @@ class Account:
 
 
 class Server(Client, Reader):
-    """All methods block, and raise ServerLostError and ServerRefusedError; for one thread."""
+    """A connection to a database server with the operator's login. It is not thread-safe.
+
+    All methods block, and raise ServerLostError and ServerRefusedError.
+    """
 
     known_grants: Grants | None = None
     known_filters: Mapping[str, str] | None = None
 
     def twin(self) -> "Server":
-        """Another connection to it, whose login may take as long as a query."""
+        """Create another connection to the same server, whose login may take as long as a query."""
         return Server(
             self.address,
             user=self._user,
@@ -70,7 +73,9 @@ class Server(Client, Reader):
         )
 
     def attempt(self, statement: str) -> None:
-        """Run a statement that may fail without harm, unless the user lacks a privilege."""
+        """Run a statement and ignore the server's error, unless the error is a missing
+        privilege.
+        """
         try:
             self.ask(statement)
         except ServerRefusedError as error:
@@ -78,33 +83,39 @@ class Server(Client, Reader):
                 raise
 
     def holds(self, lock: str, *, seconds: int = 0) -> bool:
-        """Take a named lock, waiting up to `seconds`. Returns whether this session has it.
+        """Take a named lock, waiting up to `seconds`, and return whether this session holds it.
 
-        A killed command frees it at once.
+        If the command is killed, the server releases the lock at once.
         """
         name = quoted(lock)
         try:
             if self.rows(f"SELECT IS_USED_LOCK({name}) = CONNECTION_ID()")[0][0]:
                 return True
             self.ask(f"SET SESSION wait_timeout = {LOCK_SECONDS}")
-            self.ask("SET SESSION TRANSACTION READ WRITE")  # the server's default may be otherwise
+            self.ask("SET SESSION TRANSACTION READ WRITE")  # The server's default may be READ ONLY.
             return bool(self.rows(f"SELECT GET_LOCK({name}, {seconds})")[0][0])
         except ServerRefusedError as error:
             if error.code != _NOT_IN_GALERA:
                 raise
-            return True  # such a server is refused in any case
+            # Galera has no named locks, but such a server is refused later in any case.
+            return True
 
     def close(self) -> None:
         super().close()
-        self.known_grants = self.known_filters = None  # a restart may change them
+        # A restart of the server may change the grants and the filters.
+        self.known_grants = self.known_filters = None
 
     def is_full(self) -> bool:
-        """Whether this session may have the connection that is reserved for administrators."""
+        """Return whether this session may be using the connection that is reserved for
+        administrators.
+        """
         connected = int(self.rows("SHOW GLOBAL STATUS LIKE 'Threads_connected'")[0][1])
         return connected >= int(self.rows("SELECT @@GLOBAL.max_connections")[0][0])
 
     def read_only_origin(self, dialect: Dialect) -> str | None:
-        """Find the file or command line that has made it read-only; None if that is unknown."""
+        """Find the file or command line that has made the server read-only, or return None if that
+        is unknown.
+        """
         try:
             rows = self.ask(_MARIADB_ORIGINS if dialect.is_mariadb else _MYSQL_ORIGINS)
         except ServerRefusedError as error:

@@ -13,12 +13,15 @@ from kingbus.servers.group import Group
 from kingbus.servers.semi_sync import SemiSync
 
 ANSWER_SECONDS: Final = 60
-"""Time for each step of the login and for each answer, unless `connect-timeout` is set. The default
-of a replica's `replica_net_timeout`."""
+"""The timeout for each step of the login and for each answer, unless `connect-timeout` is set. It
+equals the default of a replica's `replica_net_timeout`.
+"""
 
 GTID: Final = "gtid"
 POSITION: Final = "position"
-"""How a relay finds where to continue. See `mode_change` for one that holds files."""
+"""The two modes in which a relay finds where to resume: by GTID set, or by file and position. See
+`mode_change` for changing the mode of a relay that already has files.
+"""
 
 EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
     "binlog_expire_logs_seconds",
@@ -29,14 +32,17 @@ EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
 over the days. Since 8.0.29, neither applies while the last one is OFF."""
 
 Replication: TypeAlias = Literal["running", "stopped", "configured", "none", "unseen"]
-"""Whether a server replicates from another. `stopped`: it is set up to. `configured`: it has named
-channels, which may be running. `unseen`: it shows no sign of it, but the user may not see its
-status."""
+"""Whether a server replicates from another server.
+
+`stopped` means that replication is set up but not running. `configured` means that the server has
+named channels, which may be running. `unseen` means that there is no sign of replication, but the
+user may not see the replica status.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceSettings:
-    """Settings that can change while the source is connected."""
+    """The source's settings that can change while the relay is connected."""
 
     gtid_mode: str
     variables: Mapping[str, str]
@@ -45,17 +51,19 @@ class SourceSettings:
     """The name of an option that is OFF, if the source is a replica that does not log what it
     applies."""
     group: Group | None = None
-    """The replication group that it is in, if the user may see that."""
+    """The source's replication group, if the user may see it."""
     keeps_seconds: int = 0
-    """How long it keeps closed binary log files; see `expiry.keeps_seconds`."""
+    """How long the source keeps closed binlog files; see `expiry.keeps_seconds`."""
     has_semi_sync: bool = False
     semi_sync: bool = True
-    """Whether semi-sync is on, where the source has it."""
+    """Whether semi-sync is enabled. This is also true if the source has no semi-sync plugin."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceInfo:
-    """What a source answered on the connection that will carry the dump."""
+    """The identity, settings and GTID sets that a source reported on the connection that will carry
+    the dump.
+    """
 
     address: str
     version: str
@@ -66,72 +74,80 @@ class SourceInfo:
     gtid_executed: GtidSet
     gtid_purged: GtidSet
     gtid_owned: GtidSet = field(default_factory=GtidSet)
-    """Transactions being committed: maybe in the binary log already, but not in `gtid_executed`."""
+    """The transactions that are being committed. They may be in the binary log already, but are not
+    in `gtid_executed`.
+    """
     checksum: str
-    """CRC32 or NONE, as the source announced it."""
+    """The source's binlog checksum algorithm: CRC32 or NONE."""
     clock: int
     """Unix time by the source's clock."""
     max_binlog_size: int = 0
-    """Bytes; 0 if unknown."""
+    """The source's `max_binlog_size` in bytes, or 0 if unknown."""
     read_only: bool = False
-    """The source accepts writes only from its own source and from administrators."""
+    """Whether the source is read-only, so that only replication and administrators can write."""
     variables: Mapping[str, str] = field(default_factory=dict)
     unlogged: str = ""
     group: Group | None = None
     keeps_seconds: int = 0
     has_semi_sync: bool = False
     semi_sync: bool = True
-    """As in SourceSettings, like the fields from `variables` to here."""
+    """The fields from `variables` to `semi_sync` mean the same as in `SourceSettings`."""
     position: Position = field(default_factory=lambda: Position({}))
     """MariaDB's last GTID of each domain in `gtid_executed`, which need not be the highest."""
     is_galera: bool = False
-    """A MariaDB Galera node; all nodes of such a cluster write under one server id."""
+    """Whether the source is a MariaDB Galera node. All nodes of such a cluster write under one
+    server id.
+    """
     galera_problem: str = ""
     """Why this Galera node does not get its cluster's transactions now."""
     group_name: str = ""
-    """The uuid in the GTIDs of its replication group, if one is set up there."""
+    """The uuid in the GTIDs of the server's replication group, if a group is configured."""
     place: str = ""
-    """Host name, port and data directory, which tell a server from its clone."""
+    """The server's host name, port and data directory, which distinguish a server from its
+    clone.
+    """
     replication: Replication = "unseen"
     applied: Position = field(default_factory=lambda: Position({}))
     """How far MariaDB has replicated, perhaps without logging it or before its binary log began."""
 
     @property
     def instance(self) -> tuple[str, str]:
-        """Equal on two connections only if they lead to the same server."""
+        """A key that is equal for two connections only if they lead to the same server."""
         return self.server_uuid.lower(), self.place
 
     @property
     def flavor(self) -> str:
-        """`mysql` or `mariadb`."""
+        """The server's flavor: `mysql` or `mariadb`."""
         return flavor_of(self.version)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pulse:
-    """What is asked of the source every second."""
+    """The result of the poll that the receiver sends to the source every second."""
 
     read_only: bool
     semi_sync: SemiSync | None = None
-    """None if it has no semi-sync."""
+    """The state of semi-sync, or None if the source has no semi-sync plugin."""
     logging: GtidSet = field(default_factory=GtidSet)
     """Transactions that have their GTID, and may not be in the binary log yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpareAccount:
-    """The account of a spare connection."""
+    """The properties of the account that a spare connection to the source uses."""
 
     name: str
     """User and host, quoted for SQL."""
     connections_max: int
-    """0 if it has no limit of its own."""
+    """The account's `max_user_connections`, or 0 if it has no limit of its own."""
     needs_role: bool
-    """It may replicate only through a role, so a waiting commit can block all its statements."""
+    """Whether the account may replicate only through a role, so that a waiting commit can block all
+    its statements.
+    """
 
 
 def unanswered(address: str) -> SourceInfo:
-    """A placeholder for a source that has not answered yet."""
+    """Build a placeholder `SourceInfo` for a source that has not answered yet."""
     return SourceInfo(
         address=address,
         version="",
@@ -147,14 +163,15 @@ def unanswered(address: str) -> SourceInfo:
 
 
 def replica_word(info: SourceInfo) -> str:
-    """What this server calls a replica in its statements."""
+    """Return the keyword that this server uses in its statements: REPLICA or SLAVE."""
     return "REPLICA" if version_of(info.version).is_mysql_from(8, 0, 22) else "SLAVE"
 
 
 def kept_seconds(variables: Mapping[str, str]) -> int:
-    """How long a server keeps closed binary log files, by its EXPIRY_VARIABLES.
+    """Return for how many seconds a server keeps closed binlog files, according to its
+    EXPIRY_VARIABLES.
 
-    0 if until somebody purges them.
+    The result is 0 if the server keeps the files until somebody purges them.
     """
     if variables.get("binlog_expire_logs_auto_purge", "ON") in {"OFF", "0"}:
         return 0
@@ -167,7 +184,9 @@ def kept_seconds(variables: Mapping[str, str]) -> int:
 
 
 def warnings_of(info: SourceInfo | SourceSettings) -> tuple[str, ...]:
-    """Warnings about settings that are allowed but keep transactions away from the relay."""
+    """Return warnings about settings that are allowed, but keep transactions from reaching the
+    relay.
+    """
     if not info.unlogged:
         return ()
     warning = (
@@ -178,9 +197,10 @@ def warnings_of(info: SourceInfo | SourceSettings) -> tuple[str, ...]:
 
 
 def owned_set(text: str) -> GtidSet:
-    """The set in `gtid_owned`, which has `#` and a thread id after each number.
+    """Parse `gtid_owned`, which has `#` and a thread id after each number.
 
-    Empty if it cannot be parsed. Then a source that waits for the relay seems to lag.
+    Returns an empty set if the text cannot be parsed. A source that waits for the relay then seems
+    to lag.
     """
     try:
         return GtidSet.parse(re.sub(r"#\d+", "", text))
@@ -189,5 +209,5 @@ def owned_set(text: str) -> GtidSet:
 
 
 def is_present(info: SourceInfo, known: ReceiverSession | None) -> bool:
-    """Whether this is the server that the relay pulled from last."""
+    """Return whether this is the server from which the relay last replicated."""
     return known is not None and known.source_uuid.lower() == info.server_uuid.lower()

@@ -24,12 +24,12 @@ _NOW: Final = "now"
 
 
 def unfit_config(config: SourceConfig) -> str:
-    """Why a configuration cannot work; "" if it can."""
+    """Return why a source configuration cannot work, or an empty string if it is valid."""
     if config.flavor not in {"", MYSQL, MARIADB}:
         return f"unknown flavor {config.flavor!r} of a source; it is mysql or mariadb"
     if config.semi_sync and config.compression:
-        # Both restart the packet numbers, and no real source and replica were observed to combine
-        # them.
+        # Semi-sync and compression both restart the packet numbers, and no real source and replica
+        # were observed to combine them.
         return "semi-sync over a compressed connection is not available yet"
     if config.semi_sync and config.follow not in {"", PRIMARY}:
         return f"semi-sync needs the primary of a group, and follow is {config.follow}"
@@ -56,7 +56,9 @@ def unfit_config(config: SourceConfig) -> str:
 
 
 def given_flavor(config: SourceConfig) -> str:
-    """The flavor that a configuration names, or that its start set implies; "" if it is open."""
+    """Return the flavor that a configuration names or that its start set implies, or "" if neither
+    does.
+    """
     if config.flavor or config.mode == POSITION or config.start_from in {"", _EARLIEST, _NOW}:
         return config.flavor
     try:
@@ -67,19 +69,25 @@ def given_flavor(config: SourceConfig) -> str:
 
 
 def stored_timeout(seconds: float | None) -> int:
-    """How `connect-timeout` is stored: the default as 0, so that older members accept it."""
+    """Convert `connect-timeout` for storing. The default is stored as 0, so that older members
+    accept it.
+    """
     whole = math.ceil(seconds or 0)
     return 0 if whole == ANSWER_SECONDS else whole
 
 
 def changes_mode(state: RelayState, config: SourceConfig) -> bool:
-    """Whether the relay holds files, and has received the newest in the other mode."""
+    """Return whether the relay has files, and received the newest in a mode other than the
+    configured one.
+    """
     begun = state.source.mode if state.source is not None else ""
     return not state.is_empty and (config.mode or GTID) != (begun or GTID)
 
 
 def other_mode(state: RelayState, config: SourceConfig) -> str:
-    """Why this log cannot continue in the configured mode; "" if it can. See `mode_change`."""
+    """Return why this log cannot continue in the configured mode, or "" if it can. See
+    `mode_change`.
+    """
     if not changes_mode(state, config):
         return ""
     begun, mode = (GTID, POSITION) if config.mode == POSITION else (POSITION, GTID)
@@ -96,13 +104,15 @@ def other_mode(state: RelayState, config: SourceConfig) -> str:
 
 
 def unfit_flavor(log_flavor: str, config: SourceConfig) -> str:
-    """An error if the configured source has another flavor than the log; else ""."""
+    """Return an error message if the configured flavor differs from the log's flavor, or else
+    "".
+    """
     flavor = config.flavor or log_flavor
     return "" if log_flavor in {"", flavor} else other_flavor(log_flavor, flavor)
 
 
 def other_flavor(log_flavor: str, flavor: str) -> str:
-    """The refusal of a source whose flavor is not that of the log."""
+    """Format the error message for a source whose flavor differs from the log's flavor."""
     return (
         f"this cluster relays a {log_flavor} source and cannot continue with a {flavor} source; "
         "the first source of a cluster determines its flavor"
@@ -110,7 +120,7 @@ def other_flavor(log_flavor: str, flavor: str) -> str:
 
 
 def start_set(config: SourceConfig, info: SourceInfo) -> GtidSet:
-    """The transactions that an empty relay treats as executed and purged when it starts."""
+    """Return the transactions that an empty relay treats as executed and purged when it starts."""
     if config.mode == POSITION:
         return GtidSet()
     if config.start_from in {"", _EARLIEST}:
@@ -121,22 +131,24 @@ def start_set(config: SourceConfig, info: SourceInfo) -> GtidSet:
 
 
 def starts_now(config: SourceConfig) -> bool:
-    """Whether an empty relay starts after all that the source has."""
+    """Return whether an empty relay starts after all transactions that the source has now."""
     return config.start_from == _NOW
 
 
 class FileQuestions(Protocol):
-    """Questions to the source about its files."""
+    """The queries about the source's binlog files that `start_file` needs."""
 
     async def newest_end(self) -> tuple[str, int]: ...
     async def begins_empty(self) -> bool: ...
 
 
 async def start_file(config: SourceConfig, source: FileQuestions) -> str | None:
-    """Where an empty relay starts by name: a file of the source, "" for its oldest. None: by set.
+    """Return the source's file at which an empty relay starts: a name, "" for the oldest, or None
+    to use GTIDs.
 
     Without GTIDs a relay always starts at the beginning of a file, so `now` means the file that is
-    being written. With GTIDs it starts by name only to get the empty files of a new source, too.
+    being written. With GTIDs the relay starts by file name only to get the empty files of a new
+    source too.
     """
     is_earliest = config.start_from in {"", _EARLIEST}
     if config.mode != POSITION:
@@ -159,10 +171,11 @@ def lost_way(error: SourceError) -> SourceError | SourceMissesError:
 def reported_address(
     servers: Mapping[int, ServerConfig], member: int, *, hostname: str, source: str
 ) -> tuple[str, int]:
-    """The address for replicas that is reported to the source, as by report_host and report_port.
+    """Return the host and port that the relay reports to the source, like report_host and
+    report_port.
 
-    This member's listener, or else another member's. The port is 0, which topology tools ignore, if
-    there is none that can be reached from the source's host.
+    This member's listener is preferred over another member's. If no listener can be reached from
+    the source's host, the port is 0, which topology tools ignore.
     """
     is_local = Address.parse(source).is_loopback
     for each in sorted(
@@ -184,7 +197,7 @@ class SessionPlan:
 
     epoch: int
     start_set: GtidSet
-    """Used only while the relay is empty."""
+    """The GTID set to start from. It is used only while the relay is empty."""
 
 
 def plan_session(

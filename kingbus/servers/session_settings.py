@@ -28,13 +28,13 @@ def _at_least(name: str, seconds: int) -> str:
 
 
 _VARIABLES: Final = (
-    # The server's greeting may claim that autocommit is on although it is off.
+    # Always set autocommit, because the server's greeting may say that it is on although it is off.
     "autocommit = 1",
     "completion_type = 0",
-    # Not '', which is NULL in MariaDB's mode EMPTY_STRING_IS_NULL.
+    # Use 0, because '' is NULL in MariaDB's mode EMPTY_STRING_IS_NULL.
     "sql_mode = 0",
     "sql_select_limit = 18446744073709551615",
-    "sql_big_selects = 1",  # switches `max_join_size` off
+    "sql_big_selects = 1",  # This disables `max_join_size`.
     "sql_safe_updates = 0",
     "sql_auto_is_null = 0",
     "sql_quote_show_create = 1",
@@ -58,7 +58,9 @@ _OF_SOME_VERSIONS: Final = (
 )
 _SET_VARIABLES: Final = f"SET SESSION {', '.join(_VARIABLES)} {' '.join(_OF_SOME_VERSIONS)}"
 _SET_TRANSACTIONS: Final = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ WRITE"
-"""A fence makes new sessions read-only, but kingbus must still administer the fenced server."""
+"""This makes the session writable. A fence makes new sessions read-only, but kingbus must still
+administer the fenced server.
+"""
 
 
 def set_up_session(connection: Parts) -> None:

@@ -1,7 +1,7 @@
-"""Reads the signs at a server that its rows may not match its GTIDs. Changes nothing there.
+"""Reads the signs that a server's rows may not match its GTIDs, without changing the server.
 
 A replication filter, a skipped error and a crash without durable flushing all leave the GTID set
-complete. `state/suspects.py` decides what a sighting means, and remembers it.
+complete. `state/suspects.py` decides what such an observation (a sighting) means, and records it.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,10 +23,14 @@ _SKIPS: Final = {
     "replica_exec_mode": "slave_exec_mode",
     "sql_replica_skip_counter": "sql_slave_skip_counter",
 }
-"""The new and the old name of each. Some versions have both."""
+"""The variables that make the applier skip errors or transactions, by new and old name. Some
+versions have both.
+"""
 _SKIPS_NOTHING: Final = frozenset(("", "OFF", "STRICT", "0"))
 _DURABLE: Final = {"innodb_flush_log_at_trx_commit": {"1", "3"}, "sync_binlog": {"1"}}
-"""The values with which each commit is synced. Only MariaDB has the value 3."""
+"""The values of the flush settings with which each commit is synced. Only MariaDB has the value
+3.
+"""
 VARIABLES: Final = (*_FILTERS, *_SKIPS, *_SKIPS.values(), *_DURABLE, "log_bin")
 
 _FILES_MAX: Final = 200
@@ -36,7 +40,9 @@ _ROTATE_BYTES: Final = _HEADER_BYTES + 8
 """The size of a ROTATE event without the next file's name and without a checksum."""
 _CHECKSUM_BYTES: Final = 4
 _ENCRYPTION_BYTES: Final = 512
-"""MySQL counts the header of an encrypted file in the file's size, but not in positions."""
+"""The size of an encrypted binlog file's header, which MySQL counts in the file's size but not in
+positions.
+"""
 _SETTINGS_CHARS_MAX: Final = 200
 
 
@@ -46,7 +52,7 @@ def filters_in(variables: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def skips_in(variables: Mapping[str, str]) -> tuple[str, ...]:
-    """List the settings with which the applier passes over errors or transactions."""
+    """List the settings with which the applier skips errors or transactions."""
     names = (new if new in variables else old for new, old in _SKIPS.items())
     return tuple(f"{n}={variables[n]}" for n in names if variables.get(n, "") not in _SKIPS_NOTHING)
 
@@ -65,7 +71,9 @@ def lax_flushing_in(variables: Mapping[str, str]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Signs:
-    """The part of a server's `Facts` that a sighting needs. The relay's own account can read it."""
+    """The part of a server's `Facts` that shows whether rows may be missing. The relay's account
+    can read it.
+    """
 
     address: str
     uuid: str
@@ -95,7 +103,9 @@ def _listed(settings: Iterable[str]) -> str:
 
 
 def read_signs(reader: Reader, address: str) -> Signs:
-    """Read the signs with all replication channels, as far as the account may see them."""
+    """Read a server's filters, skip and flush settings, and the replication channels that the
+    account may see.
+    """
     variables = reader.variables((*VARIABLES, "server_uuid", "server_id"))
     is_mariadb = "server_uuid" not in variables
     words = ("ALL SLAVES",) if is_mariadb else ("REPLICA", "SLAVE")
@@ -113,10 +123,10 @@ def read_signs(reader: Reader, address: str) -> Signs:
 
 
 def with_binlog(reader: Reader, sighting: Sighting, *, since: str | None) -> Sighting:
-    """Add the name of the newest binary log file, and if asked for, how the server was shut down.
+    """Add the newest binlog file's name to a sighting, and optionally how the server was shut down.
 
     `since` is the file that the server was writing at the previous sighting, "" if that is unknown,
-    or None if the shutdown does not matter. What the account may not see is left out.
+    or None if the shutdown does not matter. Anything that the account may not see is left out.
     """
     files = reader.first_allowed("SHOW BINARY LOGS")
     if not files:
@@ -126,7 +136,7 @@ def with_binlog(reader: Reader, sighting: Sighting, *, since: str | None) -> Sig
 
 
 def _shutdown(reader: Reader, files: Sequence[Mapping[str, Any]], since: str) -> Shutdown | None:
-    """Tell how the server's earlier runs ended; None if that cannot be examined.
+    """Find out how the server's earlier runs ended, or return None if that cannot be examined.
 
     A running server ends a file with a ROTATE event, and an orderly shutdown ends it with a STOP
     event. A file that ends with neither was open during a crash.
@@ -134,11 +144,14 @@ def _shutdown(reader: Reader, files: Sequence[Mapping[str, Any]], since: str) ->
     variables = reader.variables(("binlog_checksum", "server_uuid"))
     checksum = 0 if variables.get("binlog_checksum") == "NONE" else _CHECKSUM_BYTES
     if not checksum and "server_uuid" not in variables:
-        return None  # MariaDB would read each file from its start, and block commits meanwhile
+        # Without checksums MariaDB would read each file from its start, and block commits
+        # meanwhile.
+        return None
     names = [str(each["Log_name"]) for each in files]
     if _event_type(reader, names[-1], 4) is None:
         return None
-    # Each start begins a new file. If `since` is the newest, a rewind has begun the numbers anew.
+    # Each start begins a new file. So if `since` is still the newest file, a rewind has restarted
+    # the numbering.
     first = names.index(since) if since in names[:-1] else 0
     has_stopped = False
     for index in reversed(range(max(first, len(names) - 1 - _FILES_MAX), len(names) - 1)):

@@ -16,23 +16,30 @@ from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 
 BLOCK_BYTES: Final = 512 << 10
-"""Read at once, and all that a session holds of a result."""
+"""The most bytes that are read at once, and thus the most of a result that a session holds in
+memory.
+"""
 _PIECE_BYTES: Final = 64 << 10
 _SEND_SECONDS_MAX: Final = 3600.0
-"""A source does not read while it works on an earlier statement."""
+"""The timeout for sending a command. It is long because a source does not read while it works on an
+earlier statement.
+"""
 
 
 def probe_often(connection: socket.socket | trio.socket.SocketType) -> None:
-    """Notice within half a minute that the other machine is gone, and not after two hours."""
+    """Tune TCP keepalive so that a vanished peer is noticed within half a minute instead of two
+    hours.
+    """
     for name, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
         with suppress(OSError, AttributeError):
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 class StatementLink:
-    """One task may send while another one receives. Both raise SourceUnreachableError.
+    """A non-blocking connection to the source that carries one client's statements.
 
-    The source has `seconds` for an answer that the relay reads itself.
+    One task may send while another receives, and both raise SourceUnreachableError. `seconds` is
+    the timeout for an answer that the relay reads itself.
     """
 
     def __init__(self, connection: SourceConnection, *, seconds: float) -> None:
@@ -47,7 +54,7 @@ class StatementLink:
         self.seconds = seconds
         self.opened_at = self._sent_at = trio.current_time()
         self.status = ServerStatus.AUTOCOMMIT
-        """As of the last answer that the relay has read."""
+        """The server's status flags in the last answer that the relay has read."""
         probe_often(self._socket)
 
     @property
@@ -79,7 +86,7 @@ class StatementLink:
         raise self._lost("it accepts no data")
 
     async def receive(self) -> bytes:
-        """What has arrived, up to about a block. The caller limits the wait."""
+        """Wait for data, and return up to about BLOCK_BYTES. The caller must limit the wait."""
         self._listens_since = trio.current_time()
         try:
             await trio.lowlevel.wait_readable(self._socket)
@@ -90,9 +97,10 @@ class StatementLink:
         return block
 
     def _arrived(self) -> bytes:
-        """Read what has arrived, without waiting.
+        """Read the data that has arrived, without waiting.
 
-        A piece is larger than a record, so TLS keeps nothing that the socket does not show.
+        Each read is larger than a TLS record, so TLS buffers no data that polling the socket would
+        miss.
         """
         pieces: list[bytes] = []
         size, reason = 0, "the source has closed it"
@@ -109,18 +117,22 @@ class StatementLink:
         return b"".join(pieces)
 
     async def ask(self, command: bytes | str) -> ResultSet | None:
-        """The small answer to a command or a statement. Raises the source's MySQLError."""
+        """Send a command or a statement, and parse its small result. Raises the source's
+        MySQLError.
+        """
         return result_of(
             await self.exchange(query_command(command) if isinstance(command, str) else command)
         )
 
     async def exchange(self, command: bytes) -> list[bytes]:
-        """The payloads of the small answer to a command. Raises the source's MySQLError."""
+        """Send a command, and return the payloads of its small answer. Raises the source's
+        MySQLError.
+        """
         await self.send(command)
         return await self.answer(prepares=command[0] == Command.STMT_PREPARE)
 
     async def answer(self, data: bytes = b"", *, prepares: bool = False) -> list[bytes]:
-        """The payloads of the answer that begins with these bytes."""
+        """Read the rest of an answer that begins with `data`, and return its payloads."""
         reader, self.is_asking = AnswerReader(prepares=prepares), True
         with trio.move_on_after(self.seconds):
             try:
@@ -138,11 +150,15 @@ class StatementLink:
         raise self.too_slow()
 
     def too_slow(self) -> SourceUnreachableError:
-        """The error after `seconds`."""
+        """Build the error for an answer that has not arrived within `seconds`."""
         return SourceUnreachableError(f"{self.address}: no answer within {self.seconds:.0f} s")
 
     def close(self, *, is_idle: bool = True) -> None:
-        """Never waits. A busy source takes unread data for a sign of life, so it gets no QUIT."""
+        """Close the connection without waiting.
+
+        COM_QUIT is sent only to an idle source, because a busy source would take unread data as a
+        sign that the client is alive.
+        """
         if is_idle and not self._is_sending:
             with suppress(OSError):
                 self._socket.send(encode_payload(bytes((Command.QUIT,)), 0)[0])

@@ -1,6 +1,6 @@
-"""The SQL with which a source is checked before it is stored, on a blocking connection.
+"""The queries that check a source before it is stored, on a blocking connection.
 
-What the user may not read is None.
+A value that the user may not read is None.
 """
 
 from collections.abc import Mapping, Sequence
@@ -35,7 +35,7 @@ class Survey:
     encryption: str
     """The TLS version of the connection; "" without TLS."""
     replicas: Mapping[int, str] | None = field(default_factory=dict)
-    """The addresses of its replicas by server id; None if the user may not see them."""
+    """The addresses of the source's replicas by server id, or None if the user may not see them."""
     filters: Mapping[str, str] | None = field(default_factory=dict)
     """Databases that the binary log is limited to, or leaves out, by the option's name; None if the
     user may not see them."""
@@ -46,7 +46,9 @@ class Survey:
 
 
 def ask_survey(questions: Questions) -> Survey:
-    """Run the queries. Blocks."""
+    """Read the settings, replicas and filters of a source for an operator's check. This call
+    blocks.
+    """
     variables = questions.variables(_VARIABLES)
     encryption = questions.rows("SHOW SESSION STATUS LIKE 'Ssl_version'")
     replicas = questions.first_allowed("SHOW REPLICAS", "SHOW SLAVE HOSTS")
@@ -69,7 +71,7 @@ def _addresses(rows: Sequence[dict[str, Any]]) -> dict[int, str]:
 
 
 def binlog_filters(rows: Sequence[dict[str, Any]]) -> dict[str, str]:
-    """The filters in the binary log's status, by the option's name."""
+    """Extract the filters from the binary log's status, keyed by the option's name."""
     return {
         name.lower(): str(value)
         for row in rows

@@ -1,8 +1,8 @@
-"""Decides whether a server may learn the password itself. Plain functions, for every login.
+"""Pure functions that decide, for every login, whether a server may learn the password itself.
 
-Most logins only prove that the client knows the password. But whoever answers at an address can ask
-for more, and then has it: in clear text, inside TLS with a certificate of its own, or under an RSA
-key that it has just sent.
+Most logins only prove that the client knows the password. But whoever answers at an address can
+demand the password itself: in clear text, inside TLS with a certificate of its own, or encrypted
+with an RSA key that it has just sent.
 """
 
 from enum import Enum, auto
@@ -17,18 +17,21 @@ VERIFYING: Final = frozenset({"verify-ca", "verify-identity"})
 
 
 class Demand(Enum):
-    """What a server asks for."""
+    """How much of the password a server asks for during the login."""
 
     PROOF = auto()
-    """The response to a challenge."""
+    """Only the response to a challenge, which does not reveal the password."""
     PASSWORD = auto()
-    """Inside TLS, or else under the server's RSA key; also the old scramble, which is broken."""
+    """The password inside TLS or under the server's RSA key. The old, broken scramble counts as
+    this too.
+    """
     CLEAR_TEXT = auto()
-    """The password as it is, also without TLS: for PAM and LDAP."""
+    """The unencrypted password, even without TLS, as PAM and LDAP need it."""
 
 
 _DEMANDS: Final = {
-    "caching_sha2_password": Demand.PROOF,  # until the server asks for full authentication
+    # This holds until the server asks for full authentication.
+    "caching_sha2_password": Demand.PROOF,
     "mysql_native_password": Demand.PROOF,
     "client_ed25519": Demand.PROOF,
     PARSEC: Demand.PROOF,
@@ -42,14 +45,18 @@ class PasswordWithheldError(SourceRefusedError):
 
 
 def demand_of(plugin: str) -> Demand:
-    """What a login with this plugin begins with. An unknown one may ask for anything."""
+    """Return what this authentication plugin asks for first. An unknown plugin may ask for the
+    password.
+    """
     return _DEMANDS.get(plugin, Demand.PASSWORD)
 
 
 def check_demand(demand: Demand, *, is_trusted: bool, tls_mode: str, is_encrypted: bool) -> None:
-    """Raise SourceRefusedError unless the server may have what it asks for.
+    """Raise SourceRefusedError unless the server may have the password in the form that it asks
+    for.
 
-    `is_trusted`: it is a stored source, or an operator has said that it may have the password.
+    `is_trusted` means that the server is a stored source, or that an operator has allowed it to
+    have the password.
     """
     if demand is Demand.PROOF or tls_mode in VERIFYING:
         return

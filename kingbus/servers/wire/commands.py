@@ -1,6 +1,6 @@
-"""The command with which a receiver requests a dump that continues where the relay ends.
+"""Builds the commands with which a receiver requests a dump that continues where the relay ends.
 
-A command is its byte and its body, as PyMySQL sends it.
+A command is a pair of the command byte and the body, as PyMySQL sends it.
 """
 
 from dataclasses import replace
@@ -27,17 +27,21 @@ HOST_BYTES_MAX: Final = 60
 
 
 def by_gtid(point: ResumePoint) -> ResumePoint:
-    """The same point for a dump by GTID set: the source no longer has the file by its name."""
+    """Convert a resume point to a dump by GTID set, for a source that no longer has the file by its
+    name.
+    """
     return replace(point, by_position=False, last_transaction=None, dump_position=FIRST_POSITION)
 
 
 def for_head(point: ResumePoint) -> ResumePoint:
-    """The same point for receiving the head of a file that the relay does not hold."""
+    """Convert a resume point so that the dump includes the head of a file that the relay does not
+    have.
+    """
     return replace(by_gtid(point), file_name="")
 
 
 def head_command(file_name: str, *, server_id: int) -> tuple[int, bytes]:
-    """COM_BINLOG_DUMP of a file from its beginning, which MariaDB supports too."""
+    """Build a COM_BINLOG_DUMP for a file from its beginning, which MariaDB supports too."""
     return by_position(file_name, FIRST_POSITION, server_id=server_id)
 
 
@@ -48,7 +52,7 @@ def by_position(
     server_id: int,
     flags: DumpFlag = DumpFlag.USE_HEARTBEAT_EVENT_V2,
 ) -> tuple[int, bytes]:
-    """COM_BINLOG_DUMP."""
+    """Build a COM_BINLOG_DUMP that starts at this file and position."""
     command = BinlogDump(file=file_name, position=position, flags=flags, server_id=server_id)
     return _split(encode_dump(command))
 
@@ -61,7 +65,7 @@ def by_set(
     position: int = FIRST_POSITION,
     flags: DumpFlag = DumpFlag.USE_HEARTBEAT_EVENT_V2,
 ) -> tuple[int, bytes]:
-    """COM_BINLOG_DUMP_GTID for everything that is not in the set."""
+    """Build a COM_BINLOG_DUMP_GTID for all transactions that are not in the set."""
     command = BinlogDumpGtid(
         file=file_name,
         position=position,
@@ -77,12 +81,14 @@ def _split(payload: bytes) -> tuple[int, bytes]:
 
 
 def reachable(point: ResumePoint, version: str, flavor: str = MYSQL) -> ResumePoint:
-    """The same point, or the beginning of its file if this source cannot start so late in it.
+    """Return the resume point, moved to the beginning of its file if this source cannot start past
+    4 GiB.
 
-    COM_BINLOG_DUMP has 32 bits for the position. From 5.7 on the GTID form takes a file and a
+    COM_BINLOG_DUMP has 32 bits for the position. From 5.7 on, the GTID form takes a file and a
     64-bit position; a 5.6 source does not find what follows (measured). MariaDB has no such form,
-    and sources without GTIDs refuse it. There the file is read again from its beginning, and known
-    events are dropped on arrival. A file grows past 4 GiB only by a transaction of that size.
+    and sources without GTIDs refuse it. With those sources the file is read again from its
+    beginning, and known events are dropped on arrival. A file grows past 4 GiB only through a
+    transaction of that size.
     """
     is_old = flavor == MARIADB or version_of(version).is_mysql_before(5, 7)
     if (
@@ -95,21 +101,24 @@ def reachable(point: ResumePoint, version: str, flavor: str = MYSQL) -> ResumePo
 
 
 def mariadb_position(point: ResumePoint) -> str | None:
-    """The position to set at MariaDB before a dump by GTID; otherwise None."""
+    """Return the GTID position to set on MariaDB before a dump by GTID, or None for a dump by
+    position.
+    """
     return None if point.by_position else str(point.last_gtids)
 
 
 def dump_command(
     point: ResumePoint, *, server_id: int, flavor: str = MYSQL, first_file: str | None = None
 ) -> tuple[int, bytes]:
-    """The command and its body that continue at a resume point.
+    """Build the dump command that continues at a resume point.
 
-    With `first_file` it is COM_BINLOG_DUMP of that file, see `start_file`. That is only allowed for
-    an empty relay, and required there without GTIDs.
+    With `first_file`, the command is COM_BINLOG_DUMP of that file; see `start_file`. That is
+    allowed only for an empty relay, and is required for an empty relay without GTIDs.
 
-    By position it is COM_BINLOG_DUMP, and past 4 GiB the GTID form with file name and position and
-    an *empty* set: nothing is to be skipped. Otherwise the GTID form without a file name. MariaDB
-    supports only the first command; its flag requests ANNOTATE_ROWS as well.
+    A dump by position uses COM_BINLOG_DUMP. Past 4 GiB it uses the GTID form with file name,
+    position and an *empty* set, so that nothing is skipped. A dump by GTID uses the GTID form
+    without a file name. MariaDB supports only COM_BINLOG_DUMP, where the same flag also requests
+    ANNOTATE_ROWS.
     """
     if flavor == MARIADB and not point.by_position:
         return head_command("", server_id=server_id)
@@ -129,7 +138,7 @@ def dump_command(
 
 
 def register_command(*, server_id: int, host: str, port: int) -> bytes:
-    """The body of COM_REGISTER_SLAVE; user and password stay empty, as real replicas do."""
+    """Build the body of COM_REGISTER_SLAVE. User and password stay empty, as with real replicas."""
     name = host.encode()[:HOST_BYTES_MAX].decode(errors="ignore")
     command = RegisterReplica(server_id=server_id, host=name, port=port & 0xFFFF, source_id=0)
     return encode_register(command)[1:]

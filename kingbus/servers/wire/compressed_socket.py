@@ -11,16 +11,22 @@ from typing import Final
 from kingbus.mysql.compression import Codec, FrameReader, encode_frame, pieces
 
 READ_BYTES: Final = 256 << 10
-"""Read at once; a source's frames can be as large as its events."""
+"""How many bytes are read from the socket at once. A source's frames can be as large as its
+events.
+"""
 
 
 class CompressedSocket:
-    """Raises ProtocolError for a malformed frame, otherwise what the socket raises."""
+    """A socket wrapper that implements MySQL's compressed protocol.
+
+    Its methods raise ProtocolError for a malformed frame, and otherwise the socket's own errors.
+    """
 
     def __init__(self, plain: socket.socket, codec: Codec) -> None:
         self._socket = plain
         self._codec = codec
-        # A source keeps counting during a dump. Lost data would fail to decompress anyway.
+        # Frame numbers are not checked, because a source keeps counting during a dump. Lost data
+        # would fail to decompress anyway.
         self._reader = FrameReader(codec, checks_numbers=False)
         self._left = memoryview(b"")
         self._room = bytearray(READ_BYTES)
@@ -40,7 +46,9 @@ class CompressedSocket:
             self._sequence = (self._sequence + 1) & 0xFF
 
     def recv_into(self, room: bytearray | memoryview) -> int:
-        """Bytes written into `room`, 0 at the end. Blocks only if the socket does."""
+        """Read decompressed data into `room` and return its size, or 0 at the end. Blocks only if
+        the socket does.
+        """
         view = memoryview(room)
         while not self._left:
             piece = self._reader.next_piece()
@@ -57,7 +65,7 @@ class CompressedSocket:
         return count
 
     def read(self, count: int) -> bytes:
-        """This many bytes from a blocking socket; fewer only at the end."""
+        """Read `count` bytes from a blocking socket, or fewer only if the connection ends."""
         data = bytearray(count)
         have = 0
         while have < count:

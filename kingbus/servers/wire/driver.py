@@ -1,7 +1,7 @@
-"""What kingbus adds to PyMySQL: TLS modes, a guard for the password, and compression.
+"""Extends PyMySQL with TLS modes, protection of the password, and compression.
 
-The private parts that this uses (`_sock`, `_execute_command`, the TLS fields) are why PyMySQL is
-pinned to a minor version.
+This module uses private parts of PyMySQL (`_sock`, `_execute_command`, the TLS fields), which is
+why PyMySQL is pinned to a minor version.
 """
 
 import socket
@@ -27,13 +27,15 @@ from kingbus.servers.wire.parsec import PLUGIN, ParsecLogin
 CR_COMPRESSION_WRONGLY_CONFIGURED: Final = 2066
 SSL_REQUEST_BYTES: Final = 32
 _FULL_AUTHENTICATION: Final = b"\x01\x04"
-"""How `caching_sha2_password` asks for the password of a user that is not in its cache."""
+"""The packet with which `caching_sha2_password` asks for the password of a user that is not in its
+cache.
+"""
 _CHARSET_AT: Final = 8
 _UTF8MB4_GENERAL: Final = 45
 
 
 class Parts(Protocol):
-    """The private parts of PyMySQL's Connection that are used."""
+    """The private attributes and methods of PyMySQL's Connection that kingbus uses."""
 
     _sock: socket.socket | CompressedSocket | None
     _rfile: Any
@@ -65,7 +67,9 @@ class LoginProgress:
 
     @contextmanager
     def noted(self) -> Iterator[None]:
-        """Follow the login that this task makes inside the context."""
+        """Record in this object the progress of the login that the current task makes inside the
+        context.
+        """
         token = _progress.set(self)
         try:
             yield
@@ -77,9 +81,10 @@ _progress: ContextVar[LoginProgress] = ContextVar("login progress")
 
 
 class GuardedConnection(Connection):
-    """Asks `clear_login` before each step of the login; PyMySQL alone sends whatever is demanded.
+    """A PyMySQL connection that consults `clear_login` before each step of the login.
 
-    Connecting raises SourceRefusedError if the server asks for more than it may have.
+    PyMySQL alone would send whatever the server demands. Connecting raises SourceRefusedError if
+    the server asks for the password but may not have it.
     """
 
     _auth_plugin_name: str
@@ -107,7 +112,8 @@ class GuardedConnection(Connection):
         progress.is_greeted = True
 
     def _request_authentication(self) -> None:
-        if self._auth_plugin_name == "sha256_password":  # it is in the first response already
+        # This plugin sends the password in the first response already.
+        if self._auth_plugin_name == "sha256_password":
             self._check(Demand.PASSWORD)
         self._is_logging_in = True
         try:
@@ -152,7 +158,9 @@ class CompressedConnection(GuardedConnection):
         parts._sock, parts._rfile = compressed, _File(compressed)  # noqa: SLF001
 
     def write_packet(self, payload: bytes) -> None:
-        """With zstd the handshake response ends with the compression level."""
+        """Write a packet, appending the compression level to the handshake response if zstd is
+        used.
+        """
         if self._adds_level and len(payload) != SSL_REQUEST_BYTES:
             self._adds_level = False
             payload += bytes((ZSTD_LEVEL_DEFAULT,))
@@ -168,25 +176,31 @@ class ClientTraits:
 
 
 class ClientsConnection(GuardedConnection):
-    """Logs in with a client's traits."""
+    """A connection to the source that logs in with the capabilities and character set of the
+    relay's client.
+    """
 
     def __init__(self, traits: ClientTraits, **options: Any) -> None:
         super().__init__(client_flag=int(traits.capabilities), **options)
         self._collation_id: int | None = traits.charset
 
     def write_packet(self, payload: bytes) -> None:
-        """PyMySQL can name only a character set's default collation in the handshake."""
+        """Write a packet, inserting the client's collation if the packet belongs to the handshake.
+
+        PyMySQL itself can name only a character set's default collation there.
+        """
         collation, version = self._collation_id, cast("Parts", self).server_version
         if collation is not None:
             if collation == CHARSET_UTF8MB4 and version_of(version).is_mariadb_or_before(8):
-                collation = _UTF8MB4_GENERAL  # the relay's greeting has one that these lack
+                # These servers lack the collation that the relay's greeting offers.
+                collation = _UTF8MB4_GENERAL
             payload = payload[:_CHARSET_AT] + bytes((collation,)) + payload[_CHARSET_AT + 1 :]
             if len(payload) != SSL_REQUEST_BYTES:
                 self._collation_id = None
         super().write_packet(payload)
 
     def set_character_set(self, charset: str, collation: str | None = None) -> None:
-        """Nothing: PyMySQL's SET NAMES would replace the client's choice."""
+        """Do nothing, because PyMySQL's SET NAMES would replace the client's choice."""
 
 
 class _File:
@@ -199,11 +213,13 @@ class _File:
         return self._compressed.read(count)
 
     def close(self) -> None:
-        """Nothing: the socket is closed separately."""
+        """Do nothing, because the socket is closed separately."""
 
 
 def set_tls(parts: Parts, tls: TlsOptions, context: SSLContext) -> None:
-    """Set what PyMySQL's own options cannot: `preferred` together with a certificate."""
+    """Enable TLS on a connection directly, because PyMySQL's options cannot combine `preferred`
+    with a certificate.
+    """
     parts.ctx = context
     parts.ssl = True
     parts._ssl_required = (tls.mode or "preferred") != "preferred"  # noqa: SLF001
@@ -212,9 +228,10 @@ def set_tls(parts: Parts, tls: TlsOptions, context: SSLContext) -> None:
 
 
 def bare_context(tls: TlsOptions) -> SSLContext:
-    """The context, without certificate files."""
+    """Create the TLS context for this mode, without loading any certificate files."""
     mode = tls.mode or "preferred"
-    # Not the default context: its strict checks reject the certificates that MySQL generates.
+    # Python's default context is not used, because its strict checks reject the certificates that
+    # MySQL generates.
     context = SSLContext(PROTOCOL_TLS_CLIENT)
     # The same ciphers as a replica. Python's default has none in common with MySQL 8.0.12.
     context.set_ciphers("DEFAULT")

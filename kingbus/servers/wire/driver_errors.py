@@ -1,4 +1,4 @@
-"""Turns errors of PyMySQL, sockets and TLS into those that the receiver acts on."""
+"""Translates the errors of PyMySQL, sockets and TLS into the errors that the receiver acts on."""
 
 import os
 import ssl
@@ -26,7 +26,9 @@ _CLIENT_REFUSALS: Final = frozenset((2026, 2059, 2061, CR_COMPRESSION_WRONGLY_CO
 unsupported compression."""
 
 _ACCOUNT_REFUSALS: Final = frozenset((1130, 1251, 1524, 1698, 1820, 1862, 3118, 3955, 4151))
-"""The account is not for this host, has an unusable plugin, has expired or is locked."""
+"""The errors for an account that is not for this host, has an unusable plugin, has expired or is
+locked.
+"""
 
 _CERTIFICATE_REFUSED: Final = ("CERTIFICATE", "UNKNOWN_CA")
 """Parts of the names of OpenSSL's errors for a server that refuses the client's certificate."""
@@ -40,13 +42,17 @@ _TOO_OLD: Final = (
     "SIGNATURE_TYPE",
     "INSUFFICIENT_SECURITY",
 )
-"""Parts of the names for a server without any version or algorithm that this client accepts."""
+"""Parts of the names of OpenSSL's errors for a server that has no TLS version or algorithm which
+this client accepts.
+"""
 
 _T = TypeVar("_T")
 
 
 def first_cause(error: OSError) -> OSError:
-    """The system's error. Trio wraps the errors of all addresses of a host in one group."""
+    """Return the underlying system error. Trio wraps the errors for all addresses of a host in one
+    group.
+    """
     cause = error.__cause__
     if isinstance(cause, BaseExceptionGroup):
         cause = cause.exceptions[0]
@@ -54,7 +60,7 @@ def first_cause(error: OSError) -> OSError:
 
 
 def reason_of(error: OSError) -> str:
-    """The system's message."""
+    """Return the operating system's message for a connection error."""
     error = first_cause(error)
     if error.errno is not None and error.errno > 0:
         return os.strerror(error.errno)
@@ -73,7 +79,8 @@ def with_mapped_errors(address: str, call: Callable[[], _T]) -> _T:
         raise SourceUnreachableError(f"{address}: {error.message}") from error
     except (SourceRefusedError, SourceUnreachableError):
         raise
-    except Exception as error:  # PyMySQL raises almost anything for bytes that are not MySQL's
+    # PyMySQL can raise almost any exception for data that is not the MySQL protocol.
+    except Exception as error:
         raise SourceUnreachableError(
             f"{address} does not answer as a MySQL server does ({error})"
         ) from error
@@ -102,13 +109,15 @@ def error_of(address: str, error: pymysql.err.MySQLError) -> ServerError:
 
 
 def is_tls_too_old(error: pymysql.err.MySQLError) -> bool:
-    """Whether the server has no version or algorithm of TLS that this client accepts."""
+    """Return whether the server has no TLS version or algorithm that this client accepts."""
     handshake = getattr(error, "original_exception", None)
     return isinstance(handshake, ssl.SSLError) and _has(handshake.reason or "", _TOO_OLD)
 
 
 def _tls_error(address: str, error: ssl.SSLError) -> ServerError:
-    """The TLS handshake failed. A retry helps only if the connection was lost."""
+    """Translate a failed TLS handshake. The result allows a retry only if the connection was
+    lost.
+    """
     if isinstance(error, ssl.SSLCertVerificationError):
         return SourceRefusedError(
             f"{address}: certificate verify failed: {error.verify_message}",

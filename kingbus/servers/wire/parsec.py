@@ -1,7 +1,7 @@
-"""MariaDB's login plugin `parsec` (from 11.6 on), which PyMySQL lacks.
+"""Implements MariaDB's authentication plugin `parsec` (from 11.6 on), which PyMySQL lacks.
 
-The password and a salt that the server keeps give a key. With it the client signs random bytes of
-both sides.
+The client derives a key from the password and a salt that the server stores. With that key it signs
+random bytes from both sides.
 """
 
 import hashlib
@@ -21,11 +21,13 @@ _MORE_DATA: Final = b"\x01"
 _PBKDF2: Final = ord("P")
 _ROUNDS_MIN: Final = 1024
 _DOUBLINGS_MAX: Final = 10
-"""The limit of the server's choice: about half a second of computing."""
+"""How often the server may double the PBKDF2 rounds. The maximum takes about half a second to
+compute.
+"""
 
 
 class ParsecLogin:
-    """For PyMySQL's `auth_plugin_map`."""
+    """The handler for the `parsec` plugin in PyMySQL's `auth_plugin_map`."""
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
@@ -34,7 +36,7 @@ class ParsecLogin:
         """Continue the login after the server's random bytes; returns the server's last packet."""
         connection = self._connection
         theirs = packet.read_all()
-        connection.write_packet(b"")  # requests the salt
+        connection.write_packet(b"")  # An empty packet requests the salt.
         salt = connection._read_packet().read_all().removeprefix(_MORE_DATA)  # noqa: SLF001
         own = os.urandom(RANDOM_BYTES)
         connection.write_packet(response(connection.password, salt, theirs=theirs, own=own))
@@ -42,9 +44,10 @@ class ParsecLogin:
 
 
 def response(password: bytes, salt: bytes, *, theirs: bytes, own: bytes) -> bytes:
-    """The client's random bytes and its signature. Raises SourceRefusedError for an unknown method.
+    """Return the client's random bytes and its signature. Raises SourceRefusedError for an unknown
+    method.
 
-    `salt` begins with the method and how often its 1024 rounds are doubled.
+    The first two bytes of `salt` give the method, and how often its 1024 rounds are doubled.
     """
     if len(salt) <= 2 or salt[0] != _PBKDF2 or salt[1] > _DOUBLINGS_MAX:
         raise SourceRefusedError(f"the source's login plugin {PLUGIN} asks for an unknown method")

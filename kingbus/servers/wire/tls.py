@@ -1,7 +1,8 @@
-"""TLS towards sources: contexts made from certificate files that may be replaced at any time.
+"""Builds TLS contexts for connections to sources, from certificate files that may be replaced at
+any time.
 
-The log has the names of the files, so every member has its own files. They are also checked between
-connections, so that problems are known before the next failover.
+The log stores only the file names, so every member has its own files. The files are also checked
+between connections, so that problems are known before the next failover.
 """
 
 import ssl
@@ -36,7 +37,9 @@ class _Files:
 
     @property
     def state(self) -> CertificateState:
-        """The client certificate. Without one, only the authorities' file can have a problem."""
+        """The state of the client certificate, or of the CA file if there is no client
+        certificate.
+        """
         if self.pair is not None:
             return CertificateState(
                 use="source", file=str(self.pair.cert), expires=self.pair.expires
@@ -45,13 +48,15 @@ class _Files:
         return CertificateState(use="source", file=str(self.authorities.path))
 
     def outdated(self, now: datetime) -> str:
-        """The file that is not valid now, with the reason."""
+        """Return a message that names a file which is not valid now, or an empty string."""
         own = self.pair.outdated(now) if self.pair is not None else ""
         return own or (self.authorities.outdated(now) if self.authorities is not None else "")
 
 
 class SourceContexts:
-    """One context for each set of files. Thread-safe; all methods block."""
+    """Caches one TLS context for each set of certificate files. It is thread-safe, and all methods
+    block.
+    """
 
     def __init__(self) -> None:
         self._kept: dict[bytes, KeptFiles[_Files]] = {}
@@ -59,7 +64,9 @@ class SourceContexts:
         self._lock = threading.Lock()
 
     def context(self, tls: TlsOptions) -> ssl.SSLContext:
-        """The context for a connection. Raises SourceUnfitError if its files were never usable."""
+        """Return the TLS context for a connection. Raises SourceUnfitError if its files were never
+        usable.
+        """
         if not (tls.ca or tls.cert):
             return bare_context(tls)
         try:
@@ -88,7 +95,7 @@ class SourceContexts:
                 self._problems.pop(key, None)
 
     def states(self) -> list[CertificateState]:
-        """The client certificates, and all files with problems."""
+        """List the states of the client certificates, and of all files that have problems."""
         with self._lock:
             found = [
                 replace(each.value.state, problem=each.problem, is_outdated=each.is_outdated)
