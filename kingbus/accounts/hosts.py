@@ -13,7 +13,7 @@ from typing import Final
 from kingbus.state.accounts import ANY_HOST
 
 HOST_CHARS_MAX: Final = 255
-"""As in MySQL."""
+"""The maximum length of a host part, as in MySQL."""
 
 _LOOPBACK: Final = "localhost"
 _PIECE: Final = re.compile(r"\\(?P<kept>.)|(?P<wild>[%_])|(?P<plain>.)", re.DOTALL)
@@ -24,12 +24,14 @@ _Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class HostError(ValueError):
-    """No client can come from there. The message says why, and what to write instead."""
+    """A host part is invalid or can match no client. The message says why, and what to write
+    instead.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A host part. Sorted by `rank`, the most specific comes first."""
+    """The parsed host part of an account. Sorting by `rank` puts the most specific host first."""
 
     text: str
     rank: tuple[int, int, str] = field(compare=False)
@@ -37,7 +39,7 @@ class Host:
     _pattern: re.Pattern[str] | None = field(default=None, compare=False)
 
     def matches(self, address: str) -> bool:
-        """Whether a client comes from there; `address` is numeric."""
+        """Return whether a client's numeric IP address matches this host part."""
         if self.text == ANY_HOST:
             return True
         try:
@@ -73,7 +75,9 @@ def host_of(text: str) -> Host:
 
 
 def split_account(text: str) -> tuple[str, str] | None:
-    """The name and host of `app@10.1.%` or `'app'@'10.1.%'`; None if there is no host part."""
+    """Split `app@10.1.%` or `'app'@'10.1.%'` into name and host, or return None if there is no host
+    part.
+    """
     name, _, host = text.rpartition("@")
     return (_unquoted(name), _unquoted(host)) if name and host else None
 
@@ -86,7 +90,7 @@ def _unquoted(text: str) -> str:
 
 
 def _network(text: str) -> Host:
-    """ADDRESS/BITS or ADDRESS/MASK."""
+    """Parse a host part of the form ADDRESS/BITS or ADDRESS/MASK."""
     mask = text.partition("/")[2]
     try:
         network = ipaddress.ip_network(text, strict=False)
@@ -95,13 +99,13 @@ def _network(text: str) -> Host:
     if not mask.isdecimal() and mask != str(network.netmask):
         raise HostError(f"'{text[:80]}' has no netmask; write 10.1.0.0/255.255.0.0")
     if text.partition("/")[0] != str(network.network_address):
-        # MySQL accepts it, but then nobody can log in.
+        # MySQL accepts a network address with host bits set, but then nobody can log in.
         raise HostError(f"'{text[:80]}' is not a network; write {network.network_address}/{mask}")
     return Host(text, (1 if mask.isdecimal() else 2, -network.prefixlen, text), network)
 
 
 def _pattern(text: str) -> Host:
-    """Text with % for anything and _ for one character."""
+    """Parse a host pattern, in which % matches anything and _ matches one character."""
     parts, first = [""], -1
     for match in _PIECE.finditer(text):
         if match["wild"] and first < 0:
@@ -119,7 +123,8 @@ def _pattern(text: str) -> Host:
             parts[-1] += re.escape(sign)
     whole = parts[0]
     if len(parts) > 1:
-        # The first matching place is as good as any other, so no place is tried twice.
+        # Atomic groups prevent backtracking. The first match of each part is as good as any later
+        # match.
         between = "".join(f"(?>.*?{part})" for part in parts[1:-1])
         whole += f"{between}.*{parts[-1]}"
     return Host(text, (4, -first, text), None, re.compile(whole))

@@ -16,13 +16,15 @@ class Role(IntEnum):
 
     NONE = 0
     READ = 1
-    """See the cluster and its state, but no rows of the source."""
+    """May see the cluster and its state, but no rows of the source."""
     REPLICATION = 2
-    """Also read the binary logs."""
+    """May also read the binary logs."""
     OPERATE = 3
-    """Also control sources, listeners, purges, backups and recoveries, and transfer leadership."""
+    """May also control sources, listeners, purges, backups and recoveries, and transfer
+    leadership.
+    """
     ADMIN = 4
-    """Also change members, channels and users."""
+    """May also change members, channels and users."""
 
     def __str__(self) -> str:
         return self.name.lower()
@@ -38,33 +40,34 @@ _RIGHTS: Final = {
 
 
 def role_of(rights: Collection[str]) -> Role:
-    """The highest role that these rights give."""
+    """Return the highest role that these rights give."""
     return next((role for role, right in _RIGHTS.items() if right in rights), Role.NONE)
 
 
 def right_of(role: Role) -> str:
-    """The right that gives this role."""
+    """Return the right that gives this role."""
     return _RIGHTS[role]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """Who sent a request. `account` is empty for the holder of a token, and if none is needed.
+    """The authenticated sender of a request.
 
-    With a `channel` the account is bound to it.
+    `account` is empty for the holder of a token, and if no credentials are needed. `channel` is set
+    if the account is bound to a channel.
     """
 
     role: Role
     account: str = ""
     by: str = ""
-    """How an unnamed caller got access."""
+    """How a caller without an account got access, for example with a token."""
     channel: str = ""
     is_filtered: bool = False
     """Whether the account may see only some tables."""
 
     @property
     def name(self) -> str:
-        """The name for messages."""
+        """The caller's name for messages and the audit log."""
         return self.account or self.by
 
 

@@ -1,6 +1,7 @@
 """Verifiers of the admin API's tokens, with which a member checks a token that it does not have.
 
-They are in the log, and people choose tokens, so they are salted and slow to brute-force.
+The verifiers are stored in the log, and people choose the tokens, so the verifiers are salted and
+slow to brute-force.
 """
 
 import hashlib
@@ -14,11 +15,11 @@ from kingbus.accounts.roles import ADMIN_TOKEN, READ_TOKEN, Caller
 from kingbus.pb.command_pb2 import TokenVerifier
 
 _ITERATIONS: Final = 100_000
-"""Part of the log's format."""
+"""The number of PBKDF2 iterations. It is part of the log's format, and must not change."""
 
 
 def verifier_of(token: bytes, *, salt: bytes, only_reads: bool) -> TokenVerifier:
-    """Blocks for some tens of milliseconds."""
+    """Compute the verifier for a token. This blocks for some tens of milliseconds."""
     return TokenVerifier(salt=salt, digest=_digest(token, salt), only_reads=only_reads)
 
 
@@ -32,10 +33,13 @@ class TokenCheck:
     def __init__(self) -> None:
         self._confirmed: dict[bytes, bytes] = {}
         """A fast hash of each correct token, by the digest of its verifier."""
-        self._hashing = trio.Lock()  # strangers must not keep more than one core busy
+        # The lock keeps unauthenticated clients from occupying more than one core.
+        self._hashing = trio.Lock()
 
     async def holder(self, token: bytes, verifiers: Sequence[TokenVerifier]) -> Caller | None:
-        """The holder of this token, if one of the verifiers is for it."""
+        """Return the caller that this token stands for, or None if no verifier matches the
+        token.
+        """
         fast = hashlib.sha256(token).digest()
         if not self._matching(fast, verifiers):
             for salt in {each.salt for each in verifiers if each.digest not in self._confirmed}:

@@ -22,19 +22,21 @@ from kingbus.security.requirement import NONE, Requirement
 from kingbus.state.accounts import account_key
 
 REPLICATION = "replication"
-"""Register as a replica, start dumps, and see binary logs and replicas."""
+"""The right to register as a replica, start dumps, and see binary logs and replicas."""
 
 ADMIN = "admin"
-"""Everything but dumps: what an operator may do, and to administer users and the cluster."""
+"""The right to do everything but dumps: all that an operator may do, and to administer users and
+the cluster.
+"""
 
 OPERATE = "operate"
-"""Control the receiver, purge files, see and end all connections."""
+"""The right to control the receiver, purge files, and see and end all connections."""
 
 MONITOR = "monitor"
-"""See binary logs, replicas and the receiver, but no dumps."""
+"""The right to see binary logs, replicas and the receiver, but not to start dumps."""
 
 PROCESS = "process"
-"""See all connections."""
+"""The right to see all connections."""
 
 ALL_RIGHTS = frozenset({REPLICATION, ADMIN, OPERATE, MONITOR, PROCESS})
 _NOTHING: frozenset[str] = frozenset()
@@ -43,11 +45,11 @@ _INCLUDED: Mapping[str, frozenset[str]] = {
     ADMIN: frozenset({OPERATE, MONITOR, PROCESS}),
     OPERATE: frozenset({MONITOR, PROCESS}),
 }
-"""The rights that a right includes."""
+"""For each right, the other rights that it includes."""
 
 
 def allows(rights: Collection[str], *needed: str) -> bool:
-    """Whether somebody with these rights has one of those that are needed."""
+    """Return whether these rights include at least one of the `needed` rights."""
     return any(right in needed or _INCLUDED.get(right, _NOTHING) & set(needed) for right in rights)
 
 
@@ -85,7 +87,7 @@ _SHOWN: Mapping[str, tuple[str, ...]] = {
 
 
 def rights_of(privileges: Iterable[str]) -> frozenset[str]:
-    """The rights that these privileges give together."""
+    """Return the rights that these MySQL privileges give together."""
     return _NOTHING.union(*(RIGHTS_OF_PRIVILEGE[name] for name in privileges))
 
 
@@ -94,22 +96,26 @@ DYNAMIC: Final = frozenset({"BINLOG_ADMIN", "CONNECTION_ADMIN", "REPLICATION_SLA
 
 
 def privileges_of(rights: Collection[str]) -> list[str]:
-    """The rights as MySQL privileges; USAGE if there are none."""
+    """Convert rights to MySQL privileges, or return USAGE if there are none."""
     return [name for name, needed in _SHOWN.items() if allows(rights, *needed)] or ["USAGE"]
 
 
 REPLICA_PASSWORD_BYTES_MAX = 32
-"""The limit of CHANGE REPLICATION SOURCE TO in MySQL and MariaDB."""
+"""The longest password that CHANGE REPLICATION SOURCE TO accepts in MySQL and MariaDB."""
 
 USERS_REMEMBERED_MAX: Final = 10_000
 HOSTS_MAX = 1024
-"""Hosts whose failures are counted. The one with the oldest last failure is forgotten first."""
+"""The most hosts whose failed logins are counted. The host with the oldest last failure is
+forgotten first.
+"""
 
 FREE_FAILURES = 3
-"""Failures without a delay, for typing errors."""
+"""How many failed logins are answered without a delay, to allow for typing errors."""
 
 PENALTY_SECONDS_MAX = 4.0
-"""Less than the time limit of a login, so that the client still gets the error."""
+"""The longest delay after a failed login. It is shorter than the login timeout, so that the client
+still gets the error.
+"""
 
 REPETITION_SECONDS: Final = 60.0
 """How long a tool's refused login is refused again without a check. The time is limited because the
@@ -118,9 +124,9 @@ account may be created meanwhile, and because a container gives its next process
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceAccount:
-    """The account at the source that runs a user's statements.
+    """The account on the source that runs a user's statements.
 
-    It stays equal when its password is sealed with another cluster key.
+    The object still compares equal after its password is re-encrypted with another cluster key.
     """
 
     user: str
@@ -142,15 +148,21 @@ class ServerUser:
     end: LogEnd | None = None
     """For a recovery: the end of the channel's log that the user sees."""
     emptied: bytes = field(default=b"", repr=False)
-    """For a recovery: the encoded set of the transactions that it is sent without their changes."""
+    """For a recovery: the encoded GTID set of the transactions that the user receives as empty
+    transactions.
+    """
     fast_digest: bytes | None = field(default=None, repr=False)
-    """For fast logins with `caching_sha2_password`; None if a full login is needed first."""
+    """The digest for fast logins with `caching_sha2_password`, or None if a full login is needed
+    first.
+    """
     retained: "ServerUser | None" = field(default=None, repr=False)
-    """The user with the second password, if there is one."""
+    """The same user with the secondary password that RETAIN CURRENT PASSWORD has kept, if any."""
     tables: tuple[str, ...] = ()
     """Patterns of the only tables that the user may see; empty for all."""
     queries: SourceAccount | None = None
-    """If set, the user's statements go to the source."""
+    """The account on the source that runs this user's statements, if they are passed on to the
+    source.
+    """
 
     @property
     def key(self) -> str:
@@ -158,16 +170,17 @@ class ServerUser:
         return account_key(self.name, self.host.text)
 
     def accepts_as(self, other: "ServerUser") -> bool:
-        """Whether both accept exactly the same passwords."""
+        """Return whether both users accept exactly the same passwords."""
         retained, others = self.retained, other.retained
         if retained is None or others is None:
             return retained is others and self.verifier == other.verifier
         return (self.verifier, retained.verifier) == (other.verifier, others.verifier)
 
     def has_password_of(self, other: "ServerUser") -> bool:
-        """Whether both have the same password, as far as that can be determined without knowing it.
+        """Return whether both users have the same password, as far as verifiers and digests can
+        show.
 
-        If the login used the second password, that one is compared.
+        This user's secondary password counts too, because a login may have used it.
         """
         if self.retained is not None and self.retained.has_password_of(other):
             return True
@@ -179,11 +192,12 @@ class ServerUser:
 def new_user(
     name: str, password: str, rights: Iterable[str] = (REPLICATION,), *, native: bool = True
 ) -> command_pb2.User:
-    """A new user in its stored form; takes 50 ms. Raises VerifierError for an invalid password.
+    """Create a user in its stored form, which takes 50 ms. Raises VerifierError for an invalid
+    password.
 
-    `native` allows `mysql_native_password`, which needs an unsalted digest in the log. Then the
-    digest for fast logins is stored as well, so that a replica can log in with either plugin
-    without TLS or the server's public key, even after a restart.
+    `native` allows `mysql_native_password`, which needs an unsalted digest in the log. The digest
+    for fast logins is then stored as well, so that a replica can log in with either plugin without
+    TLS or the server's public key, even after a restart.
     """
     salt = auth.make_salt(secrets.token_bytes(SALT_SIZE))
     verifier = auth.make_verifier(password.encode(), salt=salt, native=native)
@@ -200,7 +214,9 @@ def new_user(
 
 
 def password_warning(name: str, password: str) -> str:
-    """A warning if the password is too long for a replica; "" if not. Other clients can use it."""
+    """Return a warning if the password is too long for a replica, or else "". Other clients can use
+    it.
+    """
     if len(password.encode()) <= REPLICA_PASSWORD_BYTES_MAX:
         return ""
     return (
@@ -210,13 +226,15 @@ def password_warning(name: str, password: str) -> str:
 
 
 def stored_user(user: command_pb2.User) -> ServerUser:
-    """A user read back from the log. Raises VerifierError and HostError."""
+    """Convert a user from the log to a `ServerUser`. Raises VerifierError and HostError."""
     return _stored_user(user.SerializeToString())
 
 
 @lru_cache(maxsize=USERS_REMEMBERED_MAX)
 def _stored_user(data: bytes) -> ServerUser:
-    """Cached, because all users are checked after each change of one."""
+    """Parse a serialized user. The result is cached, because all users are converted after each
+    change.
+    """
     user = command_pb2.User.FromString(data)
     verifier = auth.Verifier.stored(sha2=user.sha2_verifier, native=user.native_verifier)
     return ServerUser(
@@ -240,7 +258,9 @@ def _source_account(stored: command_pb2.SourceAccount) -> SourceAccount:
 
 
 def fast_digest_of(user: command_pb2.User) -> bytes | None:
-    """The stored digest for fast logins; None if there is none for the current password."""
+    """Return the stored digest for fast logins, or None if there is none for the current
+    password.
+    """
     if len(user.sha2_digest) != auth.SHA256_SIZE:
         return None
     # An older member may have changed the password without updating the digest.
@@ -248,25 +268,32 @@ def fast_digest_of(user: command_pb2.User) -> bytes | None:
 
 
 def is_native(user: command_pb2.User | None) -> bool:
-    """Whether the next password is also stored for `mysql_native_password`; None is a new user."""
+    """Return whether the user's next password is also stored for `mysql_native_password`. None
+    means a new user.
+    """
     return user is None or bool(user.native_verifier)
 
 
 def has_password(user: command_pb2.User, password: str) -> bool:
-    """Whether a stored user has this password; takes 50 ms. Raises VerifierError."""
+    """Return whether a stored user has this password. This takes 50 ms, and raises
+    VerifierError.
+    """
     return stored_user(user).verifier.check_password(password.encode())
 
 
 class Users:
-    """The current users, and the digests of those that have logged in in full."""
+    """The current users, with cached fast-login digests for the users that have completed a full
+    login.
+    """
 
     def __init__(self) -> None:
         self._users: dict[str, ServerUser] = {}
-        self._named: dict[str, list[ServerUser]] = {}  # the most specific host first
+        self._named: dict[str, list[ServerUser]] = {}  # Each list has the most specific host first.
         self.need_certificates = False
         """Whether any user needs a certificate to log in."""
         self._fast_digests: dict[str, bytes] = {}
-        # For unknown users, so that checking their password takes as long.
+        # A dummy verifier for unknown users, so that checking their password takes as long as for
+        # real users.
         self._nobody = auth.Verifier(
             salt=secrets.token_bytes(SALT_SIZE),
             digest=secrets.token_bytes(auth.SHA256_SIZE),
@@ -274,7 +301,7 @@ class Users:
         )
 
     def replace(self, users: Collection[ServerUser]) -> None:
-        """Replace all users. After a change of the password a full login is needed."""
+        """Replace all users. A user whose password has changed needs a full login again."""
         new = {user.key: user for user in users}
         for key, user in self._users.items():
             if key not in new or not new[key].accepts_as(user):
@@ -286,28 +313,34 @@ class Users:
             self._named.setdefault(user.name, []).append(user)
 
     def knows(self, name: str) -> bool:
-        """Whether there is an account with this name, for any host."""
+        """Return whether there is an account with this name, for any host."""
         return name in self._named
 
     def named(self, name: str) -> Collection[ServerUser]:
-        """The accounts with this name."""
+        """Return the accounts with this name, for all hosts."""
         return self._named.get(name, ())
 
     def have(self, right: str) -> bool:
-        """Whether somebody has this right."""
+        """Return whether any user has this right."""
         return any(right in user.rights for user in self._users.values())
 
     def find(self, name: str, address: str) -> ServerUser | None:
-        """Who logs in with this name from there: the account with the most specific host."""
+        """Return the account for a login with this name and address, preferring the most specific
+        host.
+        """
         fitting = (user for user in self._named.get(name, ()) if user.host.matches(address))
         return next(fitting, None)
 
     def since(self, login: ServerUser) -> ServerUser | None:
-        """The present state of a user that logged in earlier; None if they were dropped."""
+        """Return the current state of a user who logged in earlier, or None if the user was
+        dropped.
+        """
         return self._users.get(login.key)
 
     def account(self, name: str, user: ServerUser | None) -> auth.Account:
-        """The account for authentication. Without a user no password is accepted."""
+        """Build the account to authenticate against. If `user` is None, the account accepts no
+        password.
+        """
         if user is None:
             return auth.Account(user=name, verifier=None)
         retained = user.retained
@@ -323,7 +356,9 @@ class Users:
         )
 
     def check_password(self, account: auth.Account, password: bytes) -> bool:
-        """Whether this is the account's password; takes 50 ms, even for an unknown user."""
+        """Return whether this is the account's password. This takes 50 ms, even for an unknown
+        user.
+        """
         if account.verifier is None:
             self._nobody.check_password(password)
             return False
@@ -364,12 +399,14 @@ class FailedLogins:
             self._refused_at.popitem(last=False)
 
     def is_repetition(self, host: str, user: str, process: str, *, now: float) -> bool:
-        """Tell whether this login must be refused without a check, and so without a delay."""
+        """Return whether this login repeats a tool's refused login, and must be refused without
+        check or delay.
+        """
         refused_at = self._refused_at.get(_tool_key(host, user, process))
         return refused_at is not None and now - refused_at < REPETITION_SECONDS
 
     def penalty(self, host: str) -> float:
-        """The seconds of delay that the address has earned so far."""
+        """Return the current delay in seconds for logins from this address."""
         return _penalty(self._failures.get(address_group(host), 0))
 
     def failed(self, host: str) -> float:
