@@ -1,6 +1,6 @@
 """Compresses and encrypts (seals) an entry's data for this node's disk, and decodes it again.
 
-Owns this local form, the conversion in both directions, and the keys. Must not know files, the
+This module defines the local form and manages its keys. It must not depend on files, the
 order of segments, or what the data means. The form only concerns this disk: peers and readers get
 the data itself, whose CRC32 remains the checksum of the entry. A record in another form has flags
 in its header. What is stored then, and covered by the header's checksum, is
