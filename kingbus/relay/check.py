@@ -62,7 +62,10 @@ def _check_channel(
     if stored.index > applied:
         if record is not None and record.version >= CHANNELS_VERSION:
             return  # A snapshot brought this channel ahead of the applied index.
-        raise StateDiffersError(f"the checkpoint is of {stored.index}, applied was {applied}")
+        raise StateDiffersError(
+            f"the database's checkpoint is at index {stored.index}, "
+            f"beyond its applied index {applied}"
+        )
     yield from _compare(database, log, stored, _begin(database, log, stored), applied)
 
 
@@ -76,7 +79,9 @@ def _begin(database: StateStore, log: LogStore, stored: RelayState) -> RelayStat
         return None
     start = database.start(stored.channel, stored.files[0].ordinal)
     if start is None:
-        raise StateDiffersError(f"no start is stored for file {stored.files[0].served_name}")
+        raise StateDiffersError(
+            f"the database lacks the state at the start of file {stored.files[0].served_name}"
+        )
     return RelayState.from_record(stored.at_start(start))
 
 
@@ -160,4 +165,6 @@ class _Rows:
         """Raise StateDiffersError if the database has rows beyond those that were compared."""
         beyond = self._database.batch_rows(self._channel, self._next, 1)
         if beyond:
-            raise StateDiffersError(f"the database has a row of index {beyond[0][0]}")
+            raise StateDiffersError(
+                f"the database has a row of index {beyond[0][0]}, for which the log has no batch"
+            )

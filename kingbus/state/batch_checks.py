@@ -45,7 +45,7 @@ def fault_in_skip(state: RelayContents, skip: SourceSkip) -> str:
     if reason := _fault_in_session(state, skip):
         return reason
     if not state.holds_epoch or state.files[-1].name != skip.file_name:
-        return f"file {skip.file_name} of epoch {skip.epoch} is not the open one"
+        return f"file {skip.file_name} of epoch {skip.epoch} is not the open binlog file"
     if state.open_transaction is not None:
         return "a gap inside a transaction"
     if not state.visible.position == skip.start_position < skip.end_position:
@@ -74,7 +74,7 @@ def _fault_in_packets(meta: EventBatch, packet_bytes: int) -> str:
     if highest > PACKETS_BYTES_MAX or 0 < packet_bytes < highest + PACKET_HEADER:
         return f"packet offsets past the {packet_bytes} bytes of the entry"
     if offsets[0] or not _rise(offsets, PACKET_HEADER - 1):
-        return "packet offsets that do not rise"
+        return "packet offsets that are not in ascending order"
     if len(meta.transaction_packets) % 4:
         return "a batch without whole transaction offsets"
     starts = _numbers(meta.transaction_packets)
@@ -115,7 +115,7 @@ def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
         if state.open_transaction is not None or state.ends_in_event:
             return "a file begins while a transaction is open"
         if meta.begins_in_transaction or meta.begins_in_event:
-            return "a file begins in the middle of something"
+            return "a file begins in the middle of a transaction or event"
         if meta.start_position != FIRST_POSITION or meta.gap_before:
             return f"a file begins at {meta.start_position} with a gap of {meta.gap_before}"
         if not 0 < len(meta.file_name) <= FILE_NAME_LENGTH_MAX or "\0" in meta.file_name:
@@ -129,7 +129,7 @@ def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
         meta.epoch,
         meta.file_name,
     ):
-        return f"file {meta.file_name} of epoch {meta.epoch} is not the open one"
+        return f"file {meta.file_name} of epoch {meta.epoch} is not the open binlog file"
     if meta.gap_before and (state.open_transaction is not None or state.ends_in_event):
         return "a gap inside a transaction"
     if meta.start_position != state.open_end + meta.gap_before:

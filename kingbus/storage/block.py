@@ -150,7 +150,7 @@ def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockPlace
     Raises ValueError with the reason if the body is not a valid block.
     """
     if flags & ~FORMS or bool(flags & SEALED) != (cipher is not None):
-        raise ValueError(f"its format is not that of its segment ({flags:#x})")
+        raise ValueError(f"the block's format differs from its segment's ({flags:#x})")
     rest = memoryview(body)[_COUNT.size :]
     if cipher is not None:
         nonce, sealed = rest[:NONCE_BYTES], rest[NONCE_BYTES:]
@@ -167,7 +167,7 @@ def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockPlace
     if lengths.sum() > BODY_BYTES_MAX:
         raise ValueError("its entries are too long")
     if width and not _suits(width, lengths[0]):
-        raise ValueError(f"its table cannot be {width} bytes wide")
+        raise ValueError(f"its table of entry heads cannot be {width} bytes wide")
     tails, tail_bytes = rest[heads_at + of_heads :], int(lengths[1].sum())
     if flags & COMPRESSED:
         tails = memoryview(decompressed(tails, tail_bytes))

@@ -64,11 +64,15 @@ def find_last(files: FileSystem, directory: Path) -> tuple[Segment, Replay] | No
     segment = _segment(files, directory / names[newest])
     if segment.header.packed:
         raise CorruptRecordError(
-            segment.path, 0, "it is packed, so the segment after it is missing"
+            segment.path,
+            0,
+            "a packed segment is never the last, so the segment after it is missing",
         )
     if segment.header.chain_start is not None:  # The hard states in a copy are the donor's.
         raise CorruptRecordError(
-            segment.path, 0, "it was copied, so the segment after it is missing"
+            segment.path,
+            0,
+            "a copied segment is never the last, so the segment after it is missing",
         )
     fd = files.open(segment.path)
     try:

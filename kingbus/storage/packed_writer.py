@@ -3,7 +3,8 @@
     header | BLOCK | BLOCK | ... | INDEX | trailer
 
 It has no marks and no hard states: it is durable as a whole before it gets its name, and is never
-the last segment. Must not know where the entries come from, or when the file gets its name.
+the last segment. This module must not depend on where the entries come from, or on when the file
+gets its name.
 """
 
 from collections.abc import Iterable
@@ -110,7 +111,7 @@ class PackedWriter:
         except ValueError:
             found = []
         if len(body) > BODY_BYTES_MAX or found != [entry.data for entry in entries]:
-            raise StorageError(f"the block made of entry {place.first} cannot be read back")
+            raise StorageError(f"the packed block at entry {place.first} cannot be read back")
         self._put(place, body, flags)
         entries.clear()
         self._waiting_bytes = 0

@@ -299,7 +299,7 @@ class SegmentRepair:
                 room -= size
             put(entry, body, flags)
         if at != end:
-            raise self._refusal(f"its entries end at {at}, not at {end}")
+            raise self._refusal(f"the rebuilt segment ends at byte {at}, not at byte {end}")
         self._check_terms(index)
         _write_footer(files, fd, index, end, previous)
         return index
@@ -349,7 +349,7 @@ class SegmentRepair:
     def _check_terms(self, index: SegmentIndex) -> None:
         terms = [self._segment.header.previous_term, *index.terms]
         if terms != sorted(terms) or terms[-1] != self._after.previous_term:
-            raise self._refusal("the terms of its entries do not fit: the peer has another log")
+            raise self._refusal("the peer has another log: its terms do not fit this segment")
 
     def _refusal(self, what: str) -> CannotRepairError:
         return CannotRepairError(self._segment.path, self._replay.end, what)

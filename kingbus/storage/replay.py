@@ -260,7 +260,7 @@ class Replay:
             if kind == MARK_KIND:
                 segment_id, position, synced = MARK_BODY.unpack(body)
                 if position != offset or segment_id != self._header.segment_id:
-                    self._stop("a mark that belongs elsewhere")
+                    self._stop("a sync mark of another segment or offset")
                     return False
                 self.synced = max(self.synced, synced)
             elif kind == STATE_KIND:

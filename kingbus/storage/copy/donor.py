@@ -77,7 +77,7 @@ class Donor:
         index_files = tuple(map(self._index_file, self._held))
         start, segments = log.outline()
         if start.index + 1 != first:
-            raise StaleOfferError("the donor's log was cut during the checkpoint")
+            raise StaleOfferError("the donor's log was purged while it prepared its offer")
         try:
             applied_term = log.term(applied)
         except (CompactedError, UnavailableError):
@@ -126,7 +126,9 @@ class Donor:
         piece = self._pieces.get(name)
         fd = self._log.open_segment(piece.header) if piece else None
         if fd is None:
-            raise StaleOfferError(f"the donor no longer has {name} as it was offered")
+            raise StaleOfferError(
+                f"the donor no longer has {name}: it was purged or rewritten since the offer"
+            )
         self._held[name] = fd
 
     def read(self, name: str, offset: int, length: int) -> bytes:

@@ -40,7 +40,9 @@ def make_plan(offer: Offer, log: StoredEntries, commit: int, *sources: Sequence[
     if start.index >= first and max(last, start.index) > offer.applied:
         raise UnfitOfferError("the donor is behind: it has entries that this member has purged")
     if commit >= offer.applied and not matches:
-        raise UnfitOfferError(f"the donor has another entry {offer.applied} than this member")
+        raise UnfitOfferError(
+            f"entry {offer.applied} differs between the donor's log and this member's log"
+        )
     at = first
     if start.index < first:
         at = max(first, (last if matches else commit) + 1)
