@@ -210,9 +210,9 @@ class ReplaceMember(Body):
     @model_validator(mode="after")
     def _together(self) -> "ReplaceMember":
         if self.admin_url is not None and self.peer_url is None:
-            raise ValueError("admin_url goes with peer_url")
+            raise ValueError("admin_url can only be given together with peer_url")
         if self.new_name is not None and (self.id is not None or self.learner):
-            raise ValueError("id and learner do not go with new_name")
+            raise ValueError("id and learner cannot be combined with new_name")
         return self
 
 
@@ -251,7 +251,7 @@ class SourceTls(Body):
     @model_validator(mode="after")
     def _together(self) -> "SourceTls":
         if bool(self.cert) != bool(self.key):
-            raise ValueError("cert and key go together")
+            raise ValueError("cert and key go together: give both files, or neither")
         if self.mode.startswith("verify") and not self.ca:
             raise ValueError(f"mode {self.mode} needs ca")
         return self

@@ -38,13 +38,16 @@ async def add(
         has_wildcards_or_exclusions(tables) and records.lowest_version() < WILDCARDS_VERSION
     )
     if is_too_new or not records.is_logged:
-        raise ConflictError("a member is too old for that", hint="upgrade every member first")
+        raise ConflictError(
+            "a member is too old to record a replica that reads only some tables",
+            hint="upgrade every member first",
+        )
     others = [each for each in choice.filtered if each.server_uuid != key]
     size = sum(each.ByteSize() for each in others) + len(since) + sum(map(len, tables))
     if len(others) >= FILTERED_MAX or (others and tables and size > _BYTES_MAX):
         oldest = shell_word(others[0].server_uuid)
         raise ConflictError(
-            f"{len(others)} servers are on record already",
+            f"{len(others)} servers are on record already as filtered replicas, which is the limit",
             hint=f"if the oldest no longer exists: kingbus source reseeded {oldest}",
         )
     await _store(records, config, key, user, tables, since)

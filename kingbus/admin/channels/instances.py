@@ -240,7 +240,7 @@ class Instances:
         """Compare the candidates for the next source, best first; changes nothing."""
         stored = self._stored.config()
         if stored.mode == POSITION:
-            raise ConflictError("without GTIDs it is unknown what another server has")
+            raise ConflictError("without GTIDs it is unknown which transactions another server has")
         addresses = candidates_of(stored, self._relay.state.source)
         entries = {each.address: each for each in self._records.instances()}
         asked = with_addresses(stored, list(dict.fromkeys([*stored.addresses, *entries])))

@@ -44,7 +44,7 @@ def under_way(record: Promotion) -> ConflictError:
     ways = {BEGUN: f"finish it: {finish}; or call it off: {call_off}", SWITCHED: finish}
     return ConflictError(
         f"the promotion of {record.candidate} is under way",
-        hint=f"if nobody is at it any more, {ways.get(record.state, call_off)}",
+        hint=f"if no command or guard is still working on it, {ways.get(record.state, call_off)}",
         code=OTHER_PROMOTION,
     )
 
@@ -93,7 +93,7 @@ def begin(
             code=OTHER_PROMOTION,
         )
     if request.by_guard and not is_lost:
-        raise ConflictError("the members reach the source")
+        raise ConflictError("the members reach the source, so a guard may not replace it")
     if request.by_guard and (obstacle := guard_obstacle(choice, config)):
         raise ConflictError(obstacle)
     _check_entry(choice, request)

@@ -92,7 +92,10 @@ class ServerOperations:
         """Raise ForbiddenError if the listener's user would exceed the caller's rights."""
         if caller.role < Role.ADMIN:
             if request.admin:
-                raise ForbiddenError("only an administrator can create one", hint="omit `admin`")
+                raise ForbiddenError(
+                    "only an administrator can give a listener's user the admin right",
+                    hint="omit `admin`",
+                )
             if self._users.administers(request.user):
                 # On this node, the listener's own user would take precedence over the
                 # administrator.

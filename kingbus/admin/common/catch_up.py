@@ -30,4 +30,4 @@ async def catch_up(node: RaftDriver) -> None:
         except KingbusError as error:
             raise no_leader() from error
     if timeout.cancelled_caught:
-        raise LaggingError("this node lags behind the others", hint="ask another one")
+        raise LaggingError("this node lags behind the others", hint="ask another node")

@@ -157,7 +157,7 @@ class StorageQuestions:
             except StorageError as error:
                 raise ConflictError(f"this node's own log is damaged there: {error}") from error
             except (CompactedError, NotThereError):
-                raise GoneError(f"entry {first} is no longer here") from None
+                raise GoneError(f"entry {first} is no longer in this node's log") from None
 
     def _read(self, first: int, stop: int) -> list[replies.EntryData]:
         return [

@@ -388,7 +388,7 @@ def _check_rights(caller: Caller, scope: Scope, rule: Rule | None, body: bytes) 
     _check_role(caller, scope["method"], rule)
     if caller.is_filtered and not (rule is not None and rule.of_no_table):
         raise ForbiddenError(
-            f"{caller.name} may see only its --tables, but this could show others",
+            f"{caller.name} may see only its --tables, but this request could show other tables",
             hint="use an account without --tables",
         )
     if caller.channel and rule is not None:
@@ -429,7 +429,7 @@ def _check_channel(caller: Caller, rule: Rule, query: bytes, body: bytes) -> Non
     if set(map(str, named)) != {caller.channel}:
         raise ForbiddenError(
             f"{caller.name} is bound to channel {caller.channel}",
-            hint=f"name it: --channel {caller.channel}",
+            hint=f"name that channel: --channel {caller.channel}",
         )
 
 

@@ -78,7 +78,7 @@ def note_issued(announced: ClusterKey, name: str, *, ttl: int) -> None:
     if len(others) >= ISSUED_MAX:
         raise ConflictError(
             f"{ISSUED_MAX} other names have valid certificates, which is the limit",
-            hint="with a shorter --ttl they go sooner; to see them: kingbus ca issued",
+            hint="certificates with a shorter --ttl expire sooner; to list them: kingbus ca issued",
         )
     # An earlier certificate from this authority may expire later than the new one, so keep the
     # latest expiry.

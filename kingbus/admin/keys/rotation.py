@@ -194,7 +194,7 @@ class Rotation:
             if key.key_id == announced.key_id:
                 raise ConflictError(
                     f"the first key in cluster-key-file is {key.key_id}, which is in use",
-                    hint="add a new one above it, on every member",
+                    hint="add a new key at the top of that file, on every member",
                 )
             lacking = members_without(key.key_id, self._node.cluster, self._relays.state)
             if self.keys.is_configured and lacking:

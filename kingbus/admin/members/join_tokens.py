@@ -255,7 +255,9 @@ class JoinTokens:
         """
         token = self._find(id_of(request.secret_hash))
         if not secrets.compare_digest(token.secret_hash.hex(), request.secret_hash):
-            raise NotFoundError(f"this is not join token {token.id}", hint=_CREATE_HINT)
+            raise NotFoundError(
+                f"the secret does not match join token {token.id}", hint=_CREATE_HINT
+            )
         if token.used_by and not self._is_joining(token, request.member):
             raise GoneError(f"join token {token.id} was used by {token.used_by}", hint=_CREATE_HINT)
         if token.expires <= time.time():

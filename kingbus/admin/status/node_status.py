@@ -155,7 +155,7 @@ class NodeOperations:
         if self._health.damage():
             return UnavailableError("this node's log is damaged", hint="kingbus status")
         if reason := self._health.disk_fault():
-            return UnavailableError(f"{reason}; what is here is served")
+            return UnavailableError(f"{reason}; this node still serves the data that it has")
         if not self._node.lag.now().has_caught_up:
             return UnavailableError(
                 "this node has not caught up with the leader",

@@ -54,7 +54,7 @@ class Logins:
         if self._knows_accounts is not None and not await self._knows_accounts():
             raise LaggingError(
                 "this node is catching up, and does not know the present accounts yet",
-                hint="ask another one",
+                hint="ask another node",
             )
 
     def knows(self, name: str) -> bool:

@@ -89,7 +89,7 @@ class SourceLogins:
         """Try one login to a channel's source, and return the result and its reason."""
         access = self._access(channel)
         if access is None:
-            return "unchecked", "this node passes no statements on"
+            return "unchecked", "this node does not forward statements to the source"
         try:
             link = await access.open(access.present(), account, ClientTraits(), LOGIN_SECONDS_MAX)
         except MySQLError as error:

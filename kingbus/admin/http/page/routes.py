@@ -102,7 +102,8 @@ class _Stream(LongReply):
 
     def __init__(self, live: Live, first: bytes, viewers: trio.Semaphore) -> None:
         busy = UnavailableError(
-            f"{VIEWERS_MAX} pages of this node are open", hint="open the page of another node"
+            f"{VIEWERS_MAX} pages of this node are open, which is the limit",
+            hint="open the page of another node",
         )
         super().__init__(
             places=viewers,
