@@ -314,7 +314,9 @@ SERVER_LOGINS_DELAYED = _counter(
 # peers: the connections to other members, by member name or id.
 PEER_RTT_SECONDS = _gauge("kingbus_peer_rtt_seconds", "Round trip to a peer.", ("peer",))
 PEER_DROPPED = _counter(
-    "kingbus_peer_dropped_total", "Messages dropped because the queue was full.", ("peer",)
+    "kingbus_peer_dropped_total",
+    "Messages dropped because the queue was full or the connection was lost.",
+    ("peer",),
 )
 PEER_CLOCK_DIFFERENCE_SECONDS = _gauge(
     "kingbus_peer_clock_difference_seconds", "A peer's wall clock minus this node's.", ("peer",)

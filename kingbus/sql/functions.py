@@ -304,14 +304,16 @@ def _abs(_session: Session, arguments: list[Value]) -> Value:
     return max(number_of(arguments[0]), -number_of(arguments[0]))
 
 
-def _floor(_session: Session, arguments: list[Value]) -> Value:
-    return int(number_of(arguments[0]) // 1)
+def _floor(number: int | Decimal) -> int:
+    """Round down. Unlike `math.floor`, the division refuses a number with too many digits."""
+    truncated = int(number // 1)
+    return truncated - 1 if number < truncated else truncated
 
 
 TABLE: Final[dict[str, Function]] = {
     "abs": Function(fewest=1, most=1, call=_abs),
     "cast": Function(fewest=2, most=2, call=_cast),
-    "ceil": Function(fewest=1, most=1, call=lambda _, given: int(-(-number_of(given[0]) // 1))),
+    "ceil": Function(fewest=1, most=1, call=lambda _, given: -_floor(-number_of(given[0]))),
     "char_length": _CHARACTERS,
     "character_length": _CHARACTERS,
     "coalesce": Function(fewest=1, most=_ARGUMENTS_MAX, call=_first_value, null=False),
@@ -332,7 +334,7 @@ TABLE: Final[dict[str, Function]] = {
     ),
     "curtime": _CLOCK,
     "database": _SCHEMA,
-    "floor": Function(fewest=1, most=1, call=_floor),
+    "floor": Function(fewest=1, most=1, call=lambda _, given: _floor(number_of(given[0]))),
     "found_rows": Function(fewest=0, most=0, call=lambda _session, _: 0),
     "from_unixtime": Function(fewest=1, most=1, call=_from_unixtime, type=ColumnType.DATETIME),
     "greatest": Function(fewest=2, most=_ARGUMENTS_MAX, call=_extreme(">")),

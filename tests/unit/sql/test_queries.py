@@ -379,6 +379,11 @@ async def test_a_statement_may_be_as_deep_as_the_parser_allows() -> None:
     assert await ask("SELECT " + "(" * 3 + "1" + f"{'+1' * 60})" * 3) == [[181]]
 
 
+async def test_floor_rounds_down_and_ceil_rounds_up_for_both_signs() -> None:
+    sql = "SELECT FLOOR(1.5), FLOOR(-1.5), FLOOR(-2), CEIL(1.5), CEIL(-1.5), CEIL(2)"
+    assert await ask(sql) == [[1, -2, -2, 2, -1, 2]]
+
+
 @pytest.mark.parametrize(
     "sql", ["SELECT FLOOR('1e99')", "SELECT CEIL('1e99')", "SELECT ROUND(1.5, 30)"]
 )
