@@ -42,7 +42,9 @@ def members(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.mark.parametrize("trial", TRIALS)
-def test_a_fault_during_the_copy(members: Members, trial: Callable[..., None]) -> None:
+def test_a_member_survives_a_fault_during_a_log_copy(
+    members: Members, trial: Callable[..., None]
+) -> None:
     matrix = Matrix()
     trial(matrix, members, seed=len(members.form), every=37 if trial is not TRIALS[1] else 11)
 
@@ -50,14 +52,14 @@ def test_a_fault_during_the_copy(members: Members, trial: Callable[..., None]) -
     assert matrix.counts
 
 
-def test_only_what_is_missing_is_fetched(members: Members) -> None:
+def test_a_log_copy_fetches_only_the_data_that_the_recipient_lacks(members: Members) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
         new, away, no_index = (fetch(members.clone(n), donor) for n in ("new", "away", "no index"))
 
     assert new > away > no_index == 0
 
 
-def test_the_upcoming_files_are_those_that_are_wanted_next(members: Members) -> None:
+def test_upcoming_lists_the_files_in_the_order_in_which_they_are_fetched(members: Members) -> None:
     machine = members.clone("new")
     with (
         running(members.clone("donor")) as node,
@@ -76,7 +78,7 @@ def test_the_upcoming_files_are_those_that_are_wanted_next(members: Members) -> 
 
 
 @pytest.mark.parametrize("second", ["donor", "other"])
-def test_a_copy_resumes(members: Members, second: str) -> None:
+def test_an_interrupted_log_copy_resumes(members: Members, second: str) -> None:
     """With the same donor at the next byte, with another one at the next segment."""
     machine = members.clone("new")
     with running(members.clone("donor")) as node, node.offer() as donor:
@@ -94,7 +96,7 @@ def test_a_copy_resumes(members: Members, second: str) -> None:
     assert members.judge("new", machine).outcome == "up"
 
 
-def test_a_purge_behind_the_copy_frees_space_and_spoils_nothing(members: Members) -> None:
+def test_a_purge_at_the_donor_during_a_copy_does_not_damage_the_copy(members: Members) -> None:
     machine = members.clone("new")
     with running(members.clone("donor")) as node, node.offer() as donor:
         held, second = donor.held_bytes(), donor.offer.segments[1].first
@@ -104,7 +106,9 @@ def test_a_purge_behind_the_copy_frees_space_and_spoils_nothing(members: Members
     assert members.judge("new", machine).outcome == "up"
 
 
-def test_a_recipient_can_pack_and_be_a_donor(members: Members) -> None:
+def test_a_member_that_received_a_copy_can_compress_its_log_and_act_as_a_donor(
+    members: Members,
+) -> None:
     first, second = members.clone("away"), members.clone("new")
     with running(members.clone("donor")) as node, node.offer() as donor:
         fetch(first, donor)
@@ -115,7 +119,7 @@ def test_a_recipient_can_pack_and_be_a_donor(members: Members) -> None:
     assert members.judge("away", first).outcome == "up"
 
 
-def test_offers_that_do_not_fit(members: Members) -> None:
+def test_malformed_foreign_or_oversized_copy_offers_are_refused(members: Members) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
         offer = donor.offer
     key_id = "11" * 8 if FORMS[members.form] is AS_THEY_ARE else ""

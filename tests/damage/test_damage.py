@@ -10,7 +10,7 @@ from tests.damage.run import Matrix, crashes, damaged, failed_syncs
 SMALL = made(files=4, size=2500)
 
 
-def test_a_crash_between_any_two_calls(tmp_path: Path) -> None:
+def test_a_crash_between_any_two_system_calls_loses_no_durable_write(tmp_path: Path) -> None:
     """Killed or without power, at calls spread over a whole life: nothing promised is lost."""
     matrix = Matrix()
     crashes(matrix, tmp_path, seed=1, every=7, history=SMALL)
@@ -20,7 +20,9 @@ def test_a_crash_between_any_two_calls(tmp_path: Path) -> None:
     assert {outcome for _, outcome in matrix.counts} == {"up"}
 
 
-def test_a_sync_that_fails_once(tmp_path: Path) -> None:
+def test_after_a_failed_fsync_a_restart_does_not_treat_cached_data_as_durable(
+    tmp_path: Path,
+) -> None:
     """The next start takes nothing for durable that only the page cache has."""
     matrix = Matrix()
     failed_syncs(matrix, tmp_path, seed=1, history=SMALL)
@@ -29,7 +31,9 @@ def test_a_sync_that_fails_once(tmp_path: Path) -> None:
     assert sum(matrix.counts.values()) > 20
 
 
-def test_damage_of_every_kind_at_every_kind_of_place(tmp_path: Path) -> None:
+def test_a_member_with_damaged_files_starts_or_refuses_but_never_serves_wrong_bytes(
+    tmp_path: Path,
+) -> None:
     """Flipped bits, lost sectors, noise, truncations, files that are gone: no wrong byte."""
     matrix = Matrix()
     damaged(matrix, tmp_path, seed=2, each=1)
@@ -42,7 +46,7 @@ def test_damage_of_every_kind_at_every_kind_of_place(tmp_path: Path) -> None:
     assert any(kind.startswith("database ") for kind in kinds)
 
 
-def test_what_is_looked_for_would_be_found(tmp_path: Path) -> None:
+def test_the_damage_checker_detects_lost_writes_and_wrong_events(tmp_path: Path) -> None:
     """A member that forgot its last write, or shows another event, does not pass."""
     history, promised = SMALL, Promised()
     live(Machine(tmp_path / "whole"), history, promised)
@@ -54,7 +58,9 @@ def test_what_is_looked_for_would_be_found(tmp_path: Path) -> None:
     assert look(Machine(tmp_path / "whole"), other, promised).outcome == "wrong"
 
 
-def test_an_older_copy_has_lost_what_was_promised(tmp_path: Path) -> None:
+def test_the_damage_checker_reports_lost_writes_in_an_older_copy_of_the_directory(
+    tmp_path: Path,
+) -> None:
     """By itself it looks sound, so the others have to notice: see test_bootstrap and test_node."""
     short, promised = made(files=2, size=2500), Promised()
     live(Machine(tmp_path / "old"), short, promised)
@@ -65,7 +71,7 @@ def test_an_older_copy_has_lost_what_was_promised(tmp_path: Path) -> None:
     )
 
 
-def test_the_places_are_of_all_kinds(tmp_path: Path) -> None:
+def test_injected_damage_covers_every_part_of_a_segment(tmp_path: Path) -> None:
     """What the table claims to have tried."""
     live(Machine(tmp_path), made(), Promised())
     kinds = {damage.kind for damage in damages(tmp_path, seed=0, each=1)}

@@ -98,7 +98,7 @@ def test_a_refused_replica_is_shown_until_it_is_back_or_forgotten(
     wait_away(cluster, {uuid: None})
 
 
-def test_a_replica_is_still_away_after_all_members_were_killed(
+def test_an_absent_replica_is_still_listed_after_all_members_were_killed(
     world: World, modern: Installation
 ) -> None:
     """A purge names it as before."""
@@ -124,7 +124,9 @@ def test_a_replica_is_still_away_after_all_members_were_killed(
     assert [each["uuid"] for each in lost] == [uuid]
 
 
-def test_a_refused_mariadb_replica(world: World, mariadb: Installation) -> None:
+def test_a_mariadb_replica_refused_for_purged_binlogs_is_reported_as_absent(
+    world: World, mariadb: Installation
+) -> None:
     """It has no uuid, and its errors have other texts."""
     source = world.server(mariadb, "source", server_id=1)
     workload.make_tables(source)

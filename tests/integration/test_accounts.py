@@ -21,7 +21,9 @@ def sql(node: KingbusNode, account: str, statement: str) -> None:
         cursor.execute(statement)
 
 
-def test_an_account_counts_everywhere_and_is_in_the_audit(world: World, tmp_path: Path) -> None:
+def test_an_account_works_on_every_node_and_its_actions_are_audited(
+    world: World, tmp_path: Path
+) -> None:
     """Whichever node is asked, and after the leader is gone; its role holds in each place."""
     cluster = world.cluster(count=3)
     cluster.start_listeners()

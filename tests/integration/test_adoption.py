@@ -247,7 +247,7 @@ def test_a_local_transaction_is_refused_where_strict_mode_would_stop_the_applier
 
 @pytest.mark.thorough
 @both
-def test_a_locked_table_gives_a_refusal_and_no_endless_wait(world: World, name: str):
+def test_adoption_is_refused_instead_of_hanging_on_a_locked_table(world: World, name: str):
     scene = Scene(world, name)
     replica = scene.replica_of(scene.source)
     scene.start_relay()

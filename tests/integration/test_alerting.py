@@ -15,7 +15,7 @@ from tests.support.small_disk import small_disk
 from tests.support.world import World
 
 
-def test_members_that_die(tmp_path: Path) -> None:
+def test_alerts_fire_when_members_die_and_the_leader_is_lost(tmp_path: Path) -> None:
     """No alert fires while all is well."""
     with KingbusCluster(tmp_path / "cluster") as cluster, watched(tmp_path, cluster) as alerts:
         alerts.wait(set())
@@ -26,7 +26,9 @@ def test_members_that_die(tmp_path: Path) -> None:
 
 
 @pytest.mark.thorough
-def test_a_disk_that_fills_up(world: World, modern: Installation) -> None:
+def test_disk_alerts_fire_on_a_full_disk_and_clear_when_space_is_freed(
+    world: World, modern: Installation
+) -> None:
     """First nothing new is taken there, then what is committed is not applied."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)

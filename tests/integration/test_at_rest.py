@@ -49,7 +49,7 @@ def assert_dumps_equal(cluster: KingbusCluster, source: MySQLServer) -> None:
         assert dumped(node.listen_port, LISTENER_USER, LISTENER_PASSWORD) == wanted, node.name
 
 
-def test_plain_compressed_and_sealed_members_serve_the_same(
+def test_plain_compressed_and_encrypted_members_serve_the_same_binlogs(
     world: World, modern: Installation, tmp_path: Path
 ) -> None:
     """Replicas of each equal the source, also when all members were killed and started again, each
@@ -112,7 +112,7 @@ def test_plain_compressed_and_sealed_members_serve_the_same(
             assert secret.key.hex().encode() not in data, path
 
 
-def test_a_log_of_small_entries_is_packed(
+def test_a_log_of_small_entries_is_compressed(
     world: World, modern: Installation, tmp_path: Path
 ) -> None:
     """In the background and with the present settings; the node then sends what the source does."""

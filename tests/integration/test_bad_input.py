@@ -44,7 +44,9 @@ def assert_works(cluster: KingbusCluster, source: MySQLServer) -> None:
     cluster.wait_for_gtids(source.gtid_executed(), source)
 
 
-def test_source_that_refuses(world: World, modern: Installation) -> None:
+def test_starting_the_receiver_returns_502_if_the_source_refuses_the_login(
+    world: World, modern: Installation
+) -> None:
     """Wrong password, no server, no GTIDs: 502 with the source's own words, and nothing changes."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -87,7 +89,9 @@ def test_source_that_refuses(world: World, modern: Installation) -> None:
     assert_works(cluster, source)
 
 
-def test_source_that_has_purged_what_is_missing(world: World, modern: Installation) -> None:
+def test_the_receiver_stops_and_names_missing_gtids_that_the_source_has_purged(
+    world: World, modern: Installation
+) -> None:
     """A gap is never stepped over: the receiver stops and names what the source lacks."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -108,7 +112,7 @@ def test_source_that_has_purged_what_is_missing(world: World, modern: Installati
     assert missing in node.receiver_status()["error"]
 
 
-def test_ports_in_use(world: World) -> None:
+def test_a_port_in_use_is_named_in_the_error_and_nothing_is_stored(world: World) -> None:
     """A port that somebody else has is named; nothing is stored, and the node goes on."""
     cluster = world.cluster(count=1)
     node = cluster.nodes[0]
@@ -137,7 +141,7 @@ def test_ports_in_use(world: World) -> None:
     node.start_listener()
 
 
-def test_directories_that_are_not_its_own(world: World) -> None:
+def test_a_locked_foreign_or_newer_format_data_directory_is_refused(world: World) -> None:
     """A directory that is open, of another node, or of a newer format is refused and left alone."""
     cluster = world.cluster(count=1)
     node = cluster.nodes[0]
@@ -167,7 +171,7 @@ def _pretend_newer_format(directory: Path) -> Path:
     return file
 
 
-def test_joining_wrongly(world: World) -> None:
+def test_a_join_with_an_unknown_name_or_url_is_refused(world: World) -> None:
     """A joiner whose name or URL the cluster does not know is told so, and the cluster goes on."""
     cluster = world.cluster(lasting_leader=True)
     leader = cluster.leader()
@@ -195,7 +199,9 @@ def test_joining_wrongly(world: World) -> None:
     joiner.stop()
 
 
-def test_garbage_on_the_peer_port(world: World, modern: Installation) -> None:
+def test_garbage_on_the_peer_port_closes_only_that_connection(
+    world: World, modern: Installation
+) -> None:
     """Noise, half frames and giant lengths on the peer port end only their own connection."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -230,7 +236,9 @@ def test_garbage_on_the_peer_port(world: World, modern: Installation) -> None:
     assert leader.status()["term"] == term
 
 
-def test_garbage_on_the_replica_port(world: World, modern: Installation) -> None:
+def test_garbage_on_the_replica_port_closes_only_that_connection(
+    world: World, modern: Installation
+) -> None:
     """Noise, half packets and wrong passwords on the replica port end only their own connection."""
     source, cluster = world.relayed(modern, count=1)
     node = cluster.nodes[0]
@@ -271,7 +279,9 @@ def test_garbage_on_the_replica_port(world: World, modern: Installation) -> None
         assert attached.seen.faults == []
 
 
-def test_statements_and_dumps_that_cannot_be_answered(world: World, modern: Installation) -> None:
+def test_unsupported_statements_and_impossible_dumps_get_mysql_errors(
+    world: World, modern: Installation
+) -> None:
     """An unknown statement leaves the connection open; an impossible dump gets error 1236."""
     source, cluster = world.relayed(modern, count=1, server={"wait-for-catch-up": "1s"})
     assert_works(cluster, source)
@@ -311,7 +321,7 @@ def test_statements_and_dumps_that_cannot_be_answered(world: World, modern: Inst
         assert reader.join().faults == []
 
 
-def test_configuration_with_mistakes(world: World) -> None:
+def test_all_configuration_errors_are_reported_at_once_with_exit_status_2(world: World) -> None:
     """Every mistake is told at once, by key; the exit status is 2 for the check and the run."""
     node = world.node("n1", surprise=1, election_timeout="never", reserve_data_size="tiny")
     output = refused(node, status=2)
@@ -330,7 +340,7 @@ def test_configuration_with_mistakes(world: World) -> None:
     assert "nothing.yaml" in missing.stderr
 
 
-def test_passwords_are_nowhere(world: World, modern: Installation) -> None:
+def test_passwords_never_appear_in_plain_text(world: World, modern: Installation) -> None:
     """Neither password appears in a data directory, a log, a status or the list of processes."""
     source, cluster = world.relayed(modern, log_level="debug")
     with pytest.raises(pymysql.err.OperationalError):

@@ -90,7 +90,9 @@ def attach(replica: MySQLServer, host: str, port: int) -> None:
 
 
 @pytest.mark.parametrize("name", [MYSQL_57, MARIADB])
-def test_one_address_leads_to_a_node_that_is_up(world: World, name: str) -> None:
+def test_replicas_reach_a_live_node_through_dns_or_haproxy_when_nodes_die(
+    world: World, name: str
+) -> None:
     """By DNS and by HAProxy: each node is killed in turn under load, and one listener is closed."""
     installation = mariadb() if name == MARIADB else release(name)
     source = world.server(installation, "source", server_id=1)
@@ -125,7 +127,9 @@ def test_one_address_leads_to_a_node_that_is_up(world: World, name: str) -> None
             assert each.checksums() == source.checksums()
 
 
-def test_checks_by_the_protocol_are_no_trouble(world: World, modern: Installation) -> None:
+def test_haproxy_mysql_health_checks_succeed_and_log_nothing(
+    world: World, modern: Installation
+) -> None:
     """HAProxy reads the greeting and leaves, every second: the node takes it, and logs nothing."""
     cluster = world.cluster(count=1)
     node = cluster.nodes[0]

@@ -74,7 +74,7 @@ def test_files_are_identical_on_every_node(world: World, installation: Installat
 
 
 @mysql_56_is_thorough
-def test_restart_of_the_source_while_the_relay_is_away(
+def test_binlogs_stay_identical_if_the_source_restarts_while_the_relay_is_down(
     world: World, installation: Installation
 ) -> None:
     """The source's clean restart writes a Stop event that only a dump by position ever sends."""
@@ -93,7 +93,7 @@ def test_restart_of_the_source_while_the_relay_is_away(
 
 
 @pytest.mark.parametrize("is_empty", [True, False], ids=["", "after anonymous transactions"])
-def test_the_empty_files_of_a_new_source_are_held(
+def test_the_relay_stores_the_empty_binlogs_of_a_new_source(
     world: World, modern: Installation, is_empty: bool
 ) -> None:
     """Like all others. Transactions without GTIDs, which no replica by GTID can get, are left out
@@ -125,7 +125,7 @@ def test_the_empty_files_of_a_new_source_are_held(
 
 
 @pytest.mark.parametrize("may_look", [True, False], ids=["", "without BINLOG MONITOR"])
-def test_the_empty_files_of_a_new_mariadb_source_are_held(
+def test_the_relay_stores_the_empty_binlogs_of_a_new_mariadb_source(
     world: World, mariadb: Installation, may_look: bool
 ) -> None:
     """If the user may see that they are empty. Otherwise only they are missing."""

@@ -44,7 +44,7 @@ def wait_acknowledging(channel: NamedChannel, spelling: Spelling, source: MySQLS
     )
 
 
-def test_what_returned_at_a_channels_source_is_in_the_relay(
+def test_acknowledged_commits_of_a_named_channel_survive_source_and_leader_death(
     world: World, modern: Installation
 ) -> None:
     """AFTER_SYNC, a timeout that never passes, another source in the default channel: when source
@@ -86,7 +86,7 @@ def test_what_returned_at_a_channels_source_is_in_the_relay(
     assert returned <= held(source)
 
 
-def test_another_source_takes_the_place_of_a_channels_source(
+def test_a_named_channel_can_fail_over_to_another_source(
     world: World, modern: Installation
 ) -> None:
     """Told any member by the command line; one that lacks something is refused with the set; its

@@ -126,7 +126,9 @@ def purge(cluster: KingbusCluster, channel: NamedChannel) -> None:
         )
 
 
-def test_two_channels_over_kills_restarts_and_snapshots(world: World, modern: Installation) -> None:
+def test_two_channels_survive_kills_restarts_and_snapshots(
+    world: World, modern: Installation
+) -> None:
     """Each replica has exactly its source's content: after a kill -9 of the leader, after a start
     from disk, and behind a member that began from a snapshot."""
     one, two = (world.server(modern, f"source{n}", server_id=n) for n in (1, 2))
@@ -181,7 +183,7 @@ def test_two_channels_over_kills_restarts_and_snapshots(world: World, modern: In
     assert names[""]["executed_gtid_set"] != names["two"]["executed_gtid_set"]
 
 
-def test_what_breaks_in_one_channel_leaves_the_other_alone(
+def test_a_failure_in_one_channel_does_not_affect_the_other(
     world: World, modern: Installation
 ) -> None:
     """The source of one is gone, and that of the other goes on; by the command line."""
@@ -314,7 +316,9 @@ def test_a_configured_channel_is_there_at_the_first_start(
     )
 
 
-def test_a_quiet_channel_gives_way_to_a_busy_one(world: World, modern: Installation) -> None:
+def test_an_idle_channel_is_purged_to_make_space_for_a_busy_channel(
+    world: World, modern: Installation
+) -> None:
     """Replicas that have all of it go on, attached or coming back, by set and by position, also
     after a start; one that lacks something is told which; and the log stays within its reserve."""
     busy = world.server(modern, "busy", server_id=1, extra=("max_binlog_size=4M", *CHURN_SETTINGS))

@@ -65,7 +65,7 @@ def outcomes(port: int, admin: tuple[str, str], files: list[Path | None]) -> lis
     return found
 
 
-def test_who_gets_in_is_as_at_a_mysql_server(
+def test_client_certificate_logins_are_accepted_or_refused_as_by_mysql(
     world: World, modern: Installation, tmp_path: Path
 ) -> None:
     """With the operator's authorities: for each REQUIRE, without and with a certificate that is
@@ -103,7 +103,7 @@ def test_who_gets_in_is_as_at_a_mysql_server(
     assert "it requires SUBJECT '/CN=other', the client has TLSv1.3" in told
 
 
-def test_with_certificates_of_the_cluster(
+def test_clients_log_in_with_certificates_issued_by_the_cluster(
     world: World, modern: Installation, tmp_path: Path
 ) -> None:
     """A replica, MySQL's client and MariaDB's; who is attached stays when the account changes."""

@@ -12,7 +12,7 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_a_reader_of_rows_misses_nothing(world: World, modern: Installation) -> None:
+def test_a_row_event_client_receives_every_change(world: World, modern: Installation) -> None:
     """python-mysql-replication in each way, over a killed leader: what it tells is the source's."""
     (reader,) = [each for each in READERS if each.name == "pymysqlreplication"]
     row = try_reader(reader, Scene(world, modern, old_tables=True), say)
@@ -20,7 +20,9 @@ def test_a_reader_of_rows_misses_nothing(world: World, modern: Installation) -> 
 
 
 @pytest.mark.thorough  # `scripts/drill clients` does the same
-def test_every_remote_option_of_mysqlbinlog(world: World, modern: Installation) -> None:
+def test_mysqlbinlog_remote_options_print_the_same_for_relay_and_source(
+    world: World, modern: Installation
+) -> None:
     """Each prints of the relay what it prints of the source."""
     row = try_tool(MYSQLBINLOG, Scene(world, modern), say)
     assert row.is_good, (row.missing, row.cells, row.more)

@@ -43,7 +43,7 @@ def stored_after(node: KingbusNode, position: int) -> list[tuple[Any, ...]]:
     return found
 
 
-def test_it_stores_what_a_receiver_stores_and_the_cluster_goes_on(
+def test_a_prefilled_log_matches_what_a_receiver_stores_and_the_cluster_resumes(
     world: World, modern: Installation
 ) -> None:
     source, filled = world.relayed(modern)

@@ -27,7 +27,9 @@ INSERT = "INSERT t VALUES ()"
 
 
 @pytest.mark.parametrize("name", [MARIADB, pytest.param(MYSQL_9, marks=pytest.mark.thorough)])
-def test_only_a_crash_while_commits_wait_leaves_no_doubt(world: World, name: str) -> None:
+def test_commits_are_provably_unconfirmed_only_after_a_crash_during_semi_sync_wait(
+    world: World, name: str
+) -> None:
     is_mariadb = name == MARIADB
     prefix = "rpl_semi_sync_master" if is_mariadb else "rpl_semi_sync_source"
     extra = [f"{prefix}_{e}" for e in ("enabled=ON", "timeout=4294967295", "wait_point=AFTER_SYNC")]

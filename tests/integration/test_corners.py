@@ -68,7 +68,9 @@ def wait_for_newest(reader: RawReader, source: MySQLServer) -> None:
     )
 
 
-def test_dumps_by_position_are_the_sources(world: World, installation: Installation) -> None:
+def test_dumps_by_position_are_identical_to_those_of_the_source(
+    world: World, installation: Installation
+) -> None:
     """From each event of a file, its first and its last byte, and where nothing begins: the same
     events, end and error."""
     source = world.server(installation, "source", server_id=1)
@@ -120,7 +122,7 @@ _thorough = functools.partial(pytest.param, marks=pytest.mark.thorough)
     ],
     ids=["same", "other id", "other uuid", "no uuid", "no uuid, other id", "one without"],
 )
-def test_who_takes_whose_place(
+def test_a_second_dump_ends_the_first_only_if_it_is_from_the_same_replica(
     world: World, modern: Installation, older: Any, newer: Any, ends: bool
 ) -> None:
     """A second dump of the same replica ends the first, in MySQL's words; of others it does not."""
@@ -154,7 +156,7 @@ def test_who_takes_whose_place(
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("semi_sync", [False, True])
-def test_an_event_of_hundreds_of_megabytes(
+def test_a_huge_event_is_relayed_intact_without_being_buffered_in_memory(
     world: World, modern: Installation, semi_sync: bool
 ) -> None:
     """It is not gathered in anybody's memory, and files and rows are the source's in the end."""
@@ -202,7 +204,7 @@ def clients(node: KingbusNode) -> int:
 
 
 @pytest.mark.parametrize("vanish", [socket.socket.close, reset], ids=["closes", "resets"])
-def test_readers_that_stall_or_vanish(
+def test_stalled_readers_block_nobody_and_disconnected_readers_are_dropped(
     world: World, modern: Installation, vanish: Callable[[socket.socket], None]
 ) -> None:
     """One that takes nothing holds up nobody and costs no memory; gone, it is forgotten at once."""
@@ -228,7 +230,9 @@ def test_readers_that_stall_or_vanish(
         wait_for_newest(going, source)
 
 
-def test_a_killed_dump_ends_without_a_word(world: World, modern: Installation) -> None:
+def test_kill_closes_a_dump_connection_without_an_error_packet(
+    world: World, modern: Installation
+) -> None:
     """KILL by a reader's own user closes its dump's socket, as a source does it."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)

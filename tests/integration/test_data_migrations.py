@@ -222,7 +222,9 @@ def test_a_swap_that_skips_or_fills_a_column_is_refused(world: World, installed)
 
 
 @flavors
-def test_a_backup_may_have_the_delete_of_equal_rows(world: World, installed) -> None:
+def test_recovery_without_a_delete_on_a_keyless_table_is_reported_as_inexact(
+    world: World, installed
+) -> None:
     site = Site(world, installed(), [])
     site.play("visits", ["CREATE TABLE {t} (page INT)", "INSERT INTO {t} VALUES (1), (1), (2)"])
     site.backup = site.source.gtid_executed()

@@ -63,7 +63,7 @@ def test_all_nodes_show_one_certificate(world: World) -> None:
     ],
     ids=["MySQL 9", "MySQL 5.6", "MariaDB"],
 )
-def test_a_replica_with_default_settings(
+def test_a_replica_with_default_settings_replicates_at_its_first_login(
     world: World, kind: Callable[[], Installation], words: str
 ) -> None:
     """It gets what is written, at its first login."""

@@ -86,7 +86,9 @@ def test_a_password_and_an_applier(world: World, modern: Installation) -> None:
 
 
 @pytest.mark.thorough
-def test_a_source_with_the_retention_of_rds(world: World, modern: Installation) -> None:
+def test_binlog_retention_is_read_from_the_rds_configuration_procedure(
+    world: World, modern: Installation
+) -> None:
     """A server with the directory and the procedure of RDS, where MySQL's 30 days do not count."""
     base = world.directory / "rdsdbbin/mysql"
     base.mkdir(parents=True)

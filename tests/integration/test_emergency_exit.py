@@ -75,7 +75,9 @@ def test_a_guard_promotes_after_an_outage_in_which_it_saw_the_source_die(world: 
         wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
 
 
-def test_the_exit_says_how_to_open_a_restarted_source_and_refuses_a_replica(world: World) -> None:
+def test_the_emergency_exit_explains_making_a_source_writable_and_refuses_a_replica(
+    world: World,
+) -> None:
     with ExitStack() as stack:
         site = Guarded(world, MARIADB, stack)
         site.node.kill9()

@@ -25,7 +25,9 @@ MARKER = "a-row-that-nobody-may-read"
 
 
 @pytest.mark.parametrize("kind", ["directory", pytest.param("s3", marks=pytest.mark.thorough)])
-def test_an_encrypted_archive(world: World, modern: Installation, kind: str) -> None:
+def test_closed_and_open_binlogs_are_archived_encrypted(
+    world: World, modern: Installation, kind: str
+) -> None:
     (place := world.directory / "archive").mkdir()
     (key := ClusterSecret.generate()).store(key_file := world.directory / "archive.key")
     to, options = str(place), {"open-every": "1s", "encrypt": {"key-file": str(key_file)}}
@@ -147,7 +149,9 @@ def test_a_lost_former_key_costs_only_its_own_files(world: World, modern: Instal
 
 
 @pytest.mark.thorough
-def test_members_that_cannot_encrypt(world: World, modern: Installation) -> None:
+def test_members_that_cannot_encrypt_the_archive_are_reported_and_write_nothing(
+    world: World, modern: Installation
+) -> None:
     """One of 0.2.0 is named. Upgraded but without the key, it writes nothing as the leader."""
     (place := world.directory / "archive").mkdir()
     ClusterSecret.generate().store(key_file := world.directory / "archive.key")

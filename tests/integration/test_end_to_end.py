@@ -36,7 +36,7 @@ def test_replica_on_a_follower_equals_the_source(world: World, installation: Ins
 
 
 @mysql_56_is_thorough
-def test_a_replica_that_comes_back_is_brought_into_phase(
+def test_a_reconnecting_replica_is_sent_its_backlog_directly_from_the_log_files(
     world: World, installation: Installation
 ) -> None:
     """By heartbeats that change nothing for it; it gets the rest unread, and equals the source."""
@@ -85,7 +85,7 @@ def test_leader_killed_under_load(world: World, installation: Installation) -> N
 
 
 @pytest.mark.parametrize("name", [MYSQL_57, MYSQL_80, MYSQL_84])
-def test_the_versions_that_most_installations_run(world: World, name: str) -> None:
+def test_common_server_versions_replicate_through_a_leader_failure(world: World, name: str) -> None:
     """As source and as replica, by set and by position, while a leader dies; one of the replicas
     has the next version."""
     following = {MYSQL_57: MYSQL_80, MYSQL_80: MYSQL_84}

@@ -110,7 +110,7 @@ def test_a_changed_row_behind_equal_gtids_is_a_violation(
     assert perform(drill, pool, tmp_path / "drill").violation.startswith("OK, but")
 
 
-def test_advice_is_read_as_it_is_printed() -> None:
+def test_advice_is_parsed_in_the_format_in_which_it_is_printed() -> None:
     text = (
         "Wait: kingbus source failover --to 10.0.0.2:3306 --wait 120s. Or `kingbus source start`,"
         " (kingbus replica sql), or: kingbus source give-up 0-1-7..9. If they do no harm: kingbus"

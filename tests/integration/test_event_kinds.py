@@ -24,7 +24,7 @@ def follow(replica: MySQLServer, node: KingbusNode) -> None:
     replica.start_replica()
 
 
-def test_every_kind_of_an_old_source(world: World) -> None:
+def test_every_event_type_of_mysql_5_6_is_relayed_intact(world: World) -> None:
     """Statement, mixed and row format, files loaded, XA and giant rows of MySQL 5.6: replicas of
     5.6 and of 9.7 have what the source has, and the files are its own."""
     source = world.server(old(), "source", server_id=1, extra=["local_infile=ON"])
@@ -56,7 +56,9 @@ def test_every_kind_of_an_old_source(world: World) -> None:
         )
 
 
-def test_a_group_as_the_source(world: World, modern: Installation) -> None:
+def test_group_replication_transactions_are_relayed_across_a_leader_failure(
+    world: World, modern: Installation
+) -> None:
     """Transactions of a group bear the group's uuid, not the server's: relayed, served, counted,
     and none is missed when the leader dies."""
     port = processes.free_port()

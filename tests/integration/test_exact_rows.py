@@ -24,7 +24,9 @@ def test_values_come_back_exactly(world: World, modern: Installation) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", [MYSQL_57, MYSQL_80, MYSQL_9, MARIADB])
-def test_on_every_server_and_in_every_character_set(world: World, name: str) -> None:
+def test_values_round_trip_on_every_server_version_and_character_set(
+    world: World, name: str
+) -> None:
     find = {MYSQL_9: servers.modern, MARIADB: servers.mariadb}.get(name)
     trips = Trips(world.server(find() if find else servers.release(name), "server", server_id=1))
     settings = ["binlog_row_metadata = FULL"] if name != MYSQL_57 else []

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.mysql
 
 
 @mysql_56_is_thorough
-def test_export_of_a_running_and_of_a_stopped_node(
+def test_exported_binlogs_of_a_running_or_stopped_node_match_the_source(
     world: World, installation: Installation
 ) -> None:
     """Closed files, an event of several packets among them, and the open one up to its end."""

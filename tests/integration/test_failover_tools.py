@@ -74,7 +74,7 @@ def ask(at: MySQLServer, host: str, port: int, user: str, password: str) -> Inst
         return Instance(int(server_id), source, bool(read_only), bool(logs_applied), rule, replicas)
 
 
-def test_a_relay_is_drawn_where_it_is_and_never_promoted(
+def test_failover_tools_show_the_relay_in_the_topology_and_never_promote_it(
     world: World,
 ) -> None:
     """Below the source are the relay and a replica, below the relay another one. The source is

@@ -28,7 +28,9 @@ REFUSAL = "has replicated as user part, with --tables"
         pytest.param(MYSQL_57, 1, marks=thorough),
     ],
 )
-def test_no_way_leads_to_a_filtered_replica(world: World, name: str, nodes: int) -> None:
+def test_a_filtered_replica_can_never_become_the_source(
+    world: World, name: str, nodes: int
+) -> None:
     named = {MYSQL_9: servers.modern, MARIADB: servers.mariadb}
     installation = named[name]() if name in named else servers.release(name)
     source = world.server(installation, "source", server_id=1)
@@ -82,7 +84,7 @@ def test_no_way_leads_to_a_filtered_replica(world: World, name: str, nodes: int)
 
 
 @thorough
-def test_the_record_outlives_the_cluster(world: World) -> None:
+def test_the_record_of_filtered_replicas_survives_a_restore_from_the_archive(world: World) -> None:
     source = world.server(servers.modern(), "source", server_id=1)
     replica = world.server(servers.modern(), "replica", server_id=2)
     archive = world.directory / "archive"

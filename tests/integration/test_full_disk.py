@@ -52,7 +52,9 @@ def served(node: KingbusNode) -> set[str]:
     return set(seen.transactions)
 
 
-def test_a_leader_whose_disk_is_full(world: World, modern: Installation) -> None:
+def test_a_leader_with_a_full_disk_steps_down_keeps_serving_and_later_catches_up(
+    world: World, modern: Installation
+) -> None:
     """It says so, another one leads, what it has is served; started again on the full disk it
     serves too. With room it catches up by itself, and not a byte is wrong."""
     source = world.server(modern, "source", server_id=1)

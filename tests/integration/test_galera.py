@@ -63,7 +63,7 @@ def begin_equal_files(*nodes: MySQLServer) -> None:
         )
 
 
-def test_another_node_takes_over(world: World, mariadb: Installation) -> None:
+def test_the_relay_fails_over_to_another_galera_node(world: World, mariadb: Installation) -> None:
     """Behind one address, where its next transaction ends exactly at the relay's end in a file of
     the same name and time; and as a listed candidate, when the node that is pulled from stops."""
     galera = GaleraCluster(world, mariadb)

@@ -56,7 +56,7 @@ def relay_of(
     [many_servers, pytest.param(many_intervals, marks=pytest.mark.thorough)],
     ids=["servers", "intervals"],
 )
-def test_a_source_that_begins_with_a_large_set(
+def test_a_source_with_a_large_initial_gtid_purged_is_relayed_correctly(
     world: World, modern: Installation, had: Any
 ) -> None:
     """Executed and purged of the relay are the source's; who lacks what is purged is told in the
@@ -105,7 +105,9 @@ def connect(node: KingbusNode) -> Any:
     )
 
 
-def test_holes_are_filled_where_they_are(world: World, modern: Installation) -> None:
+def test_a_replica_with_gtid_holes_gets_exactly_the_missing_transactions(
+    world: World, modern: Installation
+) -> None:
     """Transactions out of order, and holes in what a replica has: each gets exactly what it lacks,
     as from the source."""
     source = world.server(modern, "source", server_id=1)
@@ -132,7 +134,9 @@ def test_holes_are_filled_where_they_are(world: World, modern: Installation) -> 
     assert replica.checksums() == source.checksums()
 
 
-def test_purged_and_ahead(world: World, modern: Installation) -> None:
+def test_replicas_that_need_purged_gtids_or_are_ahead_of_the_relay_are_refused(
+    world: World, modern: Installation
+) -> None:
     """A relay that purged says what is missing, and only that; a replica with transactions of the
     source that the relay lacks is refused, one with its own is not."""
     source = world.server(modern, "source", server_id=1)

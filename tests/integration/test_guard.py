@@ -67,7 +67,7 @@ def test_only_a_source_that_a_majority_cannot_reach_is_replaced(tmp_path: Path) 
 
 
 @pytest.mark.thorough
-def test_guards_keep_an_eye_on_the_candidates(tmp_path: Path) -> None:
+def test_guards_fence_a_writable_former_source_and_notice_locked_candidates(tmp_path: Path) -> None:
     """A former source that starts writable is fenced, and "ready" ends with the relay's login."""
     with _site("mariadb", tmp_path) as site:
         rounds.perform(site, Fault(flavor="mariadb", kind=faults.KILL))

@@ -25,7 +25,9 @@ FLAVORS = {
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_servers_restart_with_the_file_of_another_role(world: World, flavor: str) -> None:
+def test_guards_handle_servers_restarted_with_the_option_file_of_another_role(
+    world: World, flavor: str
+) -> None:
     estate = Estate(world, FLAVORS[flavor](), nodes=1)
     source, replica, node = estate.source, estate.replicas[0], estate.cluster.leader()
     estate.replicas.pop().kill9()

@@ -204,7 +204,9 @@ def depths(kills: int) -> list[int]:
 
 @pytest.mark.parametrize("kills", _KILLS)
 @mysql_56_is_thorough
-def test_source_dies_inside_a_transaction(scene: Scene, kills: int) -> None:
+def test_a_transaction_interrupted_by_source_crashes_is_delivered_once_and_whole(
+    scene: Scene, kills: int
+) -> None:
     """Several kills of the source, each inside the same transaction: it is seen once, whole."""
     for depth in depths(kills):
         leader = scene.wait_inside(depth)

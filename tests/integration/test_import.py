@@ -104,7 +104,9 @@ class ForkingMachines(Machines):
         return output
 
 
-def test_from_files_and_a_dump_to_a_recovered_server(world: World, modern: Installation) -> None:
+def test_the_manual_recovers_a_server_from_imported_binlogs_and_a_dump(
+    world: World, modern: Installation
+) -> None:
     """By the commands of the manual alone."""
     source = with_files(world, modern)
     source.purge_closed_files()  # the tables are older than the files
@@ -168,7 +170,9 @@ def copy_of(source: MySQLServer, files: Path) -> list[Path]:
     return [files / name for name in source.binlog_files()]
 
 
-def test_faults_are_named_with_ways_on(originals: MySQLServer, tmp_path: Path) -> None:
+def test_import_names_faulty_files_and_suggests_working_options(
+    originals: MySQLServer, tmp_path: Path
+) -> None:
     files, to = tmp_path / "files", tmp_path / "archive"
     *_, middle, _, last = copy_of(originals, files)
     whole, end = middle.read_bytes(), last.read_bytes()
@@ -192,7 +196,9 @@ def test_faults_are_named_with_ways_on(originals: MySQLServer, tmp_path: Path) -
 
 
 @pytest.mark.thorough
-def test_renamed_and_compressed_files(originals: MySQLServer, tmp_path: Path) -> None:
+def test_import_accepts_renamed_and_compressed_binlogs(
+    originals: MySQLServer, tmp_path: Path
+) -> None:
     files, to = tmp_path / "files", tmp_path / "archive"
     paths = copy_of(originals, files)
     for number, path in enumerate(paths):
@@ -207,7 +213,9 @@ def test_renamed_and_compressed_files(originals: MySQLServer, tmp_path: Path) ->
 
 
 @pytest.mark.thorough
-def test_repeating_and_adding(world: World, mariadb: Installation) -> None:
+def test_a_repeated_import_resumes_and_adds_only_new_files(
+    world: World, mariadb: Installation
+) -> None:
     source, to = with_files(world, mariadb), world.directory / "archive"
     files, names = source.binlog_dir, source.binlog_files()
     imported(files, to, "--last-file", names[1])
@@ -242,7 +250,9 @@ def test_repeating_and_adding(world: World, mariadb: Installation) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("kind", ["modern", "old", "mariadb", "5.7", "no-gtids"])
-def test_a_servers_directory(world: World, kind: str) -> None:
+def test_import_of_a_server_data_directory_skips_relay_logs_and_notes_crashes(
+    world: World, kind: str
+) -> None:
     """With relay logs, and files that a shutdown and a crash have ended."""
     if kind == "5.7":
         installation = installations.release(installations.MYSQL_57)
@@ -271,7 +281,9 @@ def test_a_servers_directory(world: World, kind: str) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("is_last", [False, True])
-def test_files_with_only_their_first_event(world: World, *, is_last: bool) -> None:
+def test_import_accepts_binlogs_that_contain_only_their_first_event(
+    world: World, *, is_last: bool
+) -> None:
     """An idle MySQL 5.6 without GTIDs leaves one when it is killed."""
     source, to = with_files(world, servers.old(), gtid=False), str(world.directory / "archive")
     source.execute("FLUSH BINARY LOGS")
@@ -292,7 +304,7 @@ def test_files_with_only_their_first_event(world: World, *, is_last: bool) -> No
 
 
 @pytest.mark.thorough
-def test_leftovers_from_before_a_reset(world: World) -> None:
+def test_import_refuses_files_mixed_from_before_and_after_a_reset_master(world: World) -> None:
     source, files = with_files(world, servers.old(), gtid=False), world.directory / "files"
     first, *_ = copy_of(source, files)
     now = source.value("SELECT NOW()")
@@ -320,7 +332,9 @@ def replicates(world: World, cluster: KingbusCluster, source: MySQLServer) -> No
 
 
 @pytest.mark.thorough
-def test_files_that_the_server_encrypted(world: World, mariadb: Installation) -> None:
+def test_server_encrypted_binlogs_are_refused_but_fetched_copies_are_imported(
+    world: World, mariadb: Installation
+) -> None:
     keys, to, raw = (world.directory / name for name in ("keys", "archive", "raw"))
     keys.write_text(f"1;{'a1' * 16}\n")
     plugin = ["plugin_load_add=file_key_management", f"file_key_management_filename={keys}"]
@@ -334,7 +348,9 @@ def test_files_that_the_server_encrypted(world: World, mariadb: Installation) ->
 
 
 @pytest.mark.thorough
-def test_fetched_files_into_an_encrypted_bucket(world: World, modern: Installation) -> None:
+def test_binlogs_fetched_by_mysqlbinlog_are_imported_into_an_encrypted_bucket(
+    world: World, modern: Installation
+) -> None:
     """Of a server that was set up from a backup."""
     source, raw = world.server(modern, "source", server_id=1), world.directory / "raw"
     seeded = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-50"

@@ -32,7 +32,7 @@ auth: {token-file: /etc/kingbus/admin.token}
 """
 
 
-def test_the_containers_of_the_compose_file(tmp_path: Path) -> None:
+def test_the_containers_of_the_compose_file_form_a_healthy_cluster(tmp_path: Path) -> None:
     """Three nodes form a cluster. Each runs as the image's user on a root directory that nobody can
     write to, is healthy by the image's own check, takes commands, and ends by the signal that
     Docker sends.
@@ -70,7 +70,9 @@ def test_the_containers_of_the_compose_file(tmp_path: Path) -> None:
         assert first.node.stop(signal.Signals[image.settings["STOPSIGNAL"]]) == 0
 
 
-def test_the_service_as_the_manual_installs_it(tmp_path: Path) -> None:
+def test_the_systemd_service_installed_as_in_the_manual_runs_as_its_own_user(
+    tmp_path: Path,
+) -> None:
     """Its command runs as its user, who can write to the data directory and no other; systemd knows
     that it is to start.
     """

@@ -90,7 +90,9 @@ class Readers:
             self.failure = error
 
 
-def test_many_replicas_get_what_the_source_sends(world: World, modern: Installation) -> None:
+def test_many_replicas_each_receive_the_same_events_as_from_the_source(
+    world: World, modern: Installation
+) -> None:
     """Quick ones, some that stop reading for a while, some that vanish in the middle of a send."""
     source, cluster = world.relayed(modern, count=1)
     (node,) = cluster.nodes

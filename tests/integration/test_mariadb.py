@@ -237,7 +237,9 @@ async def has_all_of(pull: Pull, source: MySQLServer) -> None:
     assert held == {key: last for key, _, _, last in executed.runs()}
 
 
-async def test_what_is_stored_is_what_mariadb_wrote(mariadb: Installation, tmp_path: Path) -> None:
+async def test_stored_binlogs_equal_those_that_mariadb_wrote(
+    mariadb: Installation, tmp_path: Path
+) -> None:
     """Every kind of transaction, a restart and a kill: the files are equal, and it goes on."""
     with MariaDBServer(
         mariadb, tmp_path / "source", server_id=11, is_lean=True, extra=["local_infile=ON"]
@@ -255,7 +257,7 @@ async def test_what_is_stored_is_what_mariadb_wrote(mariadb: Installation, tmp_p
             assert pull.node.state.flavor == "mariadb"
 
 
-async def test_an_empty_relay_begins_where_it_is_told_to(
+async def test_an_empty_relay_starts_at_the_configured_position(
     mariadb: Installation, tmp_path: Path
 ) -> None:
     """Behind what was purged, at a position in the middle of a file, and at the end."""
@@ -366,7 +368,7 @@ def gtids_before(file: str, position: int, **login: Any) -> str:
     return found.decode() if isinstance(found, bytes) else str(found)
 
 
-def test_a_domain_of_an_earlier_master_is_looked_at_when_it_comes(
+def test_a_replica_position_in_an_unknown_domain_is_checked_when_the_domain_appears(
     world: World, mariadb: Installation
 ) -> None:
     """The replica is told; nothing is left out in silence."""

@@ -32,7 +32,7 @@ def insert(source: MySQLServer, number: int, domain: int) -> str:
     return str(source.value("SELECT @@last_gtid"))
 
 
-def test_each_domain_has_an_end_of_its_own(world: World, mariadb: Installation) -> None:
+def test_each_gtid_domain_has_its_own_end_position(world: World, mariadb: Installation) -> None:
     """The relay begins between two domains, goes on when a third was deleted at the source and the
     source started again, and behind a gap that an operator accepted."""
     source = world.server(mariadb, "source", server_id=1)
@@ -90,7 +90,7 @@ def test_each_domain_has_an_end_of_its_own(world: World, mariadb: Installation) 
     )
 
 
-def test_what_is_encrypted_and_how_one_logs_in_are_the_sources_own(
+def test_a_source_with_encrypted_binlogs_and_a_mariadb_auth_plugin_is_relayed(
     world: World, mariadb: Installation
 ) -> None:
     """The files of a source with `encrypt_binlog` are, what it sends is not; its user logs in by a
@@ -135,9 +135,7 @@ def test_what_is_encrypted_and_how_one_logs_in_are_the_sources_own(
         assert file.read_bytes() != source.binlog_path(file.name).read_bytes()
 
 
-def test_a_transaction_that_a_crash_cut_off_is_passed_over(
-    world: World, mariadb: Installation
-) -> None:
+def test_a_transaction_truncated_by_a_crash_is_skipped(world: World, mariadb: Installation) -> None:
     """The machine lost power while the source wrote: its file ends inside an event, or inside a
     transaction. MariaDB leaves that there and continues in the next file, and so does the relay."""
     source = world.server(mariadb, "source", server_id=1)
@@ -171,7 +169,9 @@ def sent_from(port: int, position: str, *, until: str = "", **login: str) -> lis
     return [MariaDBGtid.decode(each) for each in events if each[4] == EventType.GTID_MARIADB]
 
 
-def test_numbers_need_not_rise(world: World, mariadb: Installation) -> None:
+def test_out_of_order_mariadb_sequence_numbers_are_served_as_by_the_source(
+    world: World, mariadb: Installation
+) -> None:
     """With MariaDB's defaults the source is a replica that also writes: by ANALYZE TABLE, as a
     second master, and by emptying a MEMORY table after a restart. Every position gives the same as
     at the source, and the relay resumes where the last number is not the highest."""

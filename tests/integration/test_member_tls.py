@@ -49,7 +49,7 @@ def send_plainly(listener: socket.socket) -> None:
         listener.accept()[0].close()
 
 
-def test_a_capture_holds_nothing_that_is_known(
+def test_a_packet_capture_contains_no_rows_passwords_or_keys(
     world: World, modern: Installation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """From the first packet on, at every port of the nodes and the source: no row, no password,
@@ -101,7 +101,9 @@ def test_a_capture_holds_nothing_that_is_known(
     assert not capture.holds(bytes.fromhex(key))
 
 
-def test_a_plain_cluster_moves_over_member_by_member(world: World, modern: Installation) -> None:
+def test_a_plaintext_cluster_switches_to_tls_member_by_member(
+    world: World, modern: Installation
+) -> None:
     """Under load, with both kinds of members meanwhile."""
     old = Program(tree=tree_of(PLAIN_VERSION, world.directory / "old"))
     source = world.server(modern, "source", server_id=1)

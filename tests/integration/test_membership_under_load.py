@@ -245,7 +245,9 @@ def shrink(scene: Scene, steps: Steps, nodes: dict[str, KingbusNode]) -> None:
 
 
 @pytest.mark.parametrize("transfers", TRANSFERS)
-def test_membership_under_load(world: World, scene: Scene, transfers: int) -> None:
+def test_membership_changes_under_load_lose_nothing_and_keep_replicas_connected(
+    world: World, scene: Scene, transfers: int
+) -> None:
     """1 -> 3 -> 5 members, hand-overs, every original member replaced, back to 3: the replica
     never notices, nothing that the source acknowledged is lost, the files are the source's."""
     source, cluster, replica = scene.source, scene.cluster, scene.replica

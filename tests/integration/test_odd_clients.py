@@ -47,7 +47,9 @@ def open_files(node: KingbusNode) -> int:
     return sum(1 for _ in Path(f"/proc/{node.pid}/fd").iterdir())
 
 
-def test_a_silent_crowd_at_every_port(world: World, modern: Installation) -> None:
+def test_many_idle_connections_on_every_port_do_not_block_the_node(
+    world: World, modern: Installation
+) -> None:
     """More than a shell's soft limit of open files: the log goes on, and who logs in is let in."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -74,7 +76,9 @@ def test_a_silent_crowd_at_every_port(world: World, modern: Installation) -> Non
 
 
 @pytest.mark.parametrize("visits", [1500, pytest.param(10_000, marks=pytest.mark.thorough)])
-def test_odd_clients_harm_nobody(world: World, modern: Installation, visits: int) -> None:
+def test_misbehaving_clients_do_not_affect_other_clients(
+    world: World, modern: Installation, visits: int
+) -> None:
     """No dump ends, no memory and no connection stays, and everything is answered afterwards.
 
     `ODD_CLIENTS_SEED` repeats a run.

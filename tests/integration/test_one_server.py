@@ -195,7 +195,9 @@ def rows_of_the_manual() -> set[str]:
 
 
 @pytest.mark.parametrize("server", [modern, mariadb])
-def test_before_and_after_a_failover(world: World, server: Any) -> None:
+def test_the_relay_acts_as_a_single_server_before_and_after_a_failover(
+    world: World, server: Any
+) -> None:
     installation: Installation = server()
     is_mariadb, extra = installation.name == MARIADB, ["performance_schema=ON"]
     scene = make_scene(world, installation, extra=extra)

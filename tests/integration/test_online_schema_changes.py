@@ -48,7 +48,7 @@ def alter(source: MySQLServer, db: str, table: str, change: str, *, like: bool =
 
 
 @pytest.mark.parametrize("kind", ["modern", MARIADB])
-def test_every_run_is_followed(world: World, kind: str) -> None:
+def test_a_filtered_replica_follows_every_online_schema_change(world: World, kind: str) -> None:
     installation = getattr(servers, kind)()
     scene = make_scene(world, installation)
     source, replica = scene.source, world.server(installation, "replica", server_id=2)

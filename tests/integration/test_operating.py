@@ -92,7 +92,9 @@ def test_stopped_receiver_stays_stopped(world: World, modern: Installation) -> N
     cluster.wait_for_gtids(source.gtid_executed(), source)
 
 
-def test_new_leader_goes_on_by_itself(world: World, modern: Installation) -> None:
+def test_a_new_leader_resumes_the_receiver_automatically(
+    world: World, modern: Installation
+) -> None:
     """Leadership moved by hand or by a death: the receiver runs on the new leader, and only there.
 
     The source sees one replica: the dump of the old leader is gone.
@@ -108,7 +110,7 @@ def test_new_leader_goes_on_by_itself(world: World, modern: Installation) -> Non
     wait_running(cluster)
 
 
-def test_listener_comes_back_as_it_was(world: World, modern: Installation) -> None:
+def test_a_listener_keeps_its_settings_after_a_restart(world: World, modern: Installation) -> None:
     """On or off, address and password of a listener survive a restart of its node, alone."""
     source = begin(world, modern)
     cluster = world.cluster()
@@ -141,7 +143,9 @@ def test_listener_comes_back_as_it_was(world: World, modern: Installation) -> No
         assert reader.seen.faults == []
 
 
-def test_serving_without_a_majority(world: World, modern: Installation) -> None:
+def test_a_node_without_a_majority_still_serves_applied_transactions(
+    world: World, modern: Installation
+) -> None:
     """With two of three nodes dead the third still serves all that it has applied."""
     source = begin(world, modern)
     cluster = world.cluster()

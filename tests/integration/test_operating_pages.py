@@ -81,7 +81,7 @@ EXAMPLE = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 ANA = {"...": ADMIN_PASSWORD, "ana": ADMIN_USER}
 
 
-def test_every_page_is_followed() -> None:
+def test_every_manual_page_with_commands_is_covered_by_a_test() -> None:
     pages = {page for page in SECTIONS if typed_parts(text_of(page))}
     shown = sum(len(typed_parts(chapter.read_text())) for chapter in PAGES.glob("*.md"))
     assert shown == sum(len(typed_parts(text_of(page))) for page in pages)
@@ -119,7 +119,9 @@ def follows(replica: MySQLServer, source: MySQLServer) -> None:
 
 
 @pytest.mark.thorough
-def test_settings(world: World, modern: Installation) -> None:
+def test_manual_commands_for_channels_accounts_and_certificates_work(
+    world: World, modern: Installation
+) -> None:
     """Channels, passwords, accounts and certificates."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -202,7 +204,9 @@ def follow_accounts(
 
 
 @pytest.mark.thorough
-def test_copies(world: World, modern: Installation) -> None:
+def test_manual_commands_for_replicas_backups_and_the_archive_work(
+    world: World, modern: Installation
+) -> None:
     """Replicas, backups and the archive, a mistake, and the loss of everything."""
     source, replica, restored = (
         world.server(modern, name, server_id=number)
@@ -342,7 +346,9 @@ def follow_disaster(reader: Reader, machines: Machines, source: MySQLServer) -> 
 
 
 @pytest.mark.thorough
-def test_sources(world: World, modern: Installation) -> None:
+def test_manual_commands_for_relay_tiers_and_source_changes_work(
+    world: World, modern: Installation
+) -> None:
     """A second tier of relays, replicas that become the source, lost and stray transactions."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -450,7 +456,7 @@ def wait_for_gtids(machines: Machines, source: MySQLServer) -> None:
 
 
 @pytest.mark.thorough
-def test_guard(world: World, modern: Installation) -> None:
+def test_manual_commands_for_the_guard_work(world: World, modern: Installation) -> None:
     """The page leads from two empty servers to a guard that replaces a dead source."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -497,7 +503,7 @@ def test_guard(world: World, modern: Installation) -> None:
 
 
 @pytest.mark.thorough
-def test_uninstall(world: World, modern: Installation) -> None:
+def test_manual_commands_for_uninstalling_work(world: World, modern: Installation) -> None:
     """A semi-sync source goes on committing without the relay, and its replica follows."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -520,7 +526,7 @@ def test_uninstall(world: World, modern: Installation) -> None:
 
 
 @pytest.mark.thorough
-def test_mariadb(world: World, mariadb: Installation) -> None:
+def test_manual_commands_for_mariadb_work(world: World, mariadb: Installation) -> None:
     """A replica is attached."""
     source = world.server(mariadb, "source", server_id=1)
     workload.make_tables(source)

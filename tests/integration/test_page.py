@@ -18,7 +18,9 @@ pytestmark = pytest.mark.mysql
 COLOURS = "getComputedStyle(document.querySelector('#facts')).filter"
 
 
-def test_what_goes_wrong_is_seen(world: World, modern: Installation, tmp_path) -> None:
+def test_the_status_page_shows_replica_leader_and_source_failures_without_reload(
+    world: World, modern: Installation, tmp_path
+) -> None:
     """A replica that stops, a leader that dies, a source that is gone; no reload in between."""
     source, cluster = world.relayed(modern)
     seen, serving = cluster.followers()

@@ -104,7 +104,7 @@ def test_results_come_in_the_character_set_that_was_set(scene: Scene, name: str)
         assert rows(passing, "SHOW BINARY LOGS")[-1][:2] == scene.source.binlog_position()
 
 
-def test_without_a_session_a_reader_begins_and_its_settings_wait(scene: Scene) -> None:
+def test_session_settings_are_deferred_until_the_source_accepts_the_login(scene: Scene) -> None:
     scene.wait_no_sessions()
     scene.source.execute("RENAME USER reader TO renamed")
     with scene.connect(database="shop", charset="latin1") as client:
@@ -218,7 +218,9 @@ def test_a_dead_client_leaves_no_lock(scene: Scene, running: str) -> None:
 
 
 @pytest.mark.parametrize("by", ["greeting", "source"])
-def test_kill_takes_the_id_of_the_greeting_and_that_at_the_source(scene: Scene, by: str) -> None:
+def test_kill_accepts_both_the_handshake_id_and_the_connection_id_at_the_source(
+    scene: Scene, by: str
+) -> None:
     running = "SELECT SLEEP(1000)"
     with scene.connect() as client, scene.connect() as other:
         [(at_source,)] = rows(client, "SELECT CONNECTION_ID()")
@@ -236,7 +238,7 @@ def test_kill_takes_the_id_of_the_greeting_and_that_at_the_source(scene: Scene, 
         wait_for(lambda: len(scene.sessions()) == 1, what="only the other session is left")
 
 
-def test_a_user_with_tables_is_shown_no_events(scene: Scene) -> None:
+def test_a_user_with_a_table_filter_is_shown_no_events(scene: Scene) -> None:
     scene.create_user("some", "--tables", "shop.t")
     with scene.connect("some") as client:
         rows(client, "PREPARE s FROM 'SELECT 1'")
@@ -244,7 +246,7 @@ def test_a_user_with_tables_is_shown_no_events(scene: Scene) -> None:
             assert "--tables" in refusal(client, sql)
 
 
-def test_a_user_without_the_option_is_told_of_it(scene: Scene) -> None:
+def test_queries_by_a_user_without_queries_as_are_refused_with_a_hint(scene: Scene) -> None:
     with scene.connect_plainly() as client:
         for sql in (
             "SHOW DATABASES",
@@ -258,7 +260,9 @@ def test_a_user_without_the_option_is_told_of_it(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("option", ["--compress", "--ssl-mode=DISABLED"])
-def test_the_prompt_reads_what_it_reads_at_the_source(scene: Scene, option: str) -> None:
+def test_the_mysql_client_gets_the_same_output_from_relay_and_source(
+    scene: Scene, option: str
+) -> None:
     def read(port: int, user: str, password: str) -> int:
         sql = "SELECT *, REPEAT(name, 900000) FROM t; SELECT @@binlog_checksum; SHOW TABLES"
         login = "--host=127.0.0.1", f"--port={port}", f"--user={user}", f"--password={password}"
@@ -278,7 +282,7 @@ def test_a_relay_by_position_gives_no_gtids(world: World) -> None:
 
 
 @pytest.mark.thorough
-def test_a_source_that_is_frozen_down_or_replaced(world: World) -> None:
+def test_forwarded_queries_handle_a_frozen_dead_or_replaced_source(world: World) -> None:
     """At a follower."""
     scene = make_scene(world, modern(), count=3)
     source, query = scene.source, "SELECT MIN(id) FROM shop.t"

@@ -92,7 +92,9 @@ def switch_over_with_interruptions(estate: Estate, log: Path) -> None:
     "name",
     [MYSQL_9, pytest.param(MARIADB, marks=thorough), pytest.param(MYSQL_57, marks=thorough)],
 )
-def test_replicas_take_over_in_turn(world: World, name: str) -> None:
+def test_replicas_are_promoted_after_a_switchover_a_freeze_and_a_crash(
+    world: World, name: str
+) -> None:
     """As planned but interrupted, after a freeze and after a crash; the first source returns."""
     estate = estate_of(world, name, nodes=3)
     old, new = estate.source, estate.replicas[0]
@@ -157,7 +159,7 @@ def test_direct_replicas_take_over(world: World, name: str) -> None:
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB, MYSQL_57])
-def test_a_backup_at_the_candidate(world: World, name: str) -> None:
+def test_promotion_is_refused_while_a_backup_locks_the_candidate(world: World, name: str) -> None:
     """It is found before the source is touched. After the switch, the next candidate takes over."""
     estate = estate_of(world, name, nodes=1)
     old, (first, second), node = estate.source, estate.replicas, estate.cluster.leader()
@@ -303,7 +305,9 @@ def test_a_switchover_away_from_a_busy_source(world: World, name: str) -> None:
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_a_source_dies_with_commits_that_were_not_safe(world: World, name: str) -> None:
+def test_promotion_needs_accept_loss_if_the_source_died_with_semi_sync_off(
+    world: World, name: str
+) -> None:
     """A new leader knows of the loss too. Of two operators who accept it at once, one promotes."""
     estate = estate_of(world, name, nodes=1)
     old, node = estate.source, estate.cluster.leader()

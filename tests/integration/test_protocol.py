@@ -102,7 +102,7 @@ def wait_at(replica: MySQLServer, source: MySQLServer) -> None:
     wait_for(is_there, what=f"{end}", seconds=60, explain=replica.replica_status)
 
 
-def test_a_source_without_gtids_by_file_and_position(
+def test_a_source_without_gtids_is_relayed_by_file_and_position(
     world: World, installation: Installation
 ) -> None:
     """A replica from the beginning, one from the middle of a file, over a killed leader: both have
@@ -151,7 +151,7 @@ def test_a_source_without_gtids_by_file_and_position(
     )
 
 
-def test_a_certificate_that_is_missing_is_told_at_the_start(tmp_path: Path, world: World) -> None:
+def test_a_missing_certificate_is_reported_at_startup(tmp_path: Path, world: World) -> None:
     """By its key and file, and nothing runs."""
     node = world.node("n1", tls={"server": {"cert": str(tmp_path / "no"), "key": "no"}})
     node.launch()

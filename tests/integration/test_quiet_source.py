@@ -46,7 +46,9 @@ def place_of(replica: MySQLServer) -> tuple[str, int]:
 
 
 @pytest.mark.parametrize("server", [modern, mariadb])
-def test_streams_reach_the_position_that_was_told(world: World, server: Any) -> None:
+def test_streams_reach_the_reported_binlog_position_while_the_source_is_idle(
+    world: World, server: Any
+) -> None:
     scene = make_scene(world, server(), count=3)
     scene.create_user("some", "--tables", "shop.*")
     plain = scene.login(LISTENER_USER) | {"password": LISTENER_PASSWORD}

@@ -57,7 +57,7 @@ def assert_boundaries_are_where_the_next_begins(source: MySQLServer) -> None:
         assert len(data) in ends, name
 
 
-async def test_what_is_stored_is_what_the_source_wrote(installation, tmp_path) -> None:
+async def test_stored_binlogs_equal_those_that_the_source_wrote(installation, tmp_path) -> None:
     """Every kind of transaction, restarts and a kill: files are equal, boundaries are the source's.
 
     After each interruption the receiver goes on by position, so that not even the events between
@@ -88,7 +88,7 @@ async def test_what_is_stored_is_what_the_source_wrote(installation, tmp_path) -
             assert_files_are_those_of(source, pull.node)
 
 
-async def test_checksums_that_change_and_positions_too_far_for_the_plain_dump(
+async def test_the_receiver_resumes_across_checksum_changes_and_positions_beyond_4_gib(
     installation, tmp_path, monkeypatch
 ) -> None:
     """A source without checksums, with them, without: files stay equal over each new session.
@@ -117,7 +117,9 @@ async def test_checksums_that_change_and_positions_too_far_for_the_plain_dump(
             assert algorithms[-4:] == [0, 1, 0, 1]
 
 
-async def test_what_an_operator_must_deal_with_is_said_in_one_sentence(modern, tmp_path) -> None:
+async def test_receiver_errors_that_need_an_operator_are_reported_in_one_sentence(
+    modern, tmp_path
+) -> None:
     """Wrong password, TLS, gtid_mode, own uuid, purged logs, a source that lost its log."""
     extra = ["log_replica_updates=OFF"]  # which is all right until it is a replica itself
     with MySQLServer(
@@ -200,9 +202,7 @@ async def test_what_an_operator_must_deal_with_is_said_in_one_sentence(modern, t
             await in_thread(source.execute, "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'nowhere'")
 
 
-async def test_a_relay_that_starts_later_tells_of_the_gap_in_its_first_file(
-    modern, tmp_path
-) -> None:
+async def test_start_from_now_records_a_gap_in_the_first_binlog(modern, tmp_path) -> None:
     """`start_from: now` begins inside a file; another source gets a new epoch, nothing twice."""
     with (
         MySQLServer(modern, tmp_path / "one", server_id=11, is_lean=True) as one,

@@ -103,7 +103,9 @@ def test_a_server_gets_all_before_the_mistake_and_nothing_after(
     assert leader.get("/recoveries") == []
 
 
-def test_a_mariadb_server_stops_there_too(world: World, mariadb: Installation) -> None:
+def test_recovery_of_a_mariadb_server_stops_before_the_mistake(
+    world: World, mariadb: Installation
+) -> None:
     """By its own GTID position."""
     source = world.server(mariadb, "source", server_id=1)
     workload.make_tables(source)

@@ -125,7 +125,9 @@ def target_status(server: MySQLServer) -> TargetStatus:
         target.close()
 
 
-def test_a_copy_of_a_promoted_mariadb_must_be_named(world: World, mariadb: Installation) -> None:
+def test_a_backup_of_a_promoted_mariadb_needs_its_gtids_given_explicitly(
+    world: World, mariadb: Installation
+) -> None:
     """It says that it has what it replicated before, and nothing of what it wrote since."""
     source = world.server(mariadb, "source", server_id=1)
     source.execute("RESET MASTER")
@@ -163,7 +165,7 @@ def test_old_binary_logs_are_not_taken_for_what_was_restored(
         checks.check_named(facts, had, end=end, claimed=None)
 
 
-def test_mariadb_is_brought_to_the_moment_before(world: World) -> None:
+def test_mariadb_is_recovered_to_the_moment_before_the_mistake(world: World) -> None:
     """From a backup by mariadb-backup, through listeners that require TLS."""
     perform(
         world,
@@ -283,7 +285,9 @@ def test_a_job_is_left_out(world: World, flavor: str) -> None:
 
 
 @pytest.mark.thorough
-def test_mariadb_is_sent_any_transaction_empty(world: World, mariadb: Installation) -> None:
+def test_any_skipped_mariadb_transaction_is_sent_as_an_empty_transaction(
+    world: World, mariadb: Installation
+) -> None:
     """DDL, XA, rows over many entries, and the ends of files; also through a table filter."""
     old = world.server(mariadb, "old", server_id=1)
     cluster = world.cluster(count=1)

@@ -25,7 +25,7 @@ def pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
 
 
 @pytest.mark.mysql
-def test_a_hint_leads_to_the_right_data(pool: Pool, tmp_path: Path) -> None:
+def test_following_a_recovery_hint_yields_the_correct_data(pool: Pool, tmp_path: Path) -> None:
     outcome = perform(Incident.of(CUT_OFF), pool, tmp_path / "drill")
 
     assert not outcome.violation
@@ -33,7 +33,9 @@ def test_a_hint_leads_to_the_right_data(pool: Pool, tmp_path: Path) -> None:
 
 
 @pytest.mark.mysql
-def test_the_judge_passes_right_data_only(pool: Pool, tmp_path: Path) -> None:
+def test_the_drill_checker_rejects_wrong_data_and_needless_warnings(
+    pool: Pool, tmp_path: Path
+) -> None:
     incident = Incident.quiet(INDEPENDENT_ROWS)
     site = Site(incident, pool.of(incident.flavor), tmp_path)
     try:
@@ -67,7 +69,7 @@ def test_an_unclear_ending_is_a_violation(status: int, stdout: str, stderr: str)
         ending_of(subprocess.CompletedProcess([], status, stdout, stderr))
 
 
-def test_a_hint_is_read_as_it_is_printed() -> None:
+def test_a_hint_is_parsed_in_the_format_in_which_it_is_printed() -> None:
     hint = (
         "add --accept-dependent (it warns), --discard-gtids '0-2-7' or --without 0-1-7..9,0-1-12."
         " On the server: RESET MASTER; SET GLOBAL gtid_slave_pos='0-1-5'; and repeat the command"

@@ -295,7 +295,7 @@ def test_the_advice_works_as_printed(world: World, flavor: str) -> None:
     ("flavor", "archived"),
     [("modern", "all"), ("modern", "prepare"), ("modern", "none"), ("mariadb", "all")],
 )
-def test_a_run_that_lacked_the_option_goes_on_with_it(
+def test_a_recovery_that_failed_without_the_only_option_continues_with_the_option(
     world: World, flavor: str, archived: str
 ) -> None:
     """With a compressed protocol, and an XA transaction that is open from one run to the next."""

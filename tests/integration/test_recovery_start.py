@@ -80,7 +80,9 @@ class Scene:
 
 
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_only_a_server_at_another_moment_is_refused(world: World, flavor: str) -> None:
+def test_recovery_refuses_a_server_only_if_its_rows_do_not_match_its_gtid_set(
+    world: World, flavor: str
+) -> None:
     scene = Scene(world, flavor)
     scene.write(
         "CREATE DATABASE shop",
@@ -152,7 +154,7 @@ def test_only_a_server_at_another_moment_is_refused(world: World, flavor: str) -
     assert "has reached" in scene.recover("--backup-gtids", monday, *end).stdout
 
 
-def test_holes_a_backup_loaded_again_and_memory_tables(world: World) -> None:
+def test_hints_for_gtid_holes_reloaded_backups_and_memory_tables_work(world: World) -> None:
     """Each hint is followed as it is printed."""
     scene = Scene(world, "mysql")
     hole = scene.write("CREATE DATABASE shop", "DROP TABLE IF EXISTS shop.t")
@@ -324,7 +326,9 @@ def test_the_mistake_is_compared_with_the_result(world: World) -> None:
 
 
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_the_rows_of_what_is_left_out_are_looked_up(world: World, flavor: str) -> None:
+def test_the_rows_of_skipped_transactions_are_checked_on_the_server(
+    world: World, flavor: str
+) -> None:
     scene = Scene(world, flavor)
     scene.write(
         "CREATE DATABASE shop",
@@ -380,7 +384,7 @@ def test_the_rows_of_what_is_left_out_are_looked_up(world: World, flavor: str) -
         assert "holds exactly" in said, said
 
 
-def test_what_cannot_be_looked_up_is_not_claimed(world: World) -> None:
+def test_recovery_makes_no_claim_about_rows_that_it_cannot_check(world: World) -> None:
     scene = Scene(world, "mariadb")
     scene.write(
         "CREATE DATABASE shop",

@@ -93,7 +93,9 @@ INEXACT = {
 
 
 @pytest.mark.parametrize("name", [MYSQL_9, pytest.param(MARIADB, marks=thorough), *OTHERS])
-def test_former_sources_return_in_turn(world: World, name: str) -> None:
+def test_former_sources_rejoin_after_a_crash_a_freeze_and_a_switchover(
+    world: World, name: str
+) -> None:
     """After a crash, after a freeze with commits that still wait, and after a switchover."""
     pair = Pair(world, name)
     pair.check()

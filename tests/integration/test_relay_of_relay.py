@@ -73,7 +73,9 @@ def wait_pulling(
     )
 
 
-def test_a_relay_of_a_relay_survives_both(world: World, modern: Installation) -> None:
+def test_a_two_tier_relay_loses_nothing_when_nodes_of_either_tier_are_killed(
+    world: World, modern: Installation
+) -> None:
     """Either tier's process killed under load, the node pulled from and the leader of the first
     at once: the replica has the source's rows once, the second tier the source's files."""
     source, first, second, replica = begin(world, modern)

@@ -87,7 +87,7 @@ def test_damage_is_found_named_and_repaired(world: World, modern: Installation) 
     assert again is not None
 
 
-def test_an_older_copy_put_back_is_noticed(world: World) -> None:
+def test_a_data_directory_replaced_by_an_older_copy_is_detected(world: World) -> None:
     """The member ends with one clear line before it takes part; with its own files it goes on."""
     cluster = world.cluster()
     cluster.start_listeners()
@@ -120,7 +120,7 @@ def test_an_older_copy_put_back_is_noticed(world: World) -> None:
     cluster.wait_equal()
 
 
-def test_replicas_ahead_of_a_relay_that_was_put_back_come_back(
+def test_replicas_ahead_of_a_relay_restored_from_an_old_copy_reconnect(
     world: World, modern: Installation
 ) -> None:
     """The only node has an older copy of its directory, and its source is away: they wait, and go

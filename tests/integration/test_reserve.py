@@ -49,7 +49,9 @@ def write(source: MySQLServer, size: int, *, until: MySQLServer) -> int:
 
 
 @pytest.mark.parametrize("times", [5, pytest.param(20, marks=pytest.mark.thorough)])
-def test_many_times_the_reserve(world: World, modern: Installation, times: int) -> None:
+def test_disk_usage_stays_within_the_reserve_while_many_times_as_much_is_written(
+    world: World, modern: Installation, times: int
+) -> None:
     """Segments and index stay within the reserve on each node, all have the same first file, a
     replica that keeps up stays attached, one that does not is cut off with 1236, which its metric
     has told before; and a member that was away for longer than is kept comes back by itself."""
@@ -122,7 +124,9 @@ def test_many_times_the_reserve(world: World, modern: Installation, times: int) 
     assert leader.metric("kingbus_receiver_sessions_total") == 1
 
 
-def test_an_open_file_larger_than_the_reserve(world: World, modern: Installation) -> None:
+def test_the_receiver_stops_before_an_open_binlog_exceeds_the_reserve(
+    world: World, modern: Installation
+) -> None:
     """The receiver stops before the reserve is passed, and says so; with more room it goes on by
     itself, and where it is told to exceed the reserve it does not stop."""
     source = world.server(modern, "source", server_id=1, extra=CHURN_SETTINGS)
@@ -161,7 +165,9 @@ def test_an_open_file_larger_than_the_reserve(world: World, modern: Installation
         wait_for(lambda: watch.look()[0].total <= 32 * MIB, what="the room to be free again")
 
 
-def test_purging_by_hand(world: World, modern: Installation) -> None:
+def test_manual_purge_by_cli_api_or_sql_takes_effect_on_all_nodes(
+    world: World, modern: Installation
+) -> None:
     """By command, by API and by SQL, on all nodes alike; MySQL's own errors, for who lacks
     the right too."""
     source = world.server(modern, "source", server_id=1)

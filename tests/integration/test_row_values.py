@@ -41,7 +41,7 @@ def write(source: MySQLServer, columns: list[tuple[str, str, Any]]) -> dict[str,
     return {"id": 7} | {f"c{number}": right for number, (_, _, right) in enumerate(columns)}
 
 
-def test_values_of_mysql(world: World, modern: Installation) -> None:
+def test_mysql_row_values_of_every_type_are_decoded(world: World, modern: Installation) -> None:
     """Every type beside the others; a minimal row image has only what it has."""
     extra = ["binlog_row_metadata=FULL", "sql_mode=''"]
     source = world.server(modern, "source", server_id=1, extra=extra)
@@ -58,7 +58,7 @@ def test_values_of_mysql(world: World, modern: Installation) -> None:
     assert in_part["after"] == {f"c{last - 1}": [{"op": "remove", "path": "$[0]"}]}
 
 
-def test_values_of_a_source_that_names_no_columns(world: World) -> None:
+def test_row_values_are_decoded_without_column_name_metadata(world: World) -> None:
     """MySQL 5.7 tells neither names, signs, members nor character sets."""
     source = world.server(release(MYSQL_57), "source", server_id=1, extra=["sql_mode=''"])
     columns = [
@@ -75,7 +75,7 @@ def test_values_of_a_source_that_names_no_columns(world: World) -> None:
     assert list(inserted["values"].values()) == list(written.values())
 
 
-def test_values_of_mariadb(world: World, mariadb: Installation) -> None:
+def test_mariadb_row_values_are_decoded(world: World, mariadb: Installation) -> None:
     """Its own types and collations, and rows that it has compressed."""
     extra = ["binlog_row_metadata=FULL", "sql_mode=''", "log_bin_compress=ON"]
     extra += ["log_bin_compress_min_len=10"]

@@ -27,7 +27,7 @@ def three_free_ports() -> int:
         return port
 
 
-def test_a_cluster_runs_where_it_says(tmp_path: Path) -> None:
+def test_the_demo_cluster_runs_at_the_printed_addresses_and_stops_on_sigint(tmp_path: Path) -> None:
     """Each printed address is the named node's, and an interrupt ends all."""
     log = tmp_path / "log"
     command = [sys.executable, REPOSITORY / "scripts/demo", "cluster", "--nodes", "1"]

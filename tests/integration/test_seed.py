@@ -99,7 +99,7 @@ def test_a_direct_replica_is_added_and_an_empty_server_seeded(world: World, name
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_a_copy_inherits_the_mark_of_a_named_donor(world: World, name: str) -> None:
+def test_a_server_seeded_from_a_suspect_donor_is_suspect_too(world: World, name: str) -> None:
     pair = Pair(world, name)
     pair.check()
     (donor,), node = pair.replicas, pair.cluster.leader()

@@ -122,7 +122,9 @@ def test_what_returned_is_in_the_relay_when_source_and_leader_die(
     assert returned <= held(source)
 
 
-def test_a_source_that_waits_goes_on_with_the_next_leader(world: World, spelling: Spelling) -> None:
+def test_a_source_waiting_for_semi_sync_continues_with_the_next_leader(
+    world: World, spelling: Spelling
+) -> None:
     """What it sends again is acknowledged although the relay has it: no commit is stuck, and none
     gives up waiting."""
     source, cluster = begin(world, spelling)
@@ -360,7 +362,7 @@ def test_semi_sync_from_a_compressed_source_is_refused(world: World, modern: Ins
     assert node.receiver_status()["mysql_addr"] == ""
 
 
-def test_a_source_without_the_plugin_is_pulled_from_all_the_same(
+def test_a_source_without_the_semi_sync_plugin_is_still_replicated(
     world: World, installation: Installation
 ) -> None:
     """It does not know the variable; the receiver says so once, and takes a plain stream. When the

@@ -31,7 +31,9 @@ pytestmark = pytest.mark.mysql
 
 
 @pytest.mark.parametrize("installed", [modern, mariadb])
-def test_answers_are_whole(world: World, installed: Callable[[], Installation]) -> None:
+def test_query_results_are_complete_despite_restrictive_global_settings(
+    world: World, installed: Callable[[], Installation]
+) -> None:
     is_mariadb = installed().name == MARIADB
     server = world.server(installed(), "server", server_id=5)
     server.execute("CREATE USER ana IDENTIFIED BY 'pw'")

@@ -62,7 +62,9 @@ def dump(node: KingbusNode, gtid_set: str) -> str:
     return str(seen.end)
 
 
-def test_members_behind_the_start_of_the_log(world: World, modern: Installation) -> None:
+def test_members_behind_the_purged_log_catch_up_from_a_snapshot(
+    world: World, modern: Installation
+) -> None:
     """While a member was away the others purged what it has, and more: it installs a snapshot,
     catches up under load and serves a replica. So does one that joins, of which no log is left
     that reaches back to its beginning."""

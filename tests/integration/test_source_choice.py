@@ -153,7 +153,7 @@ def test_later_writes_of_a_mariadb_server_do_not_hide_an_errant_one(
         pytest.param("5.7", ("ROW", "ROW"), marks=pytest.mark.thorough),
     ],
 )
-def test_a_replica_shows_the_same_content_in_its_own_words(
+def test_the_same_transaction_logged_differently_by_a_replica_counts_as_equal(
     world: World, installed: str, formats: tuple[str, str]
 ) -> None:
     """These servers have no commit times. One that wrote something else under a GTID differs."""
@@ -192,7 +192,7 @@ def test_a_replica_shows_the_same_content_in_its_own_words(
     assert code_of(node, new) == "differs"
 
 
-def test_an_address_may_lead_to_another_server_each_time(
+def test_the_relay_follows_a_load_balancer_that_alternates_between_servers(
     world: World, mariadb: Installation
 ) -> None:
     """One of them is behind, and a proxy in front greets as MySQL."""
@@ -216,7 +216,9 @@ def test_an_address_may_lead_to_another_server_each_time(
         balancer.cut()
 
 
-def test_the_promise_of_semi_sync_is_checked(world: World, mariadb: Installation) -> None:
+def test_commits_count_as_unsafe_after_a_timeout_or_while_another_replica_acks(
+    world: World, mariadb: Installation
+) -> None:
     """It is void while another replica acknowledges, and after a timeout."""
     source = primary(world, mariadb, "rpl_semi_sync_master_wait_point=AFTER_SYNC")
     link = world.proxy(source)

@@ -94,7 +94,7 @@ def test_a_promoted_replica_becomes_the_source_and_the_old_one_its_replica(
     assert_equal([old, by_set, by_position], new)
 
 
-def test_a_listed_candidate_is_taken_by_itself_when_the_source_is_lost(
+def test_a_listed_candidate_automatically_replaces_a_lost_source(
     world: World, modern: Installation
 ) -> None:
     """Only because it is listed, and only when both sets fit; the replica notices nothing."""
@@ -118,7 +118,7 @@ def test_a_listed_candidate_is_taken_by_itself_when_the_source_is_lost(
     assert_equal([replica], new)
 
 
-def test_a_candidate_that_lacks_something_is_taken_once_it_has_it(
+def test_a_lagging_candidate_becomes_the_source_once_it_has_caught_up(
     world: World, modern: Installation
 ) -> None:
     """The set stands in the receiver's status as long as it is missing; nothing else happens."""
@@ -169,7 +169,7 @@ def wait_told(server: MySQLServer, text: str) -> None:
     )
 
 
-def test_a_replica_with_the_server_id_of_a_source_is_told(
+def test_a_replica_with_the_server_id_of_a_source_gets_an_error(
     world: World, modern: Installation
 ) -> None:
     """Of the present source when it attaches, of the next one while it is attached. It would skip
@@ -195,7 +195,7 @@ def test_a_replica_with_the_server_id_of_a_source_is_told(
     assert_equal([replica], new)
 
 
-def test_a_mariadb_replica_with_the_server_id_of_its_source_is_told(
+def test_a_mariadb_replica_with_the_server_id_of_its_source_gets_an_error(
     world: World, mariadb: Installation
 ) -> None:
     """The cluster knows of a refusal before the replica does, so it outlives the node."""
@@ -333,7 +333,7 @@ def test_divergent_transactions_are_named_and_refused(world: World, modern: Inst
     assert_equal([replica], new)
 
 
-def test_nothing_that_returned_is_lost_by_a_failover(world: World) -> None:
+def test_a_failover_loses_no_acknowledged_commit(world: World) -> None:
     """Semi-sync; source and leader die together under load. The candidate gets the rest from the
     relay, is promoted and taken by itself, and has every row whose commit returned; so do the
     replicas, and the old source when it comes back as one."""

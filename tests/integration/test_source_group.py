@@ -22,7 +22,7 @@ def pulls_from(node: KingbusNode) -> str:
     return str(now["current_addr"]) if now["status"] == "running" else ""
 
 
-def test_the_relay_follows_a_group_of_which_it_was_told_one_member(
+def test_the_relay_follows_a_group_given_the_address_of_only_one_member(
     world: World, modern: Installation
 ) -> None:
     """That one is stopped, and still answers: it would look like a source on which nothing happens.
@@ -63,7 +63,7 @@ def test_the_relay_follows_a_group_of_which_it_was_told_one_member(
     assert node.receiver_status()["current_addr"] == address(replica)
 
 
-def test_a_member_that_comes_back_outside_of_the_group_is_not_taken(
+def test_a_server_that_restarts_outside_the_group_is_not_chosen_as_source(
     world: World, modern: Installation
 ) -> None:
     """It was killed, starts without Group Replication, and clients write to it. The relay has no

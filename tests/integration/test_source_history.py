@@ -22,7 +22,9 @@ BOTH = pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
 
 
 @BOTH
-def test_a_source_put_back_is_not_gone_on_with(world: World, flavor: str) -> None:
+def test_the_receiver_refuses_a_source_restored_from_an_older_copy(
+    world: World, flavor: str
+) -> None:
     """What it lost is named, also by the next leader and after a restart, and although the source
     has as many transactions again by then; another server that has all of it is pulled from."""
     story = Story(world, flavor, count=3 if flavor == "mysql" else 1)
@@ -98,7 +100,9 @@ def test_a_reset_without_gtids_is_noticed(
     )
 
 
-def test_transactions_without_gtids_are_not_passed_over(world: World) -> None:
+def test_transactions_without_gtids_stop_the_receiver_until_an_operator_decides(
+    world: World,
+) -> None:
     """Nothing shows that they are missing once the source has purged them. So an operator decides,
     although the source looks right again by then."""
     story = Story(world, "mysql", is_copied=False)
@@ -119,7 +123,7 @@ def test_transactions_without_gtids_are_not_passed_over(world: World) -> None:
 
 
 @BOTH
-def test_a_source_that_is_past_the_old_numbers_is_found_out(world: World, flavor: str) -> None:
+def test_a_restored_source_that_has_reused_gtids_is_detected(world: World, flavor: str) -> None:
     """Nobody was connected meanwhile, and its sets have all that the relay has; the file that the
     relay stood in is purged."""
     story = Story(world, flavor)
@@ -137,7 +141,9 @@ def test_a_source_that_is_past_the_old_numbers_is_found_out(world: World, flavor
 
 
 @BOTH
-def test_what_the_source_has_now_is_kept_for_replicas_built_anew(world: World, flavor: str) -> None:
+def test_after_accept_gap_new_replicas_work_and_those_with_lost_rows_are_refused(
+    world: World, flavor: str
+) -> None:
     """One that has the lost rows is refused from then on, whatever the source's numbers are."""
     story = Story(world, flavor)
     story.put_copy_back()
@@ -163,7 +169,7 @@ def test_what_the_source_has_now_is_kept_for_replicas_built_anew(world: World, f
     assert story.replica.gtid_executed() == story.had
 
 
-def test_binary_logs_begun_anew_are_gone_on_with_only_if_nothing_is_lost(world: World) -> None:
+def test_the_receiver_continues_after_a_binlog_reset_only_if_no_gtid_is_lost(world: World) -> None:
     """With gtid_purged set to what there was the history goes on; without, it is another one. The
     source's files have the names of files that the relay has purged."""
     story = Story(world, "mysql", is_copied=False)
@@ -188,7 +194,9 @@ def test_binary_logs_begun_anew_are_gone_on_with_only_if_nothing_is_lost(world: 
 
 
 @BOTH
-def test_what_a_promoted_replica_never_received_is_given_up(world: World, flavor: str) -> None:
+def test_transactions_that_a_promoted_replica_lacks_can_be_accepted_as_lost(
+    world: World, flavor: str
+) -> None:
     """MySQL has empty transactions in its place, and in a MariaDB domain other ones have taken it.
     Replicas of the relay that have the lost rows are refused from then on."""
     story = Story(world, flavor, is_copied=False)

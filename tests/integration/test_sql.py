@@ -166,7 +166,9 @@ def assert_same_answers(on: Prompt, source: MySQLServer) -> None:
         ]
 
 
-def test_users_at_a_prompt(world: World, modern: Installation) -> None:
+def test_users_created_by_sql_work_on_all_nodes_until_dropped(
+    world: World, modern: Installation
+) -> None:
     """Made on one node, in force on all and after a restart; gone when dropped; never readable."""
     source, cluster = begin(world, modern)
     cluster.start_receiver(source)

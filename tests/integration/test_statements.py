@@ -413,7 +413,9 @@ CHECKSUMS = ("'CRC32'", "'crc32'", "'NONE'", "'ALL'", "'no such'", "''", "0", "1
 """What clients were seen to say, and what else they may."""
 
 
-def test_what_a_client_says_of_checksums_means_the_same(world: World, modern: Installation) -> None:
+def test_each_client_checksum_setting_gets_the_same_events_as_from_the_source(
+    world: World, modern: Installation
+) -> None:
     """Each value gets the events that the source sends for it, with or without checksums."""
     source, one, other = begin(world, modern)
     one.close()
@@ -429,7 +431,7 @@ def test_what_a_client_says_of_checksums_means_the_same(world: World, modern: In
             assert dumped(other, checksum) == told, checksum
 
 
-def test_programs_that_copy_tables_are_told_what_a_relay_is(
+def test_table_copy_tools_get_an_error_that_explains_the_relay(
     world: World, modern: Installation, mariadb: Installation
 ) -> None:
     """An empty copy with all GTIDs would make a replica without data; `mysqlbinlog` goes on."""

@@ -27,7 +27,9 @@ def wait_for_event(node: KingbusNode, kind: str, subject: str, state: str) -> No
     wait_for(lambda: (kind, subject, state) in events(), what=f"{kind}: {state}", explain=events)
 
 
-def test_a_replica_that_is_cut_off_by_hand(world: World, modern: Installation) -> None:
+def test_status_names_a_replica_cut_off_by_a_manual_purge(
+    world: World, modern: Installation
+) -> None:
     """Seen on another node while attached and afterwards, named before the purge and after it."""
     source, cluster = world.relayed(modern)
     asked, (serving, dying) = cluster.leader(), cluster.followers()

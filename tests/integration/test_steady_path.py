@@ -65,7 +65,9 @@ def assert_mostly_steady(
     wait_for(is_steady, what="a round on the steady path", seconds=120, explain=lambda: rounds[-5:])
 
 
-def test_a_sealed_named_channel_with_tls_and_a_member_down(world: World) -> None:
+def test_the_fast_path_is_used_with_encryption_tls_a_named_channel_and_a_dead_member(
+    world: World,
+) -> None:
     """All at once, because any of them alone would keep its step from the steady path."""
     spelling = new_names()
     source = start_source(world, spelling)
@@ -111,7 +113,7 @@ def test_a_sealed_named_channel_with_tls_and_a_member_down(world: World) -> None
         pytest.param(new_names, 1, {}, id="mysql-alone", marks=pytest.mark.thorough),
     ],
 )
-def test_single_nodes_and_mariadb(
+def test_the_fast_path_is_used_on_single_nodes_and_with_mariadb(
     world: World, names: Callable[[], Spelling], count: int, at_rest: dict[str, str]
 ) -> None:
     spelling = names()
@@ -130,7 +132,9 @@ def test_single_nodes_and_mariadb(
 
 
 @pytest.mark.thorough
-def test_reads_that_end_have_the_last_commit_or_say_so(world: World) -> None:
+def test_finite_binlog_reads_include_the_last_commit_or_warn_that_they_may_not(
+    world: World,
+) -> None:
     """A follower without readers has not heard of it, and a killed node had deferred rows."""
     spelling = new_names()
     source = start_source(world, spelling)

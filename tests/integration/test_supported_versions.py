@@ -14,7 +14,9 @@ pytestmark = pytest.mark.mysql
 
 
 @pytest.mark.parametrize("name", environments.NAMES)
-def test_a_cluster_works(world: World, modern: Installation, name: str) -> None:
+def test_a_cluster_replicates_on_each_supported_python_version(
+    world: World, modern: Installation, name: str
+) -> None:
     """It pulls, serves a replica, and answers the command line, which says what it misses."""
     program = Program(python=str(environments.python(name)))
     source = world.server(modern, "source", server_id=1)

@@ -66,7 +66,7 @@ def waiting(source, cluster, connection, statement):
         running.result()
 
 
-def test_a_spare_connection_learns_the_same_as_a_new_one(world, installation):
+def test_a_spare_connection_reads_the_same_source_settings_as_a_new_connection(world, installation):
     """Also of settings that have changed since it logged in."""
     source = world.server(installation, "source", server_id=1)
 

@@ -12,7 +12,9 @@ from tests.support.world import World
 pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
 
 
-def test_a_trial_does_not_stand_in_for_the_original(world: World, modern: Installation) -> None:
+def test_a_trial_restore_does_not_replace_the_original_cluster_at_the_source(
+    world: World, modern: Installation
+) -> None:
     """Although it has the same drawn identity, and is asked for semi-sync."""
     source = world.server(modern, "source", server_id=1)
     source.execute("INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")

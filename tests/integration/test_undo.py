@@ -853,7 +853,9 @@ def old() -> Installation:
 @pytest.mark.parametrize(
     "installed", [modern, *(pytest.param(s, marks=pytest.mark.thorough) for s in (mariadb, old))]
 )
-def test_undo(world: World, installed: Callable[[], Installation]) -> None:
+def test_undo_reverts_or_refuses_each_scenario_as_expected(
+    world: World, installed: Callable[[], Installation]
+) -> None:
     """The cases share one server."""
     shop = Shop(world, installed())
     with contextlib.closing(shop.connection):
@@ -903,7 +905,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("installed", [modern, old])
-def test_a_connection_after_a_restart_is_another(
+def test_undo_by_connection_id_is_refused_across_a_source_restart(
     world: World, installed: Callable[[], Installation]
 ) -> None:
     shop = Shop(world, installed())

@@ -46,7 +46,7 @@ def test_mistakes_are_undone_or_refused(
 
 
 @pytest.mark.thorough
-def test_jobs_in_shops(world: World, modern: Installation) -> None:
+def test_randomly_generated_batch_jobs_are_undone(world: World, modern: Installation) -> None:
     stage = Stage(world, modern)
     for seed in 302, 308, 310:
         assert JobDrill(stage, seed).perform() == UNDONE

@@ -295,7 +295,7 @@ def test_tables_and_columns_must_match_and_the_result_is_recorded(world: World, 
 
 
 @both
-def test_what_cannot_be_compared_is_not_called_equal(world: World, name: str):
+def test_data_that_cannot_be_compared_is_not_reported_as_equal(world: World, name: str):
     scene = Comparison(world, name)
 
     def refusal(*words: str, **options) -> str:

@@ -69,7 +69,7 @@ def skip_if_missing(names: Sequence[str], found: Mapping[str, Installation]) -> 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", [*MYSQL, *MARIADB])
-def test_each_version_replicates_from_this_one(world: World, name: str) -> None:
+def test_each_server_version_replicates_from_the_relay(world: World, name: str) -> None:
     """All replicas lose their node, the leader, under load, and equal the source in the end."""
     flavor, versions = ("mysql", MYSQL) if name in MYSQL else ("mariadb", MARIADB)
     names = list(versions)[list(versions).index(name) :]
@@ -102,7 +102,9 @@ def test_each_version_replicates_from_this_one(world: World, name: str) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_a_migration_from_version_to_version(world: World, flavor: str) -> None:
+def test_the_relay_continues_across_failovers_to_newer_server_versions(
+    world: World, flavor: str
+) -> None:
     """A replica of the next version becomes the source, twice, with one relay between: it goes on,
     and so does a replica that was attached from the beginning."""
     versions = MYSQL if flavor == "mysql" else MARIADB

@@ -71,7 +71,9 @@ def rewrite(pytestconfig: pytest.Config) -> bool:
     return value
 
 
-def test_data_file(datadir: Path, data_file: str | None, rewrite: bool) -> None:
+def test_raft_output_matches_the_etcd_data_files(
+    datadir: Path, data_file: str | None, rewrite: bool
+) -> None:
     """The core prints exactly what the file expects."""
     if data_file is None:
         message = f"etcd's Raft data files are not in {datadir} (--datadir names another directory)"
@@ -89,6 +91,6 @@ def test_data_file(datadir: Path, data_file: str | None, rewrite: bool) -> None:
         run_file(path, make_handler(), rewrite=rewrite)
 
 
-def test_own_file(own_file: str, rewrite: bool) -> None:
+def test_raft_output_matches_the_projects_own_scenario_files(own_file: str, rewrite: bool) -> None:
     """The core does in our own scenarios what they say."""
     run_file(OWN_FILES / own_file, Environment(), rewrite=rewrite)

@@ -36,7 +36,7 @@ third
 """
 
 
-def test_directives_of_a_file() -> None:
+def test_commands_arguments_input_and_expected_output_are_parsed() -> None:
     """Commands, arguments, input and both forms of expected output."""
     (first, second, third), rest = parse(FILE)
     assert (first.command, first.line, first.input) == ("first", 3, "input one\n input two")
@@ -52,7 +52,7 @@ def test_directives_of_a_file() -> None:
     assert (third.expected, rest) == ("", "")
 
 
-def test_lists() -> None:
+def test_empty_and_single_value_list_arguments_are_parsed() -> None:
     """An empty list has no values."""
     _, (empty, one) = parse_arguments("x a=() b=(1)")
     assert (empty.values, one.values) == ([], ["1"])

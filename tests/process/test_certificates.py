@@ -59,7 +59,9 @@ def test_replicas_that_will_be_refused_are_named() -> None:
     )
 
 
-def test_https_without_any_certificate_file(node: KingbusNode, tmp_path: Path) -> None:
+def test_https_works_with_the_cluster_ca_and_no_certificate_file(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     """The cluster's authority vouches for the address in admin-url; metrics are there both ways."""
     secret = ClusterSecret.generate()
     secret.store(tmp_path / "cluster.key")
@@ -176,7 +178,9 @@ def test_a_certificate_of_the_cluster_is_a_login(node: KingbusNode, tmp_path: Pa
     assert run("source stop", "--cert", ana)[0] == 1
 
 
-def test_new_files_are_taken_without_a_restart(node: KingbusNode, tmp_path: Path) -> None:
+def test_new_certificate_files_are_loaded_without_a_restart(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     """A broken or expired one is not: log and status say so, and the old one stays."""
     names = ["127.0.0.1"]
     cert, key = issue(tmp_path, names=names)

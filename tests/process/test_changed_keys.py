@@ -47,7 +47,9 @@ def join(cluster: KingbusCluster, name: str) -> None:
     cluster.newcomer(name).start(via=leader.admin_url, token=made.stdout.strip())
 
 
-def test_a_leader_that_stops_in_the_middle(cluster: KingbusCluster) -> None:
+def test_the_next_leader_completes_a_request_once_if_the_leader_freezes(
+    cluster: KingbusCluster,
+) -> None:
     """What was asked for is done by the next one, and once."""
 
     def ask(method: str, path: str, body: object = None) -> Any:
@@ -92,7 +94,7 @@ def test_an_old_copy_of_a_directory_is_refused(cluster: KingbusCluster, tmp_path
         node.start()
 
 
-def test_who_was_down_comes_back(cluster: KingbusCluster) -> None:
+def test_a_member_that_was_down_during_key_rotations_rejoins(cluster: KingbusCluster) -> None:
     """Also if the others were restarted meanwhile, one after the other and all at once, if somebody
     has joined, and after many changes. New nodes can join at any time.
     """

@@ -6,7 +6,7 @@ from tests.support.cluster import KingbusNode
 from tests.support.waiting import wait_for
 
 
-def test_a_second_node_of_the_same_name(tmp_path: Path) -> None:
+def test_a_second_node_with_the_same_name_is_refused(tmp_path: Path) -> None:
     """It is refused with the reason, and leaves nothing that a right start would trip over."""
     first, second = (KingbusNode("same", tmp_path / str(number)) for number in (1, 2))
     members = f"same={first.peer_url},same={second.peer_url}"

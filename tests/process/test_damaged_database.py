@@ -11,7 +11,7 @@ from tests.support.waiting import wait_for
 SMALL = {"reserve-data-size": "64MB", "segment-size": "16MB"}
 
 
-def test_a_damaged_database(tmp_path: Path) -> None:
+def test_a_damaged_database_is_rebuilt_unless_the_log_was_truncated(tmp_path: Path) -> None:
     """What the log says is there again; where the log was cut the start is refused, with why."""
     node = KingbusNode("n1", tmp_path / "n1", settings=SMALL)
     try:

@@ -96,7 +96,7 @@ def test_a_join_without_an_answer_keeps_the_directory(tmp_path: Path) -> None:
             node.kill9()
 
 
-def test_an_admitted_node_needs_its_token_no_more(cluster: KingbusCluster) -> None:
+def test_an_admitted_node_no_longer_needs_its_token(cluster: KingbusCluster) -> None:
     """A service repeats the same command at every start."""
     leader = cluster.nodes[0]
     created = leader.ask("POST", "/tokens", {})
@@ -126,7 +126,7 @@ def test_a_directory_without_a_log_is_not_repaired(cluster: KingbusCluster) -> N
     assert str(node.data_dir / "state") in refused(node, via=via, learner=True)
 
 
-def test_half_a_database_of_no_member_is_replaced(cluster: KingbusCluster) -> None:
+def test_a_partial_database_left_by_a_refused_join_is_rebuilt(cluster: KingbusCluster) -> None:
     """A node that is killed while it cleans up after a refusal leaves one."""
     node = cluster.newcomer("n2")
     with DataDirectory.open_or_create(node.data_dir) as directory:

@@ -176,7 +176,7 @@ def _of_another_cluster(node: KingbusNode, _directory: Path, _taken: int) -> Non
         (_of_another_cluster, 1, "belongs to a member of cluster 7"),
     ],
 )
-def test_what_is_wrong_here_is_found_before_the_cluster_is_asked(
+def test_local_errors_are_found_before_the_cluster_is_contacted(
     one: KingbusCluster,
     newcomer: KingbusNode,
     tmp_path: Path,
@@ -195,7 +195,7 @@ def test_what_is_wrong_here_is_found_before_the_cluster_is_asked(
     assert member_names(one) == ["n1"]
 
 
-def test_whom_nobody_answers_goes_on_as_the_member_it_is(tmp_path: Path) -> None:
+def test_an_existing_member_starts_even_if_the_join_address_does_not_answer(tmp_path: Path) -> None:
     """And says in the log that its cluster was not compared."""
     with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:
         node = cluster.nodes[0]
@@ -204,7 +204,7 @@ def test_whom_nobody_answers_goes_on_as_the_member_it_is(tmp_path: Path) -> None
         assert "did not return the id of its cluster" in node.output()
 
 
-def test_all_that_a_join_logs_is_in_the_logs_own_form(tmp_path: Path) -> None:
+def test_join_output_uses_the_standard_log_format(tmp_path: Path) -> None:
     """From its first line on, that a connection to its peer port was refused included."""
     with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:
         node = cluster.newcomer("n2")
@@ -213,7 +213,7 @@ def test_all_that_a_join_logs_is_in_the_logs_own_form(tmp_path: Path) -> None:
             assert re.match(r"(timestamp=\S+ level=\w+ |ready name=)", line), line
 
 
-def test_a_new_learner_says_that_it_is_one(tmp_path: Path) -> None:
+def test_a_new_learner_reports_that_it_is_a_learner(tmp_path: Path) -> None:
     """From the `ready` line of its first start on, before its log tells it so."""
     with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:
         via = cluster.leader().admin_url
@@ -224,7 +224,9 @@ def test_a_new_learner_says_that_it_is_one(tmp_path: Path) -> None:
         cluster.wait_voter("n3")
 
 
-def test_who_joins_again_gets_what_it_asks_for(tmp_path: Path) -> None:
+def test_a_member_rejoining_with_an_empty_directory_is_refused_until_removed(
+    tmp_path: Path,
+) -> None:
     """With an emptied directory: not silently a learner, or a voter, for what was asked for.
 
     Nor is it taken for the member that had acknowledged what is gone now.
@@ -243,7 +245,7 @@ def test_who_joins_again_gets_what_it_asks_for(tmp_path: Path) -> None:
         cluster.wait_equal()
 
 
-def test_leaving_removes_this_node_and_nobody_of_its_name(tmp_path: Path) -> None:
+def test_leave_does_not_remove_another_member_with_the_same_name(tmp_path: Path) -> None:
     """Not the one that has the name by now, and none of another cluster."""
     with (
         KingbusCluster(tmp_path / "a", count=1, settings=SMALL) as cluster,
@@ -302,7 +304,7 @@ def test_an_original_voter_without_its_log_is_refused(tmp_path: Path) -> None:
         cluster.leader()
 
 
-def test_an_original_voter_without_its_log_ends_when_the_others_come(tmp_path: Path) -> None:
+def test_an_original_voter_that_lost_its_log_exits_when_its_peers_start(tmp_path: Path) -> None:
     """When nobody was up to tell it, the log does; then and whenever it is started again."""
     with KingbusCluster(tmp_path, settings=SMALL) as cluster:
         node, other = cluster.followers()
@@ -369,7 +371,9 @@ main()
 @pytest.mark.parametrize(
     ("command", "clean"), [("run", True), ("join", True), ("config check", False)]
 )
-def test_a_signal_during_the_imports(number: signal.Signals, command: str, clean: bool) -> None:
+def test_a_signal_during_python_imports_exits_cleanly_only_for_node_commands(
+    number: signal.Signals, command: str, clean: bool
+) -> None:
     """Ends what runs a node with 0; another command dies by it, as commands do."""
     words = [sys.executable, "-c", _SIGNAL_AT_IMPORT, *command.split(), str(int(number))]
     ended = subprocess.run(

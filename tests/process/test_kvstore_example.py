@@ -91,7 +91,7 @@ def store(tmp_path: Path) -> Iterator[Store]:
     made.client.close()
 
 
-def test_what_was_put_survives_the_leader_and_a_restart(store: Store) -> None:
+def test_stored_values_survive_leader_failure_and_a_restart(store: Store) -> None:
     """After kill -9 of the leader, and then of all: every value acknowledged before is read."""
     first = store.wait_leader()
     other = next(name for name in NAMES if name != first)

@@ -48,7 +48,9 @@ def wait_quiet(cluster: KingbusCluster, node: KingbusNode) -> None:
     wait_for(unheard, what=f"the leader to miss {node.name}", explain=cluster.logs)
 
 
-def test_joining_with_a_wildcard_and_leaving(cluster: KingbusCluster, tmp_path: Path) -> None:
+def test_a_node_joins_with_a_wildcard_address_and_leaves_as_leader(
+    cluster: KingbusCluster, tmp_path: Path
+) -> None:
     """Its address is the one that it was seen at, over restarts too; it leaves as leader.
 
     Its directory is of no use any more then, and with an empty one it gets another id.
@@ -178,7 +180,9 @@ def test_members_move_one_after_the_other(cluster: KingbusCluster) -> None:
         cluster.wait_equal()
 
 
-def test_a_leader_that_hangs_is_not_waited_for_in_vain(cluster: KingbusCluster) -> None:
+def test_the_next_leader_applies_a_membership_change_if_the_leader_hangs(
+    cluster: KingbusCluster,
+) -> None:
     """A change asked at a follower while the leader is stopped is made by the next one, once."""
     for change, names_after in (
         (("POST", "/members", {"name": "l1", "peer_url": absent(), "learner": True}), 4),
@@ -194,7 +198,9 @@ def test_a_leader_that_hangs_is_not_waited_for_in_vain(cluster: KingbusCluster) 
         assert len(leader.get("/members")) == names_after
 
 
-def test_what_cannot_be_is_refused_and_changes_nothing(cluster: KingbusCluster) -> None:
+def test_impossible_membership_changes_are_refused_and_change_nothing(
+    cluster: KingbusCluster,
+) -> None:
     """Each impossible request has its status and says in its own words what is wrong, whichever
     node is asked; the members are the same afterwards."""
     leader = cluster.leader()
@@ -246,7 +252,9 @@ def test_what_cannot_be_is_refused_and_changes_nothing(cluster: KingbusCluster) 
     assert cluster.leader() is leader
 
 
-def test_a_refusal_at_the_command_line(cluster: KingbusCluster, tmp_path: Path) -> None:
+def test_a_refused_member_command_exits_1_with_one_line_and_a_hint(
+    cluster: KingbusCluster, tmp_path: Path
+) -> None:
     """Exit code 1, nothing on stdout, one line that begins with the program's name, with a hint."""
     leader = cluster.leader()
     stranger = KingbusNode("n9", tmp_path / "n9", settings=SMALL)
@@ -273,7 +281,7 @@ def test_a_refusal_at_the_command_line(cluster: KingbusCluster, tmp_path: Path) 
         assert what in lines[0], lines
 
 
-def test_a_quorum_of_present_voters_stays(cluster: KingbusCluster) -> None:
+def test_membership_changes_preserve_a_quorum_of_reachable_voters(cluster: KingbusCluster) -> None:
     """With one of three down nothing is done that needs it, and it may go itself; then the two are
     taken apart down to the last, which stays."""
     leader = cluster.leader()
@@ -313,7 +321,7 @@ def test_a_quorum_of_present_voters_stays(cluster: KingbusCluster) -> None:
     assert cluster.leader() is follower
 
 
-def test_changes_behind_each_other_are_not_refused(cluster: KingbusCluster) -> None:
+def test_concurrent_membership_changes_all_succeed(cluster: KingbusCluster) -> None:
     """Asked for all at once at different nodes, each is made; so is one right behind a handover."""
     wanted = {f"l{number}": absent() for number in range(6)}
 
@@ -335,7 +343,7 @@ def test_changes_behind_each_other_are_not_refused(cluster: KingbusCluster) -> N
     assert len(names(leader)) == 3
 
 
-def test_several_join_and_leave_at_once(tmp_path: Path) -> None:
+def test_several_nodes_join_and_leave_concurrently(tmp_path: Path) -> None:
     """One node becomes five, and is one again, without anybody waiting for anybody else."""
     with KingbusCluster(tmp_path, count=1, settings=STEADY) as cluster:
         first = cluster.nodes[0]

@@ -94,7 +94,9 @@ def node(tmp_path: Path) -> Iterator[KingbusNode]:
         made.kill9()
 
 
-async def test_who_may_use_which_method(node: KingbusNode, tmp_path: Path) -> None:
+async def test_each_peer_method_admits_only_authorized_callers(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     url, stranger = node.peer_url, PeerTls(None, secret=lambda: None)
     cluster_id = (await ask_cluster(url, dial=stranger.dial)).cluster.cluster_id
 

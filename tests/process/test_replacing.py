@@ -62,7 +62,7 @@ def comes_back(cluster: KingbusCluster, node: KingbusNode, member_id: str, **how
 
 
 @pytest.mark.thorough
-def test_a_node_of_a_shared_configuration_comes_back(tmp_path: Path) -> None:
+def test_a_node_with_a_shared_configuration_rejoins_after_member_replace(tmp_path: Path) -> None:
     """Refused before the command, a voter with a new id after it, with its listener and users."""
     with KingbusCluster(tmp_path, settings=SMALL) as cluster:
         node, password = cluster.nodes[0], tmp_path / "password"
@@ -128,7 +128,7 @@ def test_an_attempt_while_nobody_answered_blocks_nothing(tmp_path: Path, order: 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("has_key_file", [False, True])
-def test_nodes_whose_configuration_names_no_other_come_back(
+def test_replaced_nodes_with_no_configured_peers_rejoin_the_existing_cluster(
     tmp_path: Path, has_key_file: bool
 ) -> None:
     """The first node, and one that joined by token: neither starts a cluster of its own."""

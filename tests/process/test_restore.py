@@ -38,7 +38,7 @@ def restore(node: KingbusNode, place: Path, *more: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr
 
 
-def test_a_node_starts_on_what_was_restored(tmp_path: Path, place: Path) -> None:
+def test_a_node_starts_on_a_restored_directory(tmp_path: Path, place: Path) -> None:
     """An interrupted restore is no directory of a node: it is repeated first."""
     node = KingbusNode("n1", tmp_path / "n1", settings=SMALL)
     missing = place / "files/binlog.000003"
@@ -72,7 +72,7 @@ def test_a_node_starts_on_what_was_restored(tmp_path: Path, place: Path) -> None
     assert (code, "is not empty" in told) == (1, True), told
 
 
-def test_nothing_is_created_when_it_is_refused(tmp_path: Path, place: Path) -> None:
+def test_a_refused_restore_creates_no_files(tmp_path: Path, place: Path) -> None:
     """By a wrong place, an empty archive or an unknown file."""
     node = KingbusNode("n1", tmp_path / "n1", settings=SMALL)
     (tmp_path / "empty").mkdir()
@@ -87,7 +87,9 @@ def test_nothing_is_created_when_it_is_refused(tmp_path: Path, place: Path) -> N
         assert not node.data_dir.exists()
 
 
-def test_the_first_start_decides_whether_it_is_a_trial(tmp_path: Path) -> None:
+def test_the_first_start_after_a_restore_decides_whether_the_cluster_is_a_trial(
+    tmp_path: Path,
+) -> None:
     """A successor whose archive moves later stays one."""
     same, spelled, other = (
         ArchiveSection.model_validate({"to": to}) for to in ("s3://abc/a", "s3://abc/a/", "/b")

@@ -40,7 +40,7 @@ def refusal(node: KingbusNode) -> str:
     return output.splitlines()[-1]
 
 
-def test_ready_then_a_clean_stop(node: KingbusNode) -> None:
+def test_a_node_becomes_ready_and_stops_cleanly(node: KingbusNode) -> None:
     """`ready` comes once, with real addresses that accept; SIGTERM ends with 0."""
     ready = node.start()
 
@@ -56,7 +56,9 @@ def test_ready_then_a_clean_stop(node: KingbusNode) -> None:
     assert node.output().count("\nready ") + node.output().startswith("ready ") == 1
 
 
-def test_one_configuration_makes_clusters_that_a_source_tells_apart(node: KingbusNode) -> None:
+def test_clusters_with_the_same_configuration_have_distinct_identities_at_the_source(
+    node: KingbusNode,
+) -> None:
     """Each keeps its identity over a restart."""
 
     def identity() -> tuple[object, ...]:
@@ -73,7 +75,7 @@ def test_one_configuration_makes_clusters_that_a_source_tells_apart(node: Kingbu
     assert not set(identity()) & set(first)
 
 
-def test_what_is_configured_is_seeded_once(node: KingbusNode, tmp_path: Path) -> None:
+def test_configured_settings_are_stored_only_once(node: KingbusNode, tmp_path: Path) -> None:
     """Listener and source go into the log at the first start; later a difference is only told.
 
     No password is in any file.
@@ -314,7 +316,7 @@ main()
 """Under -O, Python would first compile every module again, which takes many seconds."""
 
 
-def test_assertions_are_needed(node: KingbusNode) -> None:
+def test_a_node_refuses_to_run_with_assertions_disabled(node: KingbusNode) -> None:
     """Under `python -O` it does not run, since its invariants would not be checked."""
     node.write_config()
     python = sys.executable, "-O", "-B", "-c", _WITH_USUAL_BYTECODE

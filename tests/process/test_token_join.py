@@ -125,7 +125,7 @@ def test_a_node_joins_with_one_line(guarded: Guarded, tmp_path: Path) -> None:
     assert guarded.command("member", "remove", "n3")[0] == 0
 
 
-def test_another_machine_takes_the_place_of_one_that_had_a_token(
+def test_a_new_machine_replaces_a_token_joined_member_and_fetches_the_cluster_key(
     guarded: Guarded, tmp_path: Path
 ) -> None:
     """Added by its name alone, it asks the members for the cluster key."""
@@ -151,7 +151,7 @@ def test_another_machine_takes_the_place_of_one_that_had_a_token(
     assert guarded.command("member", "remove", "n8")[0] == 0
 
 
-def test_nothing_secret_is_sent_plainly(guarded: Guarded, tmp_path: Path) -> None:
+def test_no_secret_is_sent_in_plaintext(guarded: Guarded, tmp_path: Path) -> None:
     """Neither the token's secret nor the cluster key, though the admin API speaks plain HTTP."""
     node = KingbusNode("n7", tmp_path / "n7", settings=SMALL)
     urls = [url for each in (*guarded.nodes, node) for url in (each.peer_url, each.admin_url)]
@@ -199,7 +199,7 @@ def test_a_cluster_that_does_not_encrypt_takes_no_token(tmp_path: Path) -> None:
         cluster.wait_voter("n2")
 
 
-def test_what_is_refused_changes_nothing(guarded: Guarded, tmp_path: Path) -> None:
+def test_a_refused_token_join_changes_nothing(guarded: Guarded, tmp_path: Path) -> None:
     """Each with one line that says why."""
     before = guarded.members()
     node = KingbusNode("n6", tmp_path / "n6", settings=SMALL)
@@ -220,7 +220,9 @@ def test_what_is_refused_changes_nothing(guarded: Guarded, tmp_path: Path) -> No
     assert guarded.members() == before
 
 
-def test_a_token_of_before_the_keys_were_changed(unshared: Guarded, tmp_path: Path) -> None:
+def test_a_join_token_survives_ca_rotation_but_not_cluster_key_rotation(
+    unshared: Guarded, tmp_path: Path
+) -> None:
     """It outlasts new certificates, but not a new cluster key."""
     guarded = unshared
     node, token = KingbusNode("n8", tmp_path / "n8", settings=SMALL), guarded.create("--learner")
@@ -252,7 +254,7 @@ def test_a_token_of_before_the_keys_were_changed(unshared: Guarded, tmp_path: Pa
 
 
 @pytest.mark.parametrize("answer", [None, [], {}, {"cluster_id": "x"}, {"cluster_id": "1"}])
-def test_somebody_else_at_the_admin_url(answer: object) -> None:
+def test_a_reply_from_a_non_kingbus_server_at_the_admin_url_is_an_error(answer: object) -> None:
     class Api:
         url = f"http://127.0.0.1:{free_port()}"
 

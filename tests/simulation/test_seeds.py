@@ -25,7 +25,7 @@ def check(runner: ProcessPoolExecutor, seeds: range) -> None:
 
 @pytest.mark.parametrize("block", blocks(2, FIXED_BLOCKS - 2))
 @pytest.mark.process
-def test_fixed_seeds_keep_every_promise(runner: ProcessPoolExecutor, block: int) -> None:
+def test_fixed_seeds_violate_no_invariant(runner: ProcessPoolExecutor, block: int) -> None:
     """No event breaks an invariant, and without faults the cluster gets everything done."""
     check(runner, range(block * BLOCK, (block + 1) * BLOCK))
 
@@ -33,7 +33,7 @@ def test_fixed_seeds_keep_every_promise(runner: ProcessPoolExecutor, block: int)
 @pytest.mark.parametrize("block", range(FRESH_BLOCKS))
 @pytest.mark.thorough
 @pytest.mark.process
-def test_fresh_seeds_keep_every_promise(runner: ProcessPoolExecutor, block: int) -> None:
+def test_random_seeds_violate_no_invariant(runner: ProcessPoolExecutor, block: int) -> None:
     """The same for seeds that nobody has seen; a failure names its seed."""
     first = random.SystemRandom().randrange(10**9, 10**12)
     check(runner, range(first, first + BLOCK))
@@ -44,6 +44,6 @@ def test_fresh_seeds_keep_every_promise(runner: ProcessPoolExecutor, block: int)
     [(layer, case) for layer in (CORES, NODES, COPIES) for case in past(layer)],
     ids=lambda each: each.name if isinstance(each, Layer) else str(each.seed),
 )
-def test_past_failures_stay_mended(layer: Layer, case: Past) -> None:
+def test_seeds_that_failed_in_the_past_still_pass(layer: Layer, case: Past) -> None:
     """What failed once, in any layer, does not fail again."""
     layer.simulate(case.seed, case.length, case.off)

@@ -17,7 +17,7 @@ class Broken(World):
         super()._next()
 
 
-def test_a_failure_among_the_faults_ends_with_what_broke_it(
+def test_shrinking_keeps_only_the_events_and_faults_needed_for_the_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It stays the same failure, no event longer, with no other fault or option than it needs."""
@@ -32,6 +32,6 @@ def test_a_failure_among_the_faults_ends_with_what_broke_it(
     CORES.simulate(3, found.length - 1, found.off)
 
 
-def test_a_run_that_keeps_its_promises_is_not_shrunk() -> None:
+def test_a_passing_run_is_not_shrunk() -> None:
     """There is nothing to show."""
     assert shrink(CORES, 3, 300) is None

@@ -32,7 +32,7 @@ def test_the_example_can_be_uncommented() -> None:
     assert example.keys() == {key for key in config.keys() if "." not in key}  # noqa: SIM118
 
 
-def test_what_sql_is_taken_is_explained() -> None:
+def test_the_sql_reference_lists_every_privilege_and_accepted_option() -> None:
     """Every privilege and its right, every option that does something, by name."""
     page = text("reference/sql.md")
     for privilege, rights in RIGHTS_OF_PRIVILEGE.items():
@@ -86,7 +86,7 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
 
 
-def test_pages_link_to_what_is_there() -> None:
+def test_every_link_in_the_manual_has_an_existing_target() -> None:
     """Relative links in the documentation lead to files, and to headings in them."""
     link = re.compile(r"\]\(([^)#:]*)(?:#([^)]+))?\)")
     for page in [*(ROOT / "docs").rglob("*.md"), ROOT / "README.md"]:

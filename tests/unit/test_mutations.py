@@ -12,13 +12,13 @@ DEFECTS = load()
 
 
 @pytest.mark.parametrize("defect", DEFECTS, ids=lambda defect: defect.name)
-def test_a_defect_fits_the_source(defect):
+def test_every_mutation_still_applies_to_the_source_code(defect):
     """Its texts are found exactly once, the result compiles, and the tests it names are there."""
     defect.check(ROOT)
 
 
 @pytest.mark.parametrize("text", ["nothing of it", "a = 1\na = 1\n"])
-def test_a_text_that_is_not_there_once_is_drift(tmp_path, text):
+def test_a_mutation_whose_text_is_missing_or_duplicated_is_a_drift_error(tmp_path, text):
     """Neither a text that is gone nor one that is there twice counts, and no file changes."""
     (tmp_path / "module.py").write_text(text)
     edit = Edit(file="module.py", find="a = 1", replace="a = 2")
@@ -31,7 +31,7 @@ def test_a_text_that_is_not_there_once_is_drift(tmp_path, text):
     assert (tmp_path / "module.py").read_text() == text
 
 
-def test_a_defect_is_applied_whole(tmp_path):
+def test_all_edits_of_a_mutation_are_applied(tmp_path):
     """All its places change, and what was there before is given back."""
     (tmp_path / "module.py").write_text("a = 1\nb = 1\n")
     edits = (
@@ -80,7 +80,7 @@ filterwarnings = ["error"]
 
 
 @pytest.mark.process
-def test_a_defect_is_judged_by_what_fails_because_of_it(tmp_path, monkeypatch):
+def test_a_mutation_is_killed_only_by_a_test_that_fails_because_of_it(tmp_path, monkeypatch):
     """Not by a test that fails by chance or always; and the source is as before in the end."""
     source = tmp_path / "source"
     shutil.copytree(
@@ -110,7 +110,7 @@ def test_a_defect_is_judged_by_what_fails_because_of_it(tmp_path, monkeypatch):
     assert (tree.root / "kingbus/__init__.py").read_text() == SMALL_TREE["kingbus/__init__.py"]
 
 
-def test_what_a_run_found_is_there_for_the_next(tmp_path):
+def test_mutation_results_are_saved_for_the_next_run(tmp_path):
     """Its verdicts as long as no file has changed, afterwards the test to try first."""
     found = Verdict("tests/test_it.py::test_it", 1.5)
     Results(tmp_path / "results.json", sources="these").keep("a-defect", found)

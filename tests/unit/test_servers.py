@@ -14,7 +14,7 @@ from tests.support.installations import MYSQL_9, REPOSITORY
 
 
 @pytest.mark.process
-def test_without_conda_it_says_what_to_install(tmp_path: Path) -> None:
+def test_a_missing_conda_is_reported_with_what_to_install(tmp_path: Path) -> None:
     """And leaves nothing that a later run would take for the server."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
     answer = subprocess.run(

@@ -29,7 +29,7 @@ def test_an_import_from_a_higher_layer_is_refused(tidy):
     assert "is pure" in impure
 
 
-def test_procedures_stay_apart_and_judgements_pure(tidy):
+def test_procedures_may_not_import_each_other_and_pure_modules_may_not_import_io(tidy):
     assert tidy.leaves_room("procedures.rejoin.runner", "kingbus.procedures.promotion.runner")
     assert not tidy.leaves_room("procedures.guard.runner", "kingbus.procedures.promotion.runner")
     assert tidy.leaves_room("source.choice.fitness", "kingbus.servers.look")
@@ -69,7 +69,7 @@ def test_text_and_lists_are_not_multiplied_by_a_boolean(tidy):
     assert list(tidy.boolean_products(ast.parse("\n".join(refused + allowed)))) == [1, 2, 3]
 
 
-def test_a_package_says_what_its_modules_contain():
+def test_a_package_must_describe_its_modules():
     """Its docstring names each of them."""
     patterns = ("*", "archive/*", "procedures/**", "replicas/*", "servers/*", "source/*")
     found = {path for part in patterns for path in ROOT.glob(f"kingbus/{part}/__init__.py")}

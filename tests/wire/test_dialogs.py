@@ -36,7 +36,9 @@ def test_the_captured_servers_number_packets_as_the_player_counts(
             due[line.connection] = 1 if line.payload[:3] == b"\0\xef\x01" else line.sequence + 1
 
 
-def test_every_difference_is_needed(captures: Captures) -> None:
+def test_every_listed_difference_from_the_captured_servers_is_still_used(
+    captures: Captures,
+) -> None:
     """An entry that changes nothing has outlived what it was for."""
     used = {name for dialog in captures.dialogs.values() for name in expected_of(dialog)[1]}
     assert [each.name for each in DIFFERENCES if each.name not in used] == []

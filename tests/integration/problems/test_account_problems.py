@@ -15,7 +15,9 @@ pytestmark = pytest.mark.thorough
 
 @drills("queries-refused")
 @pytest.mark.parametrize("kind", ["modern", "mariadb"])
-def test_a_refused_account(world: World, kind: str) -> None:
+def test_a_query_account_that_the_source_refuses_is_reported_with_a_working_fix(
+    world: World, kind: str
+) -> None:
     scene = make_scene(world, getattr(servers, kind)())
     source, operator = scene.source, Operator(scene.node, {"KINGBUS_SERVER_PASSWORD": PASSWORD})
 

@@ -29,7 +29,9 @@ def repair(operator: Operator, seen: Seen, archive: Path) -> None:
 
 
 @drills("archive-damaged", "archive-behind", "archive-gap")
-def test_an_archive(world: World, modern: Installation) -> None:
+def test_archive_problems_are_reported_with_working_fixes(
+    world: World, modern: Installation
+) -> None:
     archive = world.directory / "archive"
     archive.mkdir()
     source = world.server(modern, "source", server_id=1, extra=("max_binlog_size=2M",))
@@ -90,7 +92,9 @@ def test_an_archive(world: World, modern: Installation) -> None:
 
 
 @drills("archive-over-limit")
-def test_an_archive_stays_over_its_limit(world: World, modern: Installation) -> None:
+def test_an_archive_over_its_size_limit_is_reported_with_the_cause(
+    world: World, modern: Installation
+) -> None:
     """First the log holds the old files, and then a forgotten backup needs them."""
     (archive := world.directory / "archive").mkdir()
     source = world.server(modern, "source", server_id=1)
@@ -123,7 +127,9 @@ def test_an_archive_stays_over_its_limit(world: World, modern: Installation) -> 
 
 
 @drills("archive-clear", "archive-key")
-def test_a_clear_archive_is_encrypted(world: World, modern: Installation) -> None:
+def test_an_unencrypted_archive_can_be_switched_to_encryption(
+    world: World, modern: Installation
+) -> None:
     (archive := world.directory / "archive").mkdir()
     ClusterSecret.generate().store(cluster_key := world.directory / "cluster.key")
     source = world.server(modern, "source", server_id=1)

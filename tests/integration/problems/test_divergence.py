@@ -41,7 +41,9 @@ def wait_same_rows(replica: MySQLServer, source: MySQLServer) -> None:
 
 @drills("second-writer", "stranded")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_two_servers_that_take_writes(world: World, flavor: str) -> None:
+def test_a_second_writable_server_is_reported_and_fixed_by_failover_or_fencing(
+    world: World, flavor: str
+) -> None:
     """First a standby is promoted beside the source, then the former source is written to."""
     old = primary(world, FLAVORS[flavor]())
     new = standby(world, old, 2, READ_ONLY)
@@ -65,7 +67,9 @@ def test_two_servers_that_take_writes(world: World, flavor: str) -> None:
 
 @drills("incident")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_source_that_could_not_log_a_change(world: World, flavor: str) -> None:
+def test_an_incident_event_is_reported_across_restarts_until_it_is_cleared(
+    world: World, flavor: str
+) -> None:
     """The problem outlasts a restart of the relay, and does not return after one."""
     source = primary(world, FLAVORS[flavor]())
     source.execute("CREATE DATABASE t")
@@ -90,7 +94,9 @@ def test_a_source_that_could_not_log_a_change(world: World, flavor: str) -> None
 
 
 @drills("ahead")
-def test_a_standby_that_follows_an_unknown_primary(world: World, modern: Installation) -> None:
+def test_a_standby_following_an_unknown_primary_is_reported_and_fixed_by_failover(
+    world: World, modern: Installation
+) -> None:
     old = primary(world, modern)
     listed, unknown = (standby(world, old, number, READ_ONLY) for number in (2, 3))
     _, node = relay(world, old, listed)
@@ -134,7 +140,9 @@ class Takeover:
 
 @drills("errant")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_promoted_server_with_an_errant_transaction(world: World, flavor: str) -> None:
+def test_an_errant_transaction_on_a_promoted_server_is_reported_with_a_working_fix(
+    world: World, flavor: str
+) -> None:
     takeover = Takeover(world, flavor)
     takeover.new.execute("FLUSH PRIVILEGES")
     workload.small_transactions(takeover.old, 3)
@@ -151,7 +159,9 @@ def test_a_promoted_server_with_an_errant_transaction(world: World, flavor: str)
 
 
 @drills("stray")
-def test_a_promoted_server_that_lacks_a_transaction(world: World) -> None:
+def test_a_transaction_missing_on_a_promoted_server_is_reported_and_can_be_given_up(
+    world: World,
+) -> None:
     takeover = Takeover(world, "mysql")
     takeover.new.stop_replica()
     takeover.old.execute("ANALYZE TABLE shop.orders")
@@ -162,7 +172,7 @@ def test_a_promoted_server_that_lacks_a_transaction(world: World) -> None:
 
 
 @drills("unproven")
-def test_a_promoted_server_whose_binary_log_is_damaged(world: World) -> None:
+def test_a_damaged_binlog_on_a_promoted_server_is_reported_with_a_working_fix(world: World) -> None:
     takeover = Takeover(world, "mysql")
     new = takeover.new
     name, start = new.binlog_position()
@@ -177,7 +187,7 @@ def test_a_promoted_server_whose_binary_log_is_damaged(world: World) -> None:
 
 
 @drills("gap")
-def test_a_promoted_server_that_has_purged_what_the_relay_lacks(world: World) -> None:
+def test_replicas_cannot_skip_transactions_that_a_promoted_server_has_purged(world: World) -> None:
     """The replica is never let past the gap."""
     takeover = Takeover(world, "mysql")
     had, operator = takeover.replica.gtid_executed(), takeover.operator
@@ -197,7 +207,9 @@ def test_a_promoted_server_that_has_purged_what_the_relay_lacks(world: World) ->
 
 @drills("history-differs")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_source_that_was_put_back_is_left(world: World, flavor: str) -> None:
+def test_a_source_restored_from_an_old_copy_is_fixed_by_failover_to_a_replica(
+    world: World, flavor: str
+) -> None:
     story = Story(world, flavor)
     operator = Operator(story.node)
     story.put_copy_back()
@@ -216,7 +228,7 @@ def test_a_source_that_was_put_back_is_left(world: World, flavor: str) -> None:
 
 
 @drills("history-differs", "abandoned")
-def test_a_source_that_was_put_back_is_kept(world: World) -> None:
+def test_a_source_restored_from_an_old_copy_can_be_kept_with_accept_gap(world: World) -> None:
     """Later a standby is promoted that still has what the source lost."""
     story = Story(world, "mysql")
     operator, source = Operator(story.node), story.source

@@ -19,7 +19,9 @@ pytestmark = pytest.mark.thorough
 
 
 @drills("disk-small", "disk-full")
-def test_a_disk_fills_up(world: World, modern: Installation) -> None:
+def test_a_disk_that_fills_up_is_reported_with_a_working_fix(
+    world: World, modern: Installation
+) -> None:
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     settings = {
@@ -56,7 +58,7 @@ def test_a_disk_fills_up(world: World, modern: Installation) -> None:
 
 
 @drills("clock-differs", "open-files", "disk-slow")
-def test_a_clock_a_limit_and_a_slow_disk(world: World) -> None:
+def test_clock_skew_a_low_open_files_limit_and_a_slow_disk_are_reported(world: World) -> None:
     cluster = KingbusCluster(world.directory / "cluster", settings=world._keys({}))
     world.started.append(cluster)
     asked, node, _ = cluster.nodes

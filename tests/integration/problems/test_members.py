@@ -23,7 +23,7 @@ from tests.support.world import World
 
 
 @drills("member-warns", "node-silent")
-def test_a_doubtful_setting_and_a_node_that_is_stopped(world: World) -> None:
+def test_a_configuration_warning_and_a_stopped_node_are_reported_until_fixed(world: World) -> None:
     (node,) = world.cluster(count=1, tls={"peer": {"mode": "disabled"}}).nodes
     operator = Operator(node)
     seen = operator.sees("member-warns")
@@ -38,7 +38,9 @@ def test_a_doubtful_setting_and_a_node_that_is_stopped(world: World) -> None:
 
 @pytest.mark.thorough
 @drills("log-damaged")
-def test_a_byte_of_a_members_log_changes(world: World, modern: Installation) -> None:
+def test_a_corrupt_log_byte_is_reported_until_an_intact_member_returns(
+    world: World, modern: Installation
+) -> None:
     source, cluster = world.relayed(modern)
     source.execute("CREATE TABLE shop.changed_on_disk (id INT)")
     small_transactions(source, 20)
@@ -74,7 +76,9 @@ def _add_voter(operator: Operator, cluster: KingbusCluster, name: str) -> Kingbu
 
 @pytest.mark.thorough
 @drills("member-down", "member-silent", "no-majority", "no-redundancy", "listener-stopped")
-def test_members_fail(world: World, modern: Installation) -> None:
+def test_dead_and_frozen_members_are_reported_until_restarted(
+    world: World, modern: Installation
+) -> None:
     source, cluster = world.relayed(modern)
     first, second, third = cluster.nodes
     replica = attach(world, modern, first, server_id=2)
@@ -129,7 +133,7 @@ def test_members_fail(world: World, modern: Installation) -> None:
 
 @pytest.mark.thorough
 @drills("no-majority", "no-redundancy")
-def test_a_majority_is_lost_for_good(world: World) -> None:
+def test_a_permanently_lost_majority_is_fixed_by_the_advised_storage_recover(world: World) -> None:
     cluster = world.cluster()
     left, *lost = cluster.nodes
     operator = Operator(left)
@@ -152,7 +156,9 @@ def test_a_majority_is_lost_for_good(world: World) -> None:
 
 @pytest.mark.thorough
 @drills("no-redundancy")
-def test_two_voters_and_a_learner(world: World) -> None:
+def test_two_voters_and_a_learner_cause_a_no_redundancy_warning_with_a_working_fix(
+    world: World,
+) -> None:
     cluster = world.cluster(count=2)
     operator = Operator(cluster.nodes[0])
     cluster.newcomer("n3").start(via=operator.node.admin_url, learner=True)
@@ -169,7 +175,9 @@ def _is_ok_after_slow_writes(operator: Operator, source: MySQLServer) -> None:
 
 @pytest.mark.thorough
 @drills("no-leader", "disk-stalls")
-def test_the_leader_dies_while_a_disk_stalls(world: World, modern: Installation) -> None:
+def test_a_dead_leader_and_a_stalled_follower_disk_are_both_reported(
+    world: World, modern: Installation
+) -> None:
     """The two that are left are a majority, but one cannot store its vote."""
     source, cluster = world.relayed(modern)
     leader, (asked, stalled) = cluster.leader(), cluster.followers()
@@ -191,7 +199,9 @@ def test_the_leader_dies_while_a_disk_stalls(world: World, modern: Installation)
 
 @pytest.mark.thorough
 @drills("member-behind")
-def test_a_member_comes_back_with_a_backlog(world: World, modern: Installation) -> None:
+def test_a_lagging_member_is_reported_until_it_has_caught_up(
+    world: World, modern: Installation
+) -> None:
     """Its disk is not fast, and stays so."""
     source, cluster = world.relayed(modern)
     source.execute("CREATE TABLE shop.nothing (body LONGBLOB) ENGINE = BLACKHOLE")
@@ -233,7 +243,9 @@ def _gateway(node: KingbusNode, *, failing: str) -> Iterator[str]:
 
 @pytest.mark.thorough
 @drills("request-failed")
-def test_a_request_fails_on_its_way(world: World) -> None:
+def test_a_failed_status_request_is_reported_with_advice_to_ask_another_member(
+    world: World,
+) -> None:
     first, second, _ = world.cluster().nodes
     with _gateway(first, failing="/cluster/status") as url:
         seen = Operator(first, {"KINGBUS_ADMIN": url}).sees("request-failed", is_exported=False)

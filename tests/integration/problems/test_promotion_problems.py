@@ -50,7 +50,9 @@ def behind_the_fence(estate: Estate, new: MySQLServer, directory: Path) -> Itera
     "transactions-kept",
 )
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_promotion_that_nobody_is_at(world: World, flavor: str) -> None:
+def test_an_abandoned_promotion_is_reported_and_can_be_cancelled_or_finished(
+    world: World, flavor: str
+) -> None:
     """Another user calls it off, and later finishes it. Meanwhile no other one begins."""
     estate = Estate(world, FLAVORS[flavor](), nodes=1)
     old, (new, other) = estate.source, estate.replicas

@@ -28,7 +28,9 @@ def disconnect(source: MySQLServer) -> None:
 
 @drills("source-stopped", "source-unreachable", "source-password", "source-privilege")
 @drills("source-error")
-def test_a_source_that_delivers_nothing(world: World, modern: Installation) -> None:
+def test_a_stopped_receiver_or_unreachable_source_is_reported_with_a_working_fix(
+    world: World, modern: Installation
+) -> None:
     source, cluster = world.relayed(modern, count=1)
     (node,) = cluster.nodes
     operator = Operator(node)
@@ -91,7 +93,9 @@ def test_a_source_that_delivers_nothing(world: World, modern: Installation) -> N
 
 
 @drills("source-stopped", "source-purged", "source-setting")
-def test_the_source_of_a_named_channel(world: World, modern: Installation) -> None:
+def test_advised_fixes_for_source_problems_work_on_a_named_channel(
+    world: World, modern: Installation
+) -> None:
     source = world.server(modern, "source", server_id=1, extra=("log_replica_updates=OFF",))
     source.execute(f"GRANT REPLICATION CLIENT ON *.* TO {ACCOUNT}")
     workload.make_tables(source)
@@ -131,7 +135,9 @@ def test_the_source_of_a_named_channel(world: World, modern: Installation) -> No
 
 
 @drills("source-lag", "source-purges")
-def test_a_relay_far_behind(world: World, installation: Installation) -> None:
+def test_a_lagging_relay_warns_before_the_source_purges_unread_binlogs(
+    world: World, installation: Installation
+) -> None:
     """The source keeps its files for a day, and the relay reads those of 20 hours ago."""
     source = world.server(installation, "source", server_id=1)
     keep = "expire_logs_days = 1" if source.is_old else "binlog_expire_logs_seconds = 86400"
@@ -157,7 +163,9 @@ def test_a_relay_far_behind(world: World, installation: Installation) -> None:
 
 
 @drills("source-unknown")
-def test_a_leader_that_hangs(world: World, modern: Installation) -> None:
+def test_a_frozen_leader_is_reported_with_advice_to_restart_it(
+    world: World, modern: Installation
+) -> None:
     """The others are slow to elect a new one."""
     _, cluster = world.relayed(modern)
     leader, followers = cluster.leader(), cluster.followers()

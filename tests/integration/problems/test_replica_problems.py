@@ -30,7 +30,9 @@ def assert_follows(replica: MySQLServer, source: MySQLServer) -> None:
 
 
 @drills("replica-away", "replica-does-not-fit", "replicas-login")
-def test_a_replica_that_does_not_attach(world: World, modern: Installation) -> None:
+def test_a_replica_that_cannot_connect_is_reported_with_a_working_fix(
+    world: World, modern: Installation
+) -> None:
     source, cluster = world.relayed(modern, count=1)
     (node,) = cluster.nodes
     replica, operator = world.server(modern, "replica", server_id=2), Operator(node)
@@ -74,7 +76,9 @@ def test_a_replica_that_does_not_attach(world: World, modern: Installation) -> N
 
 
 @drills("replica-not-applying", "replica-applies-late", "replica-slow")
-def test_a_replica_that_does_not_apply(world: World, modern: Installation) -> None:
+def test_doctor_reports_a_replica_that_does_not_apply_with_a_working_fix(
+    world: World, modern: Installation
+) -> None:
     source, cluster = world.relayed(modern, count=1)
     (node,) = cluster.nodes
     replica = world.server(modern, "replica", server_id=2, extra=("relay_log_space_limit=1M",))
@@ -110,7 +114,9 @@ def test_a_replica_that_does_not_apply(world: World, modern: Installation) -> No
 
 
 @drills("replica-cut-off-soon", "replica-cut-off")
-def test_a_replica_that_is_overtaken(world: World, modern: Installation) -> None:
+def test_a_replica_is_reported_before_and_after_its_binlogs_are_purged(
+    world: World, modern: Installation
+) -> None:
     source = world.server(modern, "source", server_id=1, extra=("max_binlog_size=2M",))
     workload.make_tables(source)
     cluster = world.cluster(count=1, reserve_data_size="24MB", segment_size="2MB")
@@ -149,7 +155,9 @@ def attach(node: KingbusNode, uuids: Iterable[str], readers: contextlib.ExitStac
 
 
 @drills("replicas-refused", "replica-away")
-def test_thirty_replicas(world: World, modern: Installation) -> None:
+def test_replicas_refused_by_the_open_files_limit_are_reported_until_it_is_raised(
+    world: World, modern: Installation
+) -> None:
     source, cluster = world.relayed(modern, count=1)
     (node,) = cluster.nodes
     operator, uuids = Operator(node), [str(uuid.uuid4()) for _ in range(30)]

@@ -19,7 +19,9 @@ pytestmark = pytest.mark.thorough
 
 
 @drills("reserve-small", "reserve-full")
-def test_a_file_larger_than_the_reserve(world: World, modern: Installation) -> None:
+def test_a_binlog_larger_than_the_reserve_is_reported_until_the_reserve_is_raised(
+    world: World, modern: Installation
+) -> None:
     source = world.server(modern, "source", server_id=1, extra=CHURN_SETTINGS)
     make_churn(source)
     cluster = world.cluster(count=1, reserve_data_size="16MB", segment_size="2MB")
@@ -68,7 +70,9 @@ def with_short_window(directory: Path) -> Program:
 
 
 @drills("reserve-short")
-def test_a_source_that_writes_too_fast(world: World, modern: Installation) -> None:
+def test_a_reserve_too_small_for_the_write_rate_is_reported_with_a_sufficient_size(
+    world: World, modern: Installation
+) -> None:
     settings = ("max_binlog_size=1M", *CHURN_SETTINGS)
     source = world.server(modern, "source", server_id=1, extra=settings)
     make_churn(source)

@@ -100,7 +100,9 @@ def test_the_relay_gets_back_into_a_source_that_waiting_commits_have_filled(
 
 @drills("lockout-risk")
 @pytest.mark.parametrize("name", SERVERS)
-def test_a_login_that_may_not_grant_is_told_the_statements(world: World, name: str) -> None:
+def test_an_account_without_grant_option_is_shown_the_statements_to_run(
+    world: World, name: str
+) -> None:
     """The statements reach the replicas, and do not stop one that lacks the relay's account."""
     source = primary(world, installation(name))
     source.execute(f"CREATE USER ana IDENTIFIED BY '{ADMIN_PASSWORD}'")
@@ -157,7 +159,7 @@ def test_the_dump_bypasses_a_thread_pool_once_the_source_has_an_extra_port(world
 
 @drills("commits-wait")
 @pytest.mark.parametrize("name", SERVERS)
-def test_acknowledgements_that_a_proxy_drops(world: World, name: str) -> None:
+def test_semi_sync_on_is_refused_if_a_proxy_drops_acknowledgements(world: World, name: str) -> None:
     """The proxy drops them before semi-sync is switched on, and again afterwards."""
     source = primary(world, installation(name))
     link = world.proxy(source)

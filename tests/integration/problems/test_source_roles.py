@@ -20,7 +20,9 @@ PROMOTER = {"KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
 
 @drills("demoted", "not-promoted")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_source_that_takes_no_writes(world: World, flavor: str) -> None:
+def test_a_read_only_source_is_reported_as_demoted_with_a_working_fix(
+    world: World, flavor: str
+) -> None:
     old = primary(world, FLAVORS[flavor]())
     new = standby(world, old, 2, "read_only=ON")
     _, node = relay(world, old)
@@ -52,7 +54,9 @@ def test_a_source_that_takes_no_writes(world: World, flavor: str) -> None:
 
 @drills("not-replicating", "semi-sync-off")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_source_that_is_a_replica(world: World, flavor: str) -> None:
+def test_a_source_that_is_a_stopped_replica_is_reported_with_a_working_fix(
+    world: World, flavor: str
+) -> None:
     """The relay's user has only REPLICATION SLAVE."""
     writer = primary(world, FLAVORS[flavor]())
     source = standby(world, writer, 2, "read_only=ON")
@@ -74,7 +78,9 @@ def test_a_source_that_is_a_replica(world: World, flavor: str) -> None:
 
 @drills("semi-sync-off", "semi-sync-shared", "semi-sync-timed-out", "semi-sync-weak")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_commits_that_do_not_wait_for_the_relay(world: World, flavor: str) -> None:
+def test_disabled_or_weak_semi_sync_is_reported_with_a_working_fix(
+    world: World, flavor: str
+) -> None:
     """MySQL lacks the plugin at first; MariaDB has it built in."""
     is_mysql = flavor == "mysql"
     source = primary(world, FLAVORS[flavor]())
@@ -129,7 +135,9 @@ def test_commits_that_do_not_wait_for_the_relay(world: World, flavor: str) -> No
 
 
 @drills("source-role")
-def test_the_primary_of_a_group_that_refuses_the_relay(world: World, modern: Installation) -> None:
+def test_a_group_primary_that_refuses_the_relays_login_is_reported(
+    world: World, modern: Installation
+) -> None:
     first, second = members = group(world, modern, 2)
     node = follow(world, members)
     operator = Operator(node)

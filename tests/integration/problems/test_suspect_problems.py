@@ -81,7 +81,7 @@ def test_without_a_guard_the_leader_remembers_a_crash_and_a_filter(world: World,
 
 @drills("source-suspect")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_guard_opens_a_crashed_lax_source_only_if_an_operator_chooses_it(
+def test_a_guard_makes_a_crashed_non_durable_source_writable_only_on_request(
     world: World, flavor: str
 ):
     estate = Estate(world, FLAVORS[flavor](), nodes=1)

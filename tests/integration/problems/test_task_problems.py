@@ -41,7 +41,9 @@ def add_bug(place):
 
 
 @drills("task-failed")
-def test_tasks_fail_and_work_again(world: World, modern: Installation) -> None:
+def test_failing_background_tasks_are_reported_and_recover(
+    world: World, modern: Installation
+) -> None:
     source = world.server(modern, "source", server_id=1)
     replica = world.server(modern, "replica", server_id=2)
     bugs, archive = world.directory / "bugs", world.directory / "archive"

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.thorough
 
 
 @drills("versions-differ", "version-old", "not-encrypted", "auth-mixed")
-def test_an_upgrade_is_finished(world: World) -> None:
+def test_mixed_versions_are_reported_until_the_upgrade_is_finished(world: World) -> None:
     token = world.directory / "token"
     token.write_text("the-token-of-this-drill")
     old = released(world.directory / "released")

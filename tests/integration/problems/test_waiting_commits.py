@@ -41,7 +41,9 @@ def commit(source: MySQLServer) -> Iterator[Future[int]]:
 
 @drills("commits-wait")
 @pytest.mark.parametrize("flavor", SPELLINGS)
-def test_commits_that_nobody_acknowledges(world: World, flavor: str) -> None:
+def test_commits_waiting_for_an_acknowledgement_are_reported_with_a_working_fix(
+    world: World, flavor: str
+) -> None:
     """The relay does not ask for semi-sync, then its receiver is stopped, then it has no leader."""
     spelling = SPELLINGS[flavor]()
     source = primary(world, spelling.installation, *spelling.source_settings)
@@ -101,7 +103,9 @@ def test_commits_that_nobody_acknowledges(world: World, flavor: str) -> None:
 
 @drills("commits-wait")
 @pytest.mark.parametrize("flavor", SPELLINGS)
-def test_a_source_whose_binary_log_has_no_room(world: World, flavor: str) -> None:
+def test_commits_blocked_by_a_full_binlog_disk_are_reported_with_the_cause(
+    world: World, flavor: str
+) -> None:
     with small_disk(world.directory / "disk", megabytes=16) as disk:
         source = primary(world, SPELLINGS[flavor]().installation, f"log_bin={disk.path}/mysql-bin")
         _, node = relay(world, source)
@@ -145,7 +149,9 @@ def test_semi_sync_is_switched_off_as_the_leader_steps_down(world: World) -> Non
 
 
 @drills("takeover-unready")
-def test_voters_that_could_not_take_over(world: World) -> None:
+def test_voters_whose_account_prevents_a_takeover_are_reported_with_a_working_fix(
+    world: World,
+) -> None:
     """The account has too few connections, and then only a role."""
     spelling = new_names()
     source = primary(world, spelling.installation, *spelling.source_settings)
@@ -169,7 +175,9 @@ def test_voters_that_could_not_take_over(world: World) -> None:
 
 @drills("semi-sync-timed-out")
 @pytest.mark.parametrize("flavor", SPELLINGS)
-def test_a_source_that_has_given_up_waiting_for_its_replicas(world: World, flavor: str) -> None:
+def test_a_semi_sync_timeout_at_the_source_is_reported_with_a_working_fix(
+    world: World, flavor: str
+) -> None:
     spelling = SPELLINGS[flavor]()
     source = primary(world, spelling.installation, *spelling.source_settings)
     _, node = relay(world, source)

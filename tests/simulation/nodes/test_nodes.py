@@ -33,7 +33,7 @@ def check(runner: ProcessPoolExecutor, seeds: range) -> Counter[str]:
 
 @pytest.mark.parametrize("block", blocks(1, FIXED_BLOCKS - 1))
 @pytest.mark.process
-def test_fixed_seeds_keep_every_promise(runner: ProcessPoolExecutor, block: int) -> None:
+def test_fixed_seeds_violate_no_invariant(runner: ProcessPoolExecutor, block: int) -> None:
     """No fault makes real members break an invariant, and without faults all gets done."""
     reached = check(runner, FIXED[block * BLOCK : (block + 1) * BLOCK])
     assert not [what for what in RARE if not reached[what]], reached
@@ -43,7 +43,7 @@ def test_fixed_seeds_keep_every_promise(runner: ProcessPoolExecutor, block: int)
     "seeds", [(6, 12, 14), pytest.param(range(20, 40), marks=pytest.mark.thorough)], ids=len
 )
 @pytest.mark.process
-def test_members_that_copy_keep_every_promise(
+def test_members_that_copy_logs_violate_no_invariant(
     runner: ProcessPoolExecutor, seeds: Sequence[int]
 ) -> None:
     """New members, those that were away, and those without an index, also if they are killed."""
@@ -51,7 +51,7 @@ def test_members_that_copy_keep_every_promise(
     assert {"copies all", "copies the rest", "copies the index", "ends copying"} <= reached
 
 
-def test_every_fault_is_drawn() -> None:
+def test_every_fault_type_is_injected() -> None:
     """The fixed seeds know all that can go wrong, on both kinds of machine."""
     options = [draw(seed) for seed in FIXED]
     for fault in FAULTS:
@@ -64,7 +64,7 @@ def test_every_fault_is_drawn() -> None:
 
 @pytest.mark.thorough
 @pytest.mark.process
-def test_fresh_seeds_keep_every_promise(runner: ProcessPoolExecutor) -> None:
+def test_random_seeds_violate_no_invariant(runner: ProcessPoolExecutor) -> None:
     """The same for seeds that nobody has seen; a failure names its seed."""
     first = random.SystemRandom().randrange(10**9, 10**12)
     check(runner, range(first, first + FRESH_SEEDS))

@@ -67,7 +67,7 @@ def test_host_patterns_match_client_addresses(host: str, fits: str, fits_not: st
         ("x" * 300, "is not an address"),
     ],
 )
-def test_where_nobody_comes_from(host: str, said: str) -> None:
+def test_host_patterns_that_no_client_can_match_are_refused(host: str, said: str) -> None:
     """MySQL takes some of them, and nobody can log in."""
     with pytest.raises(HostError, match=said):
         host_of(host)

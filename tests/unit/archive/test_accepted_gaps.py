@@ -114,7 +114,7 @@ async def test_replicas_get_what_comes_before_and_cross_only_with_the_set(dump: 
         assert replica.finished and sent(replica) == rest
 
 
-async def test_open_dumps_stop_there_too() -> None:
+async def test_dumps_already_running_stop_at_an_accepted_gap() -> None:
     """A server may have been given the set since it connected, so it is made to reconnect."""
     node, added = before_gap(), "b:1-500"
     async with (
@@ -186,7 +186,7 @@ async def test_the_archive_has_every_file_and_names_the_gap(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("purged", [0, 3])
-async def test_searches_and_recoveries_claim_nothing_across_it(purged: int) -> None:
+async def test_searches_and_recoveries_report_an_accepted_gap_as_missing(purged: int) -> None:
     node = go_on(before_gap())
     archive = ArchivedNode(node)
     await archive.archive_all()
@@ -218,7 +218,7 @@ async def test_searches_and_recoveries_claim_nothing_across_it(purged: int) -> N
         assert told.startswith(f"{gtids(GAP)} is in an accepted gap") if is_told else not told
 
 
-async def test_a_cut_at_a_mark_keeps_a_later_gap() -> None:
+async def test_a_purge_up_to_an_earlier_mark_preserves_a_later_gap() -> None:
     node = before_gap()
     description = file_with(2, "a:1-2").events[0].data
     node.command(Command(purge=Purge(description=description, mark=True)))
@@ -232,7 +232,7 @@ async def test_a_cut_at_a_mark_keeps_a_later_gap() -> None:
 
 
 @pytest.mark.parametrize("where", ["log", "archive", "nowhere"])
-async def test_what_was_given_up_is_neither_sent_nor_needed(where: str) -> None:
+async def test_discarded_transactions_are_neither_sent_nor_required(where: str) -> None:
     archive = ArchivedNode(with_stray())
     if where == "archive":
         await archive.archive_all()
@@ -247,7 +247,9 @@ async def test_what_was_given_up_is_neither_sent_nor_needed(where: str) -> None:
 
 
 @pytest.mark.parametrize("is_purged", [False, True])
-async def test_mariadb_replicas_go_on_with_and_without_it(is_purged: bool) -> None:
+async def test_mariadb_replicas_continue_with_or_without_a_discarded_transaction(
+    is_purged: bool,
+) -> None:
     """The second source has used the number of 0-1-3 for a transaction of its own."""
     node = holding(MariaDBFile().begin().insert(1).insert(2).insert(3))
     choice = SourceChoice(number=1, address="b:3306", server_uuid="mariadb-server-2")
@@ -269,7 +271,7 @@ async def test_mariadb_replicas_go_on_with_and_without_it(is_purged: bool) -> No
         assert replica.finished == bool(rest)
 
 
-async def test_it_stays_given_up_after_a_restore(tmp_path: Path) -> None:
+async def test_a_discarded_transaction_stays_discarded_after_a_restore(tmp_path: Path) -> None:
     archive = ArchivedNode(with_stray())
     await archive.archive_all()
     restored = Restored(tmp_path / "data", planned(archive.store), archive.store)
@@ -277,7 +279,7 @@ async def test_it_stays_given_up_after_a_restore(tmp_path: Path) -> None:
     restored.close()
 
 
-async def test_a_recovery_has_it_only_if_the_source_of_its_end_had() -> None:
+async def test_a_recovery_includes_a_discarded_transaction_only_if_its_end_source_had_it() -> None:
     node = with_stray()
     for last, rest in (("a:4", [3, 4]), ("b:11", [3, 11])):
         end = await find_end(node.relay, after=gtids(last))

@@ -59,7 +59,7 @@ async def test_a_catalogue_entry_describes_its_file() -> None:
     assert other.catalogue.files()[1].row.start.server_version == files[1].version
 
 
-async def test_calls_at_once_read_the_catalogue_once(autojump_clock: object) -> None:
+async def test_concurrent_calls_read_the_catalogue_once(autojump_clock: object) -> None:
     """But not with a reading that may have begun too early to see what they are to see."""
     node, _ = archived()
     await node.archive_all()
@@ -108,7 +108,7 @@ async def test_compressed_files_can_be_unpacked_by_anybody(
 
 @pytest.mark.parametrize("cut_after", range(1, 13))
 @pytest.mark.parametrize("compression", ["none", "zstd"])
-async def test_a_store_that_goes_away_at_any_moment(
+async def test_archiving_resumes_consistently_after_a_store_outage_at_any_point(
     monkeypatch: pytest.MonkeyPatch, cut_after: int, compression: str
 ) -> None:
     """There is never an entry without its file, and what was sent is not sent again."""
@@ -135,7 +135,7 @@ async def test_a_store_that_goes_away_at_any_moment(
 
 
 @pytest.mark.parametrize("is_long", [False, True])
-async def test_another_object_is_never_replaced(is_long: bool) -> None:
+async def test_an_existing_object_with_different_content_is_never_replaced(is_long: bool) -> None:
     """The file of another cluster, or one that was damaged, stays as it is and is named, also
     where it has the same size."""
     node, files = archived()
@@ -149,7 +149,7 @@ async def test_another_object_is_never_replaced(is_long: bool) -> None:
     assert not node.store.names("catalogue/")
 
 
-async def test_the_same_object_without_an_entry_gets_one() -> None:
+async def test_an_identical_object_without_a_catalogue_entry_gets_an_entry() -> None:
     """A crash between the two leaves it so; a longer one is another."""
     node, files = archived()
     content = FILE_MAGIC + files[0].bytes()
@@ -285,7 +285,7 @@ async def test_malformed_entries_are_refused(change: dict[str, object]) -> None:
         ArchivedFile.decode(json.dumps(entry | change).encode(), "the key")
 
 
-async def test_what_was_purged_before_it_was_archived_is_counted() -> None:
+async def test_files_purged_before_being_archived_are_counted() -> None:
     """An operator sees that the archive has a hole."""
     node, _ = archived(count=5)
     await node.archiver.step()
@@ -295,7 +295,7 @@ async def test_what_was_purged_before_it_was_archived_is_counted() -> None:
     assert node.archiver.status().files_missing == 2
 
 
-async def test_a_file_with_gaps_is_archived_as_it_is_held() -> None:
+async def test_a_file_with_gaps_is_archived_with_its_gaps() -> None:
     """Its entry says so, and where."""
     from tests.support.relay_logs import packets_of
 
@@ -314,7 +314,7 @@ async def test_a_file_with_gaps_is_archived_as_it_is_held() -> None:
     assert node.catalogue.files()[0].row.gaps == relay.relay.state.files[0].gaps
 
 
-async def test_a_store_that_is_away_is_asked_again(autojump_clock: object) -> None:
+async def test_an_unavailable_store_is_retried(autojump_clock: object) -> None:
     """With patience, without an end; the status says what is wrong until it is right again."""
     import trio
 

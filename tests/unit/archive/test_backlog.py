@@ -20,7 +20,7 @@ async def test_a_backlog_is_not_walked_for_each_file(autojump_clock: object) -> 
     assert behind.call_count < 10 and load.call_count < 5
 
 
-async def test_what_another_leader_archived_in_between_is_not_uploaded_again() -> None:
+async def test_files_archived_by_another_leader_are_not_uploaded_again() -> None:
     """With another compression the two would write different entries."""
     node, _ = archived(count=5)
     await node.archiver.step()

@@ -94,7 +94,7 @@ async def test_a_forgotten_backup_stays_forgotten_where_nothing_may_be_deleted(
     assert not planned(kept).backups
 
 
-async def test_a_note_reaches_a_store_that_was_away() -> None:
+async def test_a_backup_record_is_written_once_the_store_is_available_again() -> None:
     kept = await kept_archive()
     await kept.mirror.refresh()
     kept.node.store.calls_left = 0
@@ -105,7 +105,7 @@ async def test_a_note_reaches_a_store_that_was_away() -> None:
     assert set(planned(kept).backups) == {"monthly"}
 
 
-async def test_a_restore_says_when_it_cannot_know() -> None:
+async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_or_damaged() -> None:
     """Without a list, with one that an older leader may have outdated, and with a damaged one."""
     kept = await kept_archive()
     note(kept, "monthly")

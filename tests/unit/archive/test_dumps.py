@@ -88,7 +88,7 @@ def some_request(feed: Feed, data: st.DataObject, end: LogEnd | None) -> DumpReq
     return by_position(name, data.draw(st.sampled_from(ends)), end=end)
 
 
-async def test_the_log_alone_serves_what_it_holds() -> None:
+async def test_files_still_in_the_log_are_served_without_the_archive() -> None:
     """The store is not asked; from an archived file on the dump is not the log's."""
     node, _ = archived(count=4)
     await node.archive_all()
@@ -103,7 +103,7 @@ async def test_the_log_alone_serves_what_it_holds() -> None:
     assert node.dumps_of_log == 2
 
 
-async def test_the_oldest_file_is_the_archives() -> None:
+async def test_the_oldest_available_file_comes_from_the_archive() -> None:
     """For who asks for none by name, and in what replicas are told is there."""
     node, files = archived(count=4)
     await node.archive_all()
@@ -159,7 +159,7 @@ async def test_a_file_removed_from_the_archive_is_no_longer_served() -> None:
     assert len(node.dumper.files()) == 3
 
 
-async def test_a_list_that_lacks_a_part_takes_nothing_away(
+async def test_an_incomplete_store_listing_does_not_remove_archived_files(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """What is still there is served: a replica that was told 1236 stops for good."""
@@ -186,7 +186,7 @@ async def test_an_archive_that_is_suddenly_empty_is_unavailable() -> None:
     assert (await node.dump(by_gtid())).finished
 
 
-async def test_a_store_that_is_away_makes_a_replica_come_back() -> None:
+async def test_a_store_outage_gives_the_replica_a_retryable_error() -> None:
     """1105, at which it tries again, and not 1236, at which it stops for good."""
     node, _ = archived(count=4)
     await node.archive_all()
@@ -203,7 +203,7 @@ async def test_a_store_that_is_away_makes_a_replica_come_back() -> None:
     assert not (await other.dump(by_gtid())).events
 
 
-async def test_a_store_that_is_away_for_a_moment_is_not_noticed(autojump_clock: object) -> None:
+async def test_a_brief_store_outage_does_not_interrupt_a_dump(autojump_clock: object) -> None:
     """It is waited for."""
     node, files = archived(count=4, retry_for_seconds=20)
     await node.archive_all()
@@ -232,7 +232,7 @@ async def test_a_replica_is_not_kept_waiting_until_it_gives_up(autojump_clock: o
     assert trio.current_time() - began <= 5
 
 
-async def test_a_long_search_does_not_look_dead(
+async def test_heartbeats_are_sent_during_a_long_search_in_an_archived_file(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     """A replica that asks for the end of a large archived file hears heartbeats until it is
@@ -310,7 +310,7 @@ class PurgingReplica(Replica):
 
 
 @pytest.mark.parametrize("after", range(0, 40, 3))
-async def test_whenever_files_are_purged_under_a_dump(
+async def test_a_purge_at_any_point_of_a_dump_never_duplicates_or_skips_events(
     monkeypatch: pytest.MonkeyPatch, after: int
 ) -> None:
     """In the archive's part, at the seam or in the log's part: nothing is sent twice, or left out,
@@ -346,7 +346,9 @@ async def test_a_dump_of_the_log_that_is_overtaken_is_sent_to_the_archive() -> N
     assert again.finished
 
 
-async def test_events_of_several_packets(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_multi_packet_events_are_served_intact_from_the_archive(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Of 16 MiB and more, one of exactly that size among them."""
     small_chunks(monkeypatch, 3 << 20)
     first, second = files_of(2, transactions=1)
@@ -372,7 +374,9 @@ async def test_events_of_several_packets(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize("size", [3, 1 << 20])
-async def test_batches_are_not_those_of_the_log(size: int) -> None:
+async def test_the_archive_serves_the_same_events_whatever_the_batch_size_of_the_log(
+    size: int,
+) -> None:
     """A log may have been cut into more of them, or into fewer."""
     files = files_of(3, transactions=6, size=700_000)
     relay = RelayNode()
@@ -397,7 +401,7 @@ async def test_no_file_is_read_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     assert node.store.largest_get <= 2000
 
 
-async def test_only_so_many_at_a_time() -> None:
+async def test_concurrent_archive_dumps_are_limited() -> None:
     """One more is told to come back; when one has ended it is served."""
     node, _ = archived(count=3)
     await node.archive_all()
@@ -411,6 +415,6 @@ async def test_only_so_many_at_a_time() -> None:
         assert (await node.dump(by_gtid())).finished
 
 
-def test_constants_are_patched_where_they_are_used() -> None:
+def test_chunk_size_patches_do_not_leak_between_tests() -> None:
     """`small_chunks` changes nothing for good."""
     assert archived_file.CHUNK_BYTES == file_upload.CHUNK_BYTES == 4 << 20

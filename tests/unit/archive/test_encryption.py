@@ -32,7 +32,9 @@ def opened(place: Path, keys: ClusterSecret | None = OLD, **options: bool) -> En
 
 @pytest.mark.parametrize("keys", [OLD, None])
 @pytest.mark.parametrize("size", [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 1])
-def test_every_range(tmp_path: Path, size: int, keys: ClusterSecret | None) -> None:
+def test_every_byte_range_of_an_encrypted_object_can_be_read(
+    tmp_path: Path, size: int, keys: ClusterSecret | None
+) -> None:
     opened(tmp_path, keys).put(NAME, content := CONTENT[:size])
     store = opened(tmp_path)
     assert store.size(NAME) == size
@@ -72,7 +74,9 @@ def test_any_changed_byte_is_damage_and_not_a_wrong_key(tmp_path: Path) -> None:
         lambda _, other: other,
     ],
 )
-def test_cut_reordered_or_swapped(tmp_path: Path, change: Callable[[bytes, bytes], bytes]) -> None:
+def test_truncated_reordered_or_swapped_blocks_are_detected_as_damage(
+    tmp_path: Path, change: Callable[[bytes, bytes], bytes]
+) -> None:
     store, own, other = opened(tmp_path), tmp_path / NAME, tmp_path / "files/other"
     store.put(NAME, CONTENT)
     store.put("files/other", CONTENT)
@@ -90,7 +94,9 @@ def test_an_interrupted_upload_goes_on(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("keys", [NEW, None])
-def test_without_the_key(tmp_path: Path, keys: ClusterSecret | None) -> None:
+def test_an_encrypted_archive_cannot_be_read_or_written_without_its_key(
+    tmp_path: Path, keys: ClusterSecret | None
+) -> None:
     opened(tmp_path).put("catalogue/0000000001-binlog.000001.json", b"{}")
     store, before = opened(tmp_path, keys), set(tmp_path.rglob("*"))
     calls: list[Callable[[], object]] = [store.check_keys, Catalogue(store).load]
@@ -100,7 +106,7 @@ def test_without_the_key(tmp_path: Path, keys: ClusterSecret | None) -> None:
     assert set(tmp_path.rglob("*")) == before
 
 
-def test_rotation(tmp_path: Path) -> None:
+def test_key_rotation_tracks_which_archive_keys_are_still_needed(tmp_path: Path) -> None:
     late, rotated = opened(tmp_path, OLD.joined_by(NEW)), opened(tmp_path, NEW.joined_by(OLD))
     late.put(NAME, b"old")
     unfinished = late.upload("files/unfinished")
@@ -115,7 +121,7 @@ def test_rotation(tmp_path: Path) -> None:
     assert [each["state"] for each in key_uses(rotated)] == ["current", "not needed"]
 
 
-def test_a_key_that_was_removed_too_early(tmp_path: Path) -> None:
+def test_removing_a_key_that_objects_still_need_is_an_error(tmp_path: Path) -> None:
     for number, keys in enumerate((None, OLD, NEW.joined_by(OLD))):
         opened(tmp_path, keys).put(f"catalogue/{number}", b"{}")
     with pytest.raises(ArchiveKeyError, match=OLD.key_id):

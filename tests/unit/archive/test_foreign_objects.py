@@ -20,7 +20,9 @@ FOREIGN = {
 
 
 @pytest.mark.parametrize(("content", "why"), FOREIGN.values(), ids=FOREIGN)
-async def test_a_foreign_object(content: bytes, why: str) -> None:
+async def test_a_foreign_object_in_the_catalogue_is_reported_and_ignored(
+    content: bytes, why: str
+) -> None:
     """Such as the empty ones that some tools make; a folder's own marker is no entry at all."""
     node, _ = archived()
     await node.archive_all()
@@ -32,7 +34,7 @@ async def test_a_foreign_object(content: bytes, why: str) -> None:
     assert told == f"catalogue/0000000000-x.json is not a catalogue entry: {why}"
 
 
-async def test_an_entry_with_any_value_changed() -> None:
+async def test_a_catalogue_entry_with_any_value_changed_decodes_or_raises_damaged_error() -> None:
     """It is an entry or it is not; nothing else comes out of reading one."""
     node, _ = archived()
     await node.archive_all()

@@ -24,7 +24,7 @@ def test_a_name_ends_with_the_servers_number(name: str, rest: str) -> None:
     assert FoundFile(path=Path(name + rest), shown="").name == name
 
 
-def test_bundles_are_named(tmp_path: Path) -> None:
+def test_tar_and_zip_files_are_named_in_a_note(tmp_path: Path) -> None:
     for name in ("monday.tar.gz", "tuesday.ZIP", "shop.sql.gz"):
         (tmp_path / name).touch()
     (note,) = find_files(tmp_path).notes

@@ -29,7 +29,7 @@ def ordinals(files: list[ArchivedFile]) -> list[int]:
     return [file.row.ordinal for file in files]
 
 
-async def test_files_go_by_the_time_when_they_were_received() -> None:
+async def test_files_expire_by_the_time_they_were_received() -> None:
     """The times in their events do not matter. What the log holds stays."""
     _, files = await archive()
     held = files[-1].row.ordinal
@@ -39,7 +39,7 @@ async def test_files_go_by_the_time_when_they_were_received() -> None:
     assert ordinals(outdated(files, Keep(seconds=1), first_held=3, now=NOW)) == [1, 2]
 
 
-async def test_files_of_earlier_versions_count_from_the_next_one() -> None:
+async def test_files_without_a_receive_time_expire_by_the_time_of_the_next_file() -> None:
     """Their entries do not say when they were received."""
     _, files = await archive()
     for file in files[:2]:
@@ -50,7 +50,7 @@ async def test_files_of_earlier_versions_count_from_the_next_one() -> None:
     assert ordinals(outdated(files, keep, first_held=9, now=NOW)) == []
 
 
-async def test_files_go_until_the_rest_is_small_enough() -> None:
+async def test_files_are_deleted_until_the_archive_fits_its_size_limit() -> None:
     """The newest one stays, however large it is."""
     _, files = await archive()
     sizes = [stored_bytes(file) for file in files]
@@ -59,7 +59,7 @@ async def test_files_go_until_the_rest_is_small_enough() -> None:
     assert ordinals(outdated(files, Keep(size=1), first_held=9, now=NOW)) == [1, 2, 3, 4]
 
 
-async def test_nothing_goes_that_is_read_or_that_a_backup_lacks() -> None:
+async def test_files_being_read_or_needed_by_a_backup_are_not_deleted() -> None:
     """Nor anything after it: what is left has no gap."""
     _, files = await archive()
     keep = Keep(seconds=1)
@@ -156,7 +156,7 @@ async def test_an_archive_that_stays_over_its_limit_is_reported(
     assert kept.left()[0] == 1, "the newest file always stays, which is no problem"
 
 
-async def test_an_entry_goes_before_its_file(autojump_clock: object) -> None:
+async def test_a_catalogue_entry_is_deleted_before_its_file(autojump_clock: object) -> None:
     """Until all members know that it is gone. Then the rest is served without a gap."""
     kept = await kept_archive()
     assert kept.left() == (5, 5)
@@ -173,7 +173,7 @@ async def test_an_entry_goes_before_its_file(autojump_clock: object) -> None:
     assert kept.node.dumper.purged() == gtids("a:1-10")
 
 
-async def test_nothing_goes_while_a_member_does_not_say_what_it_reads(
+async def test_nothing_is_deleted_while_a_member_does_not_report_its_reads(
     autojump_clock: object,
 ) -> None:
     kept = await kept_archive()
@@ -189,7 +189,7 @@ async def test_nothing_goes_while_a_member_does_not_say_what_it_reads(
     assert kept.left() == (3, 5)
 
 
-async def test_a_noted_backup_keeps_what_it_needs(autojump_clock: object) -> None:
+async def test_a_recorded_backup_keeps_the_files_it_needs(autojump_clock: object) -> None:
     """Until it is forgotten."""
     kept = await kept_archive()
     node = kept.node.node
@@ -271,7 +271,9 @@ async def test_the_object_of_an_entry_that_is_not_listed_stays(
 
 
 @pytest.mark.parametrize("calls", range(1, 12))
-async def test_a_store_that_goes_away_at_any_moment(autojump_clock: object, calls: int) -> None:
+async def test_a_store_outage_during_deletion_never_leaves_an_entry_without_its_file(
+    autojump_clock: object, calls: int
+) -> None:
     """There is never an entry without its file; in the end the same is left."""
     kept = await kept_archive()
     kept.node.store.calls_left = calls
@@ -285,7 +287,7 @@ async def test_a_store_that_goes_away_at_any_moment(autojump_clock: object, call
     assert kept.left() == (3, 3)
 
 
-async def test_without_a_limit_only_unfinished_uploads_go(autojump_clock: object) -> None:
+async def test_without_a_limit_only_unfinished_uploads_are_deleted(autojump_clock: object) -> None:
     kept = await kept_archive()
     for key in ("files/binlog.000009", "open/0000000009-binlog.000009", "catalogue/9.json"):
         kept.node.store.parts[key] = [b"x"]

@@ -43,7 +43,9 @@ def content(file: ArchivedFile, store: MemoryStore) -> bytes:
     return b"".join(file.chunk(store, at) for at in range(len(file.chunks)))
 
 
-async def test_each_transaction_is_there_after_its_piece(autojump_clock: object) -> None:
+async def test_each_transaction_is_in_the_archive_once_its_piece_is_uploaded(
+    autojump_clock: object,
+) -> None:
     """Whole transactions only, with the GTIDs executed and what a restore must know; and a restore
     gets the batches that the relay once stored."""
     file = files_of(1, transactions=6)[0]
@@ -157,7 +159,7 @@ def test_the_archive_ends_where_the_log_does(
         trio.run(live, happenings, compression, clock=clock)
 
 
-async def test_nothing_is_asked_while_nothing_is_written(autojump_clock: object) -> None:
+async def test_the_store_is_not_contacted_while_nothing_is_written(autojump_clock: object) -> None:
     """And under load only one piece in each period, unless there is a lot."""
     growing = Growing([files_of(1, transactions=50)[0]])
     growing.receive(10)
@@ -196,7 +198,9 @@ async def test_pieces_are_checked_like_files(autojump_clock: object) -> None:
     assert key in fault["problem"]
 
 
-async def test_an_hour_without_a_transaction(autojump_clock: object) -> None:
+async def test_an_idle_archiver_only_lists_the_store_and_writes_nothing(
+    autojump_clock: object,
+) -> None:
     """A member only lists what is there, twice in half a minute; nothing is read or written. What
     comes then is archived at once, and after an outage as soon as the store is back."""
     growing = Growing([files_of(1, transactions=30)[0]])
@@ -223,7 +227,9 @@ async def test_an_hour_without_a_transaction(autojump_clock: object) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_up_to_when_everything_is_archived(autojump_clock: object) -> None:
+async def test_the_recoverable_time_and_gtids_cover_only_archived_transactions(
+    autojump_clock: object,
+) -> None:
     """The last transaction's time, or the last moment when the source and the log had no more. What
     is not archived yet does not take that back, and is not counted before it is."""
     growing = Growing([files_of(1, transactions=30)[0]])
@@ -249,7 +255,7 @@ async def test_up_to_when_everything_is_archived(autojump_clock: object) -> None
         nursery.cancel_scope.cancel()
 
 
-async def test_a_closed_file_takes_the_place_of_its_pieces(autojump_clock: object) -> None:
+async def test_a_closed_file_replaces_its_pieces(autojump_clock: object) -> None:
     """They are removed later, when nobody reads them any more. Until then nothing is missing, and
     nothing is there twice."""
     files = files_of(3)
@@ -352,7 +358,7 @@ async def test_the_open_file_does_not_wait_for_a_slow_upload(
 
 
 @pytest.mark.parametrize("missing", [20, 1])
-async def test_an_open_file_of_the_archive_serves_nobody(
+async def test_a_partly_archived_file_is_not_served_to_replicas(
     missing: int, autojump_clock: object
 ) -> None:
     """What was purged before its end was archived is a hole, although its beginning is there, and
@@ -374,7 +380,9 @@ async def test_an_open_file_of_the_archive_serves_nobody(
 
 
 @pytest.mark.parametrize("is_archived", [True, False])
-async def test_a_file_that_is_cut(is_archived: bool, autojump_clock: object) -> None:
+async def test_an_open_file_truncated_in_the_log_is_completed_only_if_its_start_is_archived(
+    is_archived: bool, autojump_clock: object
+) -> None:
     """The log may drop the beginning of the open file. If the archive has that, it has the whole
     file in the end, and nobody else has; otherwise it continues with the next file."""
     files = files_of(2)

@@ -91,7 +91,7 @@ def test_names_come_back_as_they_were(names: list[tuple[str, int]]) -> None:
         assert packed(names[cut:], packed(names[:cut])) == packed(names)
 
 
-def test_consecutive_names_take_one_place() -> None:
+def test_consecutive_file_names_are_stored_as_one_range() -> None:
     """A relay may have held a hundred thousand files."""
     names = [(f"binlog.{number:06}", 3) for number in range(999_000, 1_001_000)]
     assert packed(names) == (("binlog.999000", 2000, 3),)

@@ -59,7 +59,7 @@ def test_what_is_superseded_is_not_needed(leaders: list[set[Piece]]) -> None:
     assert not left.superseded()
 
 
-def test_names_say_everything() -> None:
+def test_pieces_are_reconstructed_from_their_object_names() -> None:
     """Also of files with dashes in their names; other objects are nobody's piece."""
     files = [
         Pieces(9, "binlog.000009", {Piece(0, 4), Piece(4, 4), Piece(4, 1 << 40, PART)}),

@@ -33,7 +33,7 @@ class Members:
         return Reply(await self.handlers[int(target)].handle_call(0, body))
 
 
-def test_recently_read_files_count() -> None:
+def test_recent_reads_are_tracked_for_files_but_not_for_catalogue_entries() -> None:
     """Only files: entries are read by everybody."""
     memory, now = MemoryStore(), [0.0]
     memory.objects = {"files/one": b"one", "catalogue/1": b"1"}
@@ -45,7 +45,7 @@ def test_recently_read_files_count() -> None:
     assert store.read() == []
 
 
-async def test_all_members_are_asked(autojump_clock: object) -> None:
+async def test_files_in_use_are_collected_from_all_members(autojump_clock: object) -> None:
     """A silent one may be reading, for a while; an old version that does not know the question is
     silent, too."""
     members = Members()

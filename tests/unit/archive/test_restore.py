@@ -57,7 +57,7 @@ async def test_replicas_get_what_they_got_before(
     restored.close()
 
 
-async def test_the_newest_files_that_fit(tmp_path: Path) -> None:
+async def test_a_restore_loads_the_newest_files_that_fit_the_reserve(tmp_path: Path) -> None:
     """The others stay in the archive, which goes on with them and with what is new."""
     archive, _ = await archive_of(5)
     files = archive.catalogue.files()
@@ -108,7 +108,7 @@ async def test_gaps_are_reported_with_a_remedy() -> None:
 
 
 @pytest.mark.parametrize("damage", ["missing", "changed"])
-async def test_damage_that_is_found_while_reading(tmp_path: Path, damage: str) -> None:
+async def test_a_damaged_file_aborts_the_restore_with_a_hint(tmp_path: Path, damage: str) -> None:
     """It ends the restore with the way around it; a store that was only away does not."""
     archive, _ = await archive_of(3)
     plan, key = planned(archive.store), "files/binlog.000002"
@@ -121,7 +121,7 @@ async def test_damage_that_is_found_while_reading(tmp_path: Path, damage: str) -
     assert "--last-file binlog.000001" in told.value.hint
 
 
-async def test_a_store_that_is_away_for_a_moment(tmp_path: Path) -> None:
+async def test_a_restore_retries_during_a_brief_store_outage(tmp_path: Path) -> None:
     """Chunks are asked for again; without an end of it the restore fails."""
     archive, _ = await archive_of(2)
     plan = planned(archive.store)
@@ -143,7 +143,7 @@ async def test_a_store_that_is_away_for_a_moment(tmp_path: Path) -> None:
         Restored(tmp_path / "two", plan, store)
 
 
-async def test_nobody_waits_for_a_store_after_the_end(
+async def test_a_failed_restore_does_not_wait_for_pending_retries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Damage ends the restore while other chunks are still asked for again, with long pauses."""
@@ -163,7 +163,7 @@ async def test_nobody_waits_for_a_store_after_the_end(
         Restored(tmp_path / "data", plan, store, pause=None)
 
 
-async def test_archives_of_earlier_versions() -> None:
+async def test_archives_written_by_earlier_versions_can_be_restored() -> None:
     """Their entries name neither the source nor earlier files; what follows from them is kept."""
     import json
 
@@ -221,7 +221,7 @@ async def test_a_reader_continues_from_a_gap_at_the_end_of_a_file(tmp_path: Path
     restored.close()
 
 
-async def test_a_file_with_gaps_and_a_large_transaction(
+async def test_a_restore_preserves_gaps_and_large_transactions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What the relay never had of a file is not there after a restore either, and the same counts

@@ -56,7 +56,7 @@ def completes(asked: Asked) -> bool:
     return asked.method == "POST" and "uploadId" in asked.query
 
 
-def test_a_bucket_with_object_lock(proxy: S3Proxy, prefix: str) -> None:
+def test_uploads_work_in_a_bucket_with_object_lock(proxy: S3Proxy, prefix: str) -> None:
     """It refuses objects and parts without a checksum."""
     proxy.object_lock = True
     store = store_at(proxy, prefix)
@@ -65,7 +65,7 @@ def test_a_bucket_with_object_lock(proxy: S3Proxy, prefix: str) -> None:
     assert store.get("files/large", PART - 1, 10) == b"aend"
 
 
-def test_tags_that_are_no_checksums(proxy: S3Proxy, prefix: str) -> None:
+def test_uploads_resume_when_etags_are_not_checksums(proxy: S3Proxy, prefix: str) -> None:
     """With SSE-KMS: the same process knows what it sent; another one sends it again, and a store
     that does not take a part twice makes it begin again."""
     proxy.kms = True
@@ -80,7 +80,7 @@ def test_tags_that_are_no_checksums(proxy: S3Proxy, prefix: str) -> None:
     assert later.get("files/other", PART - 1, 10) == b"aend"
 
 
-def test_a_policy_that_does_not_list_uploads(
+def test_uploads_work_without_permission_to_list_multipart_uploads(
     proxy: S3Proxy, prefix: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It is told once. The process that was interrupted goes on all the same."""
@@ -94,7 +94,7 @@ def test_a_policy_that_does_not_list_uploads(
     assert store.drop_unfinished("files/", 0) == 0
 
 
-def test_a_missing_object_that_may_not_be_asked_for(proxy: S3Proxy, prefix: str) -> None:
+def test_a_403_for_a_missing_object_is_resolved_by_listing(proxy: S3Proxy, prefix: str) -> None:
     """Without s3:ListBucket for it a missing object is forbidden; the list tells them apart."""
     proxy.refusals.append(lambda asked: DENIED if asked.method == "HEAD" else None)
     store = store_at(proxy, prefix)
@@ -131,7 +131,7 @@ def test_an_answer_that_stalls_is_continued(
     assert store.get("files/one", 0, 10) == b"0123456789"
 
 
-def test_an_object_that_is_being_written(
+def test_a_409_response_restarts_the_upload(
     proxy: S3Proxy, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """409 is no statement about the object: a small one is sent again, a large one begins again."""
@@ -148,7 +148,7 @@ def test_an_object_that_is_being_written(
     assert send(store, "files/large", b"a" * PART, b"end") == [True, True]
 
 
-def test_an_object_that_exists(proxy: S3Proxy, prefix: str) -> None:
+def test_a_412_response_is_a_conflict_and_aborts_the_upload(proxy: S3Proxy, prefix: str) -> None:
     """412, although it was not there a moment ago. Nothing is left of the upload."""
     store = store_at(proxy, prefix)
     exists = Refusal(status=412, code="PreconditionFailed")
@@ -161,7 +161,7 @@ def test_an_object_that_exists(proxy: S3Proxy, prefix: str) -> None:
     assert proxy.asked[-1].method == "DELETE"
 
 
-def test_an_upload_that_was_removed(proxy: S3Proxy, prefix: str) -> None:
+def test_an_upload_aborted_by_a_lifecycle_rule_is_restarted(proxy: S3Proxy, prefix: str) -> None:
     """By a lifecycle rule, while the store was away: the next attempt begins again."""
     store = store_at(proxy, prefix)
     upload = store.upload("files/large")
@@ -195,7 +195,7 @@ def test_an_empty_object_has_no_bytes(proxy: S3Proxy, prefix: str) -> None:
     assert store.get("catalogue/2.json", 3, 100) == b""
 
 
-def test_a_deleted_object(proxy: S3Proxy, prefix: str) -> None:
+def test_an_object_can_be_deleted_twice_and_written_again(proxy: S3Proxy, prefix: str) -> None:
     """Deleting it twice is no error; it may be written again."""
     store = store_at(proxy, prefix)
     store.put("files/one", b"one")

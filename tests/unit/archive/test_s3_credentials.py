@@ -43,7 +43,7 @@ def store_at(proxy: S3Proxy) -> S3Store:
 
 
 @pytest.mark.parametrize("kind", ["instance", "container", "web-identity"])
-def test_a_role(
+def test_requests_are_signed_with_iam_role_credentials(
     proxy: S3Proxy, role: RoleCredentials, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     """The store accepts what was signed with it, and sees its session."""
@@ -56,7 +56,7 @@ def test_a_role(
     assert len(role.web_identities) == (kind == "web-identity")
 
 
-def test_a_role_that_comes_later(
+def test_an_iam_role_attached_after_startup_is_picked_up(
     proxy: S3Proxy, role: RoleCredentials, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node without credentials starts, says what is missing, and looks again."""
@@ -71,7 +71,7 @@ def test_a_role_that_comes_later(
     assert store.size("files/one") is None
 
 
-def test_credentials_that_come_expired(
+def test_expired_credentials_raise_a_store_error_until_renewed(
     proxy: S3Proxy, role: RoleCredentials, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """It is an error of the store, which callers retry, and it ends with valid credentials."""
@@ -89,7 +89,7 @@ def test_credentials_that_come_expired(
     assert store.size("files/one") is None
 
 
-def test_credentials_that_are_renewed_in_their_file(
+def test_a_renewed_credentials_file_is_used_for_the_next_request(
     proxy: S3Proxy, role: RoleCredentials, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The next request has them, also within an upload. An unusable file changes nothing."""

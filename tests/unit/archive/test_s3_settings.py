@@ -25,7 +25,7 @@ def client() -> Any:
         ("s3 =\n  addressing_style = virtual\n", "https://backups.store.example/one?"),
     ],
 )
-def test_the_addressing_style(
+def test_the_s3_addressing_style_follows_the_aws_config_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, settings: str, url: str
 ) -> None:
     (tmp_path / "config").write_text(f"[default]\n{settings}")
@@ -38,13 +38,15 @@ def test_the_addressing_style(
 @pytest.mark.parametrize(
     ("direct", "used"), [("", "http://proxy.example"), ("store.example", None)]
 )
-def test_a_proxy(monkeypatch: pytest.MonkeyPatch, direct: str, used: str | None) -> None:
+def test_https_proxy_and_no_proxy_variables_are_respected(
+    monkeypatch: pytest.MonkeyPatch, direct: str, used: str | None
+) -> None:
     monkeypatch.setenv("https_proxy", "http://proxy.example")
     monkeypatch.setenv("no_proxy", direct)
     assert client()._endpoint.http_session._proxy_config.proxy_url_for(ENDPOINT) == used
 
 
-def test_the_lifecycle_rule_of_the_manual() -> None:
+def test_the_manuals_lifecycle_rule_is_valid_and_expires_no_file() -> None:
     """It has the form that S3 takes, removes delete markers, and expires no file."""
     rules = json.loads(block(text_of("archive"), "In S3", "json", 1))
     call = client().meta.service_model.operation_model("PutBucketLifecycleConfiguration")

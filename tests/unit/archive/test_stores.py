@@ -45,7 +45,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Store:
     return made
 
 
-def test_small_objects(store: Store) -> None:
+def test_small_objects_can_be_written_listed_and_read_by_range(store: Store) -> None:
     """What was put is there, in any part; what was not is not."""
     assert store.size("catalogue/1.json") is None
     assert store.names("catalogue/") == []
@@ -233,7 +233,7 @@ def test_a_wrong_key_is_reported_without_revealing_it(server: S3Server) -> None:
         s3_store(server, bucket="nowhere").names("catalogue/")
 
 
-def test_a_store_that_is_away(tmp_path: Path) -> None:
+def test_an_unreachable_store_raises_an_error_naming_the_object(tmp_path: Path) -> None:
     """An error that names it, after a few seconds at most."""
     gone = S3Server(tmp_path)
     with pytest.raises(StoreError, match=r"s3://binlogs/cluster/one/files/one"):

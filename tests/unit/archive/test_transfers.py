@@ -99,7 +99,7 @@ def store() -> Iterator[S3Store]:
 
 
 @pytest.mark.parametrize("how", ["end", "reset", "503", "429", "whole"])
-def test_an_answer_that_is_not_whole_is_an_error_of_the_store(store: S3Store, how: str) -> None:
+def test_a_truncated_response_is_a_store_error(store: S3Store, how: str) -> None:
     """With the object's name, so that it is asked again; a whole answer is what was asked for."""
     Answers.how = how
     with pytest.raises(StoreError, match="GET s3://b/files/one: "):
@@ -129,7 +129,7 @@ def only_good(data: bytes) -> bytes:
     return data
 
 
-def test_damage_is_what_two_readings_agree_on() -> None:
+def test_damage_is_reported_only_if_two_reads_return_the_same_bad_data() -> None:
     """Else the second counts, or it is the transfer that is to blame."""
     assert read_twice(readings(b"good"), only_good) == b"good"
     assert read_twice(readings(b"go", b"good"), only_good) == b"good"

@@ -116,7 +116,7 @@ async def test_a_file_that_is_deleted_meanwhile_is_no_fault(
     assert archive.check("binlog.000001", lambda _size: None) == ""
 
 
-async def test_a_store_that_is_away_is_no_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_store_outage_is_not_reported_as_damage(monkeypatch: pytest.MonkeyPatch) -> None:
     node = await whole(monkeypatch)
     archive = ArchiveInStore(node.store)
     archive.files()
@@ -163,7 +163,7 @@ async def test_a_node_checks_part_by_part(
     await trio.lowlevel.checkpoint()
 
 
-def test_the_command_without_a_node(
+def test_archive_verify_works_without_a_running_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Only the archive's section of the configuration counts, and of its secrets."""

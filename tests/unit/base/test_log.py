@@ -68,7 +68,7 @@ def test_an_exception_stays_on_one_line(tmp_path: Path, log_file: Path) -> None:
     assert "boom" in log_file.read_text()
 
 
-def test_nobody_reaches_the_terminal(tmp_path: Path, log_file: Path) -> None:
+def test_control_characters_are_escaped_in_log_lines(tmp_path: Path, log_file: Path) -> None:
     """Control characters of clients are shown, not done; also those of libraries' lines."""
     log.configure(level="info", directory=tmp_path)
     log.get_logger("test").info("refused", user="\x1b[2J", reason=ValueError("\x1b]0;x\x07"))

@@ -18,7 +18,9 @@ def outcome(descriptor: int, offset: int) -> bytes | int | None:
         return error.errno
 
 
-def test_read_cached_is_the_same_without_the_flag(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_cached_gives_the_same_result_without_rwf_nowait(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with Path(__file__).open("rb") as file:
         size = len(file.read())
         reads = [(file.fileno(), offset) for offset in (0, 3, size - 1, 1 << 33)] + [(-1, 0)]
@@ -32,7 +34,7 @@ def test_a_memory_file_is_not_inherited() -> None:
         assert not os.get_inheritable(file.fileno())
 
 
-def test_no_other_module_uses_what_os_may_lack() -> None:
+def test_no_other_module_uses_optional_os_functions() -> None:
     optional = re.compile(r"\bos\.(RWF_|MFD_|memfd_|pidfd_|copy_file_range|getrandom|statx)")
     modules = Path(kingbus.__file__).parent.rglob("*.py")
     assert [each.name for each in modules if optional.search(each.read_text())] == ["syscalls.py"]

@@ -4,7 +4,7 @@ from kingbus import __version__
 from kingbus.version import RELEASE, of_files, of_program
 
 
-def test_a_tree_is_named_by_its_files_and_an_installation_by_pip(tmp_path):
+def test_the_version_comes_from_a_file_hash_in_a_checkout_and_from_pip_if_installed(tmp_path):
     package = tmp_path / "kingbus"
     (package / "page").mkdir(parents=True)
     versions = []

@@ -11,7 +11,7 @@ def event(kind, body=b""):
     return struct.pack("<4xB4xI6x", kind, 19 + len(body)) + body
 
 
-def test_an_answer_may_only_lack_its_end_if_it_was_stopped():
+def test_a_result_may_be_truncated_only_if_its_run_was_stopped():
     whole = Answer(parts=[1, 2, 3])
     assert Answer(parts=[1, 2, 3]).agrees_with(whole)
     assert Answer(parts=[1, 2], is_whole=False).agrees_with(whole)
@@ -26,7 +26,7 @@ def test_only_the_transactions_of_a_table_are_compared():
     assert transactions_of(first + second + third + rotate, "shop.prices") == [first, third]
 
 
-def test_a_row_that_was_stopped_is_judged_by_its_one_turn_and_says_so():
+def test_a_benchmark_stopped_early_is_rated_by_its_single_run_and_marked():
     series = Series(remarks={"catch-up, as committed": "from the first 5.0% of the log"})
     for seconds in (2.0, 9.0, 9.0):
         series.add("catch-up, the source", seconds)

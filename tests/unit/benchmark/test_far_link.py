@@ -60,7 +60,7 @@ def test_transactions_end_with_their_xid():
     assert ends_of_transactions(stream[:-1]) == []
 
 
-def test_a_transaction_has_come_when_as_many_bytes_have():
+def test_a_transaction_arrives_when_its_last_byte_arrives():
     """In whatever pieces, and whatever follows it."""
     assert times([10, 20], [(1.0, 4), (2.0, 6), (3.0, 10)]) == [2.0, 3.0]
     assert times([10, 20], [(1.0, 20)]) == [1.0, 1.0]

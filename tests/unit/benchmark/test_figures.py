@@ -43,13 +43,13 @@ def throughput() -> Series:
     return series
 
 
-def test_a_spread_is_the_median_between_the_outermost_values():
+def test_spread_returns_the_median_the_minimum_and_the_maximum():
     """Of an even number it is the mean of the two in the middle, as ever."""
     assert spread([4.0, 1.0, 2.0, 3.0]).median == 2.5
     assert (spread([4.0, 1.0, 2.0]).low, spread([4.0, 1.0, 2.0]).high) == (1.0, 4.0)
 
 
-def test_a_percentile_is_one_of_the_values():
+def test_a_percentile_uses_the_nearest_rank_without_interpolation():
     """The nearest rank: no value is made up between two."""
     hundred = [float(each) for each in range(100, 0, -1)]
     assert percentile(hundred, 0.5) == 50.0
@@ -68,7 +68,7 @@ def test_enough_values_do_not_pass_a_percentile_and_fewer_would_not_be_enough(va
     assert sum(each < found for each in values) < share * len(values) + 1e-9
 
 
-def test_a_ratio_is_taken_within_each_turn():
+def test_the_reported_ratio_is_the_median_of_the_ratios_of_each_round():
     """And then its median: that of the seconds, one by the other, would be 0.4 here."""
     series = Series()
     for fetched, pulled in ((1.0, 2.0), (4.0, 5.0), (2.0, 8.0)):
@@ -84,9 +84,7 @@ def test_a_ratio_is_taken_within_each_turn():
     ("how", "reads", "expected"),
     [(How.SPEED, 1, [0.5]), (How.SPEED, 10, [5.0]), (How.FACTOR, 1, [2.0]), (How.ADDED, 1, [4.0])],
 )
-def test_each_kind_of_judgement_sees_a_value_against_its_reference_in_its_own_way(
-    how, reads, expected
-):
+def test_a_value_is_compared_with_its_reference_by_the_method_of_its_row(how, reads, expected):
     """Twice as slow, ten times as much, twice as long, and four more."""
     row = Row(name="it", how=how, reference="other", reads=reads)
     assert against(row, [8.0], [4.0]) == expected
@@ -99,13 +97,13 @@ def test_values_without_a_partner_have_no_ratio():
         against(row, [1.0, 2.0], [1.0])
 
 
-def test_ten_readers_against_ten_are_not_counted_ten_times():
+def test_a_ratio_between_two_runs_with_ten_readers_is_not_multiplied_by_ten():
     """Both sides carry the same bytes."""
     row = catalogue.row_named("mixed", catalogue.DUMP_TO_MANY_TLS)
     assert against(row, [2.0], [3.0]) == [1.5]
 
 
-def test_speed_must_reach_its_target_and_all_else_must_not_pass_it():
+def test_a_speed_target_is_a_minimum_and_a_limit_target_is_a_maximum():
     """At the target itself both are met."""
     speed = Row(name="it", how=How.SPEED, target=0.6)
     limit = Row(name="it", how=How.LIMIT, target=2.0)
@@ -127,7 +125,7 @@ def test_a_report_keeps_the_meaning_of_its_older_keys():
     assert row["values"] == [2.0, 5.0, 2.5]
 
 
-def test_many_readers_are_summed_and_compared_with_one():
+def test_the_throughput_of_many_readers_is_summed_and_compared_with_a_single_reader():
     """Ten at once in ten times the time are as fast as one."""
     series = Series()
     series.add("dump", 1.0)
@@ -138,7 +136,7 @@ def test_many_readers_are_summed_and_compared_with_one():
     assert row["cpu_ms_per_mb"] == 10.0
 
 
-def test_a_floor_is_a_bare_rate_beside_the_ratio():
+def test_a_minimum_event_rate_can_be_missed_even_if_the_ratio_target_is_met():
     """Three nodes must take half a million small events a second, whatever mysqlbinlog does."""
     series = Series()
     series.add("mysqlbinlog --raw", 1.0)
@@ -149,7 +147,7 @@ def test_a_floor_is_a_bare_rate_beside_the_ratio():
     assert [floor["met"] for floor in row["floors"]] == [False]
 
 
-def test_latency_is_what_is_added_to_the_source_itself():
+def test_added_latency_is_the_followers_latency_minus_the_sources():
     """In the row's unit, turn by turn."""
     series = Series()
     for at_source, at_follower in ((1.0, 3.5), (2.0, 6.0), (1.0, 3.0)):
@@ -162,7 +160,7 @@ def test_latency_is_what_is_added_to_the_source_itself():
     assert "mb_per_second" not in row
 
 
-def test_the_median_and_the_longest_of_the_same_kills_are_judged_apart():
+def test_the_median_and_the_longest_failover_time_have_separate_targets():
     """One bad election misses the second target only."""
     series = Series()
     for seconds in (0.12, 0.14, 0.9):
@@ -188,12 +186,12 @@ def test_missing_measurements_are_omitted():
     assert summarize("idle", Series(), Load(), turns=3)["measurements"] == []
 
 
-def test_delays_are_of_the_transactions_that_came():
+def test_delays_are_computed_only_for_transactions_that_were_sent_and_received():
     """Matched by their numbers, whatever the order."""
     assert delays({1: 10.0, 2: 11.0, 3: 12.0}, {3: 12.5, 1: 10.25, 9: 99.0}) == [0.25, 0.5]
 
 
-def test_a_silence_ends_with_what_was_sent_after_the_death():
+def test_an_outage_ends_when_a_transaction_sent_after_the_leader_died_arrives():
     """What was on its way already proves nothing about the new leader."""
     sent = {1: 9.0, 2: 10.05, 3: 10.5, 4: 10.6}
     early = {1: 10.2, 2: 10.3}

@@ -78,7 +78,7 @@ def test_an_invalid_report_file_is_an_error(content, tmp_path, capsys):
         (["--only", "everything"], "invalid choice"),
     ],
 )
-def test_wrong_words_are_refused_before_anything_is_started(words, told, capsys):
+def test_invalid_arguments_are_refused_before_the_benchmark_starts(words, told, capsys):
     """With what is wrong."""
     with pytest.raises(SystemExit) as ended:
         program.arguments(words)

@@ -20,7 +20,7 @@ def test_a_dump_that_ends_is_read_up_to_its_eof_packet():
     assert total == 1009
 
 
-def test_a_dump_that_stays_open_ends_with_the_silence_after_what_is_expected():
+def test_reading_an_open_dump_ends_when_it_is_idle_after_the_expected_bytes():
     """Bytes that look like an end do not end it; what follows at once still counts."""
     ours, theirs = socket.socketpair()
     with closing(ours), closing(theirs):
@@ -30,7 +30,7 @@ def test_a_dump_that_stays_open_ends_with_the_silence_after_what_is_expected():
     assert ended > 0
 
 
-def test_a_dump_that_stops_too_early_is_no_result():
+def test_a_dump_that_stalls_or_closes_before_the_expected_bytes_raises_an_error():
     """Silent, or closed."""
     ours, theirs = socket.socketpair()
     with closing(ours), closing(theirs):

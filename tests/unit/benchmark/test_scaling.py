@@ -59,7 +59,7 @@ def figures():
 
 
 @pytest.mark.parametrize("traffic", CHECKS)
-def test_the_fitted_rows_determine_the_costs_of_others(model, traffic):
+def test_the_fitted_model_predicts_cpu_and_disk_use_for_other_workloads(model, traffic):
     assert traffic not in FITTED
     exact = sample(traffic)
     assert model.leader_percent(traffic) == pytest.approx(exact.leader_percent, rel=0.001)
@@ -86,7 +86,7 @@ def test_the_tightest_limit_decides_the_number_of_replicas(model, traffic, gbit,
     assert model.replicas_per_node(traffic, gbit=gbit) == replicas
 
 
-def test_a_slow_source_or_a_late_reader_has_not_kept_up():
+def test_a_sample_with_a_low_rate_or_high_latency_does_not_count_as_keeping_up():
     good = sample(Traffic(rate=1000))
     assert good.keeps_up
     assert not replace(good, rate=900).keeps_up
@@ -104,7 +104,7 @@ def test_a_transaction_arrives_with_its_last_byte(prefix):
     assert list(arrivals(reads, semi_sync=len(prefix) > 1)) == [(7, 0.5, 3, 138)]
 
 
-def test_a_far_stream_is_bounded_by_windows_and_loss():
+def test_throughput_over_a_long_distance_is_limited_by_window_sizes_and_packet_loss():
     """160 ms there and back: 16 MiB, 3 MB, and 17 segments for half a per cent of loss."""
     found = far_limits(rtt_seconds=0.16, loss=0.005, window_bytes=3e6)
     assert [each.by for each in found] == ["in flight", "TCP window", "loss"]
@@ -112,23 +112,23 @@ def test_a_far_stream_is_bounded_by_windows_and_loss():
     assert len(far_limits(rtt_seconds=0.16, loss=0.0, window_bytes=3e6)) == 2
 
 
-def test_a_cache_lasts_as_long_as_it_takes_to_fill_it():
+def test_the_time_covered_by_the_cache_is_its_size_divided_by_the_write_rate():
     assert cached_seconds(cache_gb=16, mb_per_second=10) == 1600
 
 
-def test_the_limits_that_the_model_takes_from_the_product_are_the_products():
+def test_the_limits_in_the_scaling_model_agree_with_the_products_settings():
     """A listener takes all the replicas that the model gives it."""
     assert NodeSettings().inflight_bytes_max == scaling.IN_FLIGHT_BYTES
     assert scaling.REPLICAS_MAX < CONNECTIONS_MAX
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"results": []}'])
-def test_another_report_is_refused(text):
+def test_calibration_refuses_a_report_that_is_not_from_the_live_benchmark(text):
     with pytest.raises(ValueError, match="not a report of `scripts/bench live`"):
         Calibration.from_json(text)
 
 
-def test_figures_have_as_many_digits_as_a_model_knows():
+def test_rates_percentages_and_durations_are_rounded_for_display():
     """And units that people would use."""
     assert [rate(each) for each in (123.4, 10.4, 9.96, 1.04, 0.123)] == [
         *("123", "10", "10.0", "1.0", "0.12")
@@ -139,7 +139,7 @@ def test_figures_have_as_many_digits_as_a_model_knows():
     ]
 
 
-def test_the_committed_figures_predict_two_other_rows(figures):
+def test_the_committed_calibration_predicts_two_independent_measurements(figures):
     assert checks_table(figures).count("| yes |") == 2
     wrong = [replace(each, server_percent=3 * each.server_percent) for each in figures.checks]
     assert checks_table(replace(figures, checks=wrong)).count("| no |") == 2

@@ -44,20 +44,20 @@ OLDER = [
 """A report as it was before there were units, spreads and verdicts."""
 
 
-def test_numbers_have_three_digits_that_count():
+def test_numbers_are_shown_with_three_significant_digits():
     """And all of those before the point."""
     assert [number(each) for each in (0.123, 1.234, 12.34, 123.4, 12345.6, None)] == [
         *("0.12", "1.23", "12.3", "123", "12346", ""),
     ]
 
 
-def test_columns_are_as_wide_as_what_stands_in_them():
+def test_columns_are_as_wide_as_their_contents():
     """Names to the left, figures to the right; titles stand across."""
     lines = aligned([("", "a", "long"), ("a title that is wide",), ("name", "100", "1")])
     assert lines == ["        a  long", "a title that is wide", "name  100     1"]
 
 
-def test_the_table_says_what_was_met_and_what_was_missed():
+def test_the_table_shows_which_targets_were_met_and_which_were_missed():
     """With the figures of each row, and the bare rate that is asked for besides."""
     text = "\n".join(report_lines(results(2.0, 2.0, 2.5)))
     (line,) = [each for each in text.splitlines() if each.startswith("  ingest 1 node (s)")]
@@ -75,7 +75,7 @@ def test_an_older_report_can_still_be_shown_and_compared():
     assert row["verdict"] == "too few turns"
 
 
-def test_commits_are_compared_within_each_turn():
+def test_two_git_commits_are_compared_round_by_round():
     """A turn in which both were slow does not hide that one was always faster."""
     (row,) = compare(results(2.0, 8.0, 2.0), results(3.0, 10.0, 4.0), by_turn=True)
     assert (row["factor"], row["factor_low"], row["factor_high"]) == (1.5, 1.25, 2.0)
@@ -84,7 +84,7 @@ def test_commits_are_compared_within_each_turn():
     assert row["verdict"] == "worse"
 
 
-def test_a_difference_must_hold_in_every_turn():
+def test_a_difference_is_reported_only_if_every_round_shows_it():
     """And two turns say nothing at all."""
     (row,) = compare(results(2.0, 2.0, 2.0), results(3.0, 3.0, 1.9), by_turn=True)
     assert row["verdict"] == "no difference seen"
@@ -92,7 +92,7 @@ def test_a_difference_must_hold_in_every_turn():
     assert row["verdict"] == "too few turns"
 
 
-def test_values_that_were_not_taken_side_by_side_must_not_overlap_to_differ():
+def test_unpaired_measurements_differ_only_if_their_ranges_do_not_overlap():
     """Kills, and runs on different days; the factor is that of the medians."""
     rows = compare(kills(1.0, 1.5, 2.0), kills(1.9, 2.5, 3.0), by_turn=True)
     assert [row["verdict"] for row in rows] == ["no difference seen"] * 2
@@ -102,13 +102,13 @@ def test_values_that_were_not_taken_side_by_side_must_not_overlap_to_differ():
     assert [row["verdict"] for row in rows] == ["better"] * 2
 
 
-def test_references_are_not_compared():
+def test_reference_measurements_are_omitted_from_a_comparison():
     """They are the same programs on both sides."""
     rows = compare(results(2.0, 2.0, 2.0), results(2.0, 2.0, 2.0, fetched=9.0), by_turn=True)
     assert [row["measurement"] for row in rows] == ["ingest 1 node"]
 
 
-def test_the_comparison_names_both_and_each_part():
+def test_the_comparison_output_names_both_commits_and_each_benchmark_part():
     """One line for each row, with the verdict at its end."""
     rows = compare(results(2.0, 2.0, 2.0), results(3.0, 3.0, 3.0), by_turn=True)
     lines = comparison_lines(rows, "abc", "def")

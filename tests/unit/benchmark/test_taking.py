@@ -22,7 +22,7 @@ from scripts.benchmark.workloads import workloads
 from tests.support.processes import free_port
 
 
-def test_memory_is_split_into_what_is_the_process_s_own_and_what_is_files():
+def test_process_memory_is_split_into_anonymous_and_file_backed_memory():
     """Shared memory is nobody else's: it counts as anonymous."""
     status = "VmRSS:\t  130 kB\nRssAnon:\t  100 kB\nRssFile:\t   20 kB\nRssShmem:\t   10 kB\n"
     assert watching.memory_of(status) == (110 * 1024, 20 * 1024)
@@ -37,7 +37,7 @@ def test_cpu_time_is_found_behind_any_program_name():
 
 
 @pytest.mark.process
-def test_a_process_counts_with_what_it_started():
+def test_the_memory_of_a_process_includes_its_child_processes():
     """As a node of an older commit does with its dump workers."""
     script = (
         "import subprocess, sys; print('up', flush=True);"
@@ -58,7 +58,7 @@ def test_a_process_counts_with_what_it_started():
 
 
 @pytest.mark.process
-def test_a_process_that_is_gone_needs_nothing():
+def test_an_exited_process_reports_zero_memory_and_cpu_time():
     """A killed leader is still being watched."""
     with subprocess.Popen([sys.executable, "-c", ""]) as ended:
         pass
@@ -67,7 +67,7 @@ def test_a_process_that_is_gone_needs_nothing():
     assert watching.cpu_seconds([ended.pid]) == 0
 
 
-def test_a_watch_sees_the_memory_and_the_work_of_what_it_watches(tmp_path):
+def test_a_watch_records_memory_page_cache_and_cpu_time_of_a_process(tmp_path):
     """It looks at the end, too, so that something short is not missed."""
     (tmp_path / "file").write_bytes(bytes(100_000))
     with watching.Watch([os.getpid()], [tmp_path]) as watch:
@@ -92,13 +92,13 @@ def test_the_page_cache_of_a_directory_is_counted_in_pages(tmp_path):
     assert watching.cached_bytes(tmp_path) == 11 * page
 
 
-def test_turns_alternate():
+def test_the_order_of_measurements_alternates_between_rounds():
     """Whoever comes second may find a warmer machine: each does so in half of the turns."""
     assert [in_turn(["a", "b"], turn) for turn in range(3)] == [["a", "b"], ["b", "a"], ["a", "b"]]
 
 
 @pytest.mark.parametrize(("count", "turns"), [(20, 3), (1, 3), (6, 3)])
-def test_kills_are_shared_out_without_losing_any(count, turns):
+def test_leader_kills_are_distributed_evenly_over_the_rounds(count, turns):
     """The first turns get what does not divide."""
     shares = shared_out(count, turns)
     assert sum(shares) == count
@@ -119,7 +119,7 @@ def test_a_workload_writes_as_many_transactions_as_it_says(scale):
     assert found["mixed"].events >= 5 * found["mixed"].transactions
 
 
-def test_the_full_size_of_the_first_workloads_stays():
+def test_the_full_size_workloads_keep_their_transaction_counts_and_row_sizes():
     """Otherwise old results could not be compared."""
     small, rows, mixed = workloads(1.0)
     assert (small.name, small.transactions) == ("small", 600_000)
@@ -128,7 +128,7 @@ def test_the_full_size_of_the_first_workloads_stays():
     assert (mixed.events, mixed.transactions) == (1_280_000, 200_000)
 
 
-def test_settings_become_sections():
+def test_dotted_settings_are_parsed_into_nested_config_sections():
     """Values are JSON where they are, text otherwise."""
     assert parse_settings([]) == {}
     given = ["server.workers=2", "server.version=8.4", "segment-size=64MB", "tls.source.mode=x=y"]
@@ -146,7 +146,7 @@ def test_text_that_is_no_setting_is_named(given):
         parse_settings(given)
 
 
-def test_only_what_is_needed_at_run_time_decides_on_another_environment():
+def test_only_runtime_dependencies_decide_whether_two_commits_share_an_environment():
     """Order and the tools of development do not."""
     base = '[project]\nname = "x"\ndependencies = ["trio>=0.30", "numpy"]\n'
     same = '[project]\ndependencies = ["numpy", "trio>=0.30"]\n[tool.ruff]\nline-length = 1\n'
@@ -176,7 +176,7 @@ def make_repository(directory):
 
 
 @pytest.mark.process
-def test_a_commit_runs_its_own_package_and_is_gone_afterwards(tmp_path):
+def test_a_checked_out_commit_imports_its_own_package_and_is_removed_afterwards(tmp_path):
     """Though another one is installed and in the present directory."""
     repository = make_repository(tmp_path / "repository")
     place = tmp_path / "other"
@@ -223,7 +223,7 @@ def test_a_reader_that_cannot_log_in_ends_the_measurement():
         drain_by_many(port=free_port(), user="replica", password="wrong", count=1)
 
 
-def test_the_longest_turn_is_reported_by_its_bucket() -> None:
+def test_the_longest_event_loop_iteration_is_reported_as_its_histogram_bucket() -> None:
     """Only turns since the first look count; one beyond all bounds is infinite."""
     before = {0.01: 5.0, 0.05: 6.0, math.inf: 7.0}
     assert longest(before, {0.01: 9.0, 0.05: 10.0, math.inf: 11.0}) == 0.01

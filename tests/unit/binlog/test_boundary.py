@@ -166,7 +166,7 @@ def test_a_wrong_length_is_refused(length):
         split_by_length(codes, ends, np.array([length, 100]), position=0, carried=None)
 
 
-def test_a_carried_transaction_must_end_where_it_said():
+def test_a_transaction_open_from_the_previous_batch_must_end_at_its_declared_position():
     """What was open before the run ends at its position, or the run is refused."""
     codes = np.array([C.STATEMENT, C.END, C.GTID], dtype=np.uint8)
     ends = np.array([50, 80, 100])
@@ -203,7 +203,7 @@ def test_statements_are_classified_as_the_server_does(text, code):
     assert classify_query(text) is code
 
 
-def test_a_phase_is_carried_over_a_cut():
+def test_the_parsing_phase_of_an_open_transaction_carries_over_to_the_next_batch():
     """Behind BEGIN a statement does not end the transaction; behind the GTID event it does."""
     inside = OpenTransaction(phase=Phase.INSIDE)
     before = OpenTransaction(phase=Phase.BEFORE_STATEMENT)

@@ -93,7 +93,7 @@ def test_an_old_server_without_checksums_is_read():
     assert artificial.format_description_for_dump(event, from_start=True) == event
 
 
-def test_a_format_description_for_a_dump_from_the_middle_is_the_servers():
+def test_the_format_description_for_a_mid_file_dump_matches_a_real_servers_bytes():
     """log_pos and created become 0 and the CRC is right, byte for byte as a 9.7 server does it."""
     assert (
         artificial.format_description_for_dump(FDE_97_SAME_FROM_START, from_start=False)
@@ -105,7 +105,7 @@ def test_a_format_description_for_a_dump_from_the_middle_is_the_servers():
     assert artificial.format_description_for_dump(in_use, from_start=True) == FDE_97_START
 
 
-def test_made_up_events_are_those_of_real_servers():
+def test_artificial_events_match_the_bytes_of_real_servers():
     """A fake rotate and both heartbeats are built byte for byte as captured."""
     rotate = Rotate.decode(ROTATE_97, crc_bytes=4)
     assert (rotate.position, rotate.file_name) == (4, "binlog.000002")
@@ -228,7 +228,7 @@ def test_one_flipped_bit_is_noticed(data, draw):
     assert not is_intact(event)
 
 
-def test_error_packets_say_what_to_do():
+def test_error_packets_are_classified_by_their_error_number_and_text():
     """Number and text decide between reconnecting, asking otherwise, and an operator."""
     assert type(error_packet(2013, "HY000", "Lost connection")) is SourceErrorPacket
     assert not SourceErrorPacket.fatal and FatalSourceErrorPacket.fatal
@@ -256,7 +256,7 @@ def test_error_packets_say_what_to_do():
         "event read from binlog did not pass crc check; the first event",
     ],
 )
-def test_a_source_that_finds_no_event_is_understood(text: str) -> None:
+def test_a_source_error_about_an_unreadable_event_is_classified_as_a_broken_file(text: str) -> None:
     assert type(error_packet(1236, "HY000", text)) is BrokenFileError
 
 

@@ -200,7 +200,7 @@ def test_a_cut_or_longer_encoding_is_refused(pieces, data):
         [(1, 2), (9, GTID_NUMBER_MAX + 2)],
     ],
 )
-def test_intervals_that_no_set_has_are_refused(pairs):
+def test_decoding_refuses_empty_adjacent_or_out_of_range_intervals(pairs):
     """Empty ones, touching ones, numbers that there are not; one alone as well as several."""
     data = struct.pack("<Q16sQ", 1, A, len(pairs))
     for start, end in pairs:
@@ -211,7 +211,7 @@ def test_intervals_that_no_set_has_are_refused(pairs):
     assert GtidSet.decode(whole).count() == GTID_NUMBER_MAX
 
 
-def test_the_captured_encodings_of_a_real_server():
+def test_gtid_sets_captured_from_a_real_server_decode_and_encode_identically():
     """The bytes that a 9.7 server and replica sent mean what their text form said."""
     tagged = bytes.fromhex(
         "01040000000000 01".replace(" ", "")
@@ -309,7 +309,7 @@ def test_a_set_of_a_server_with_many_holes_is_read_in_bulk():
     assert GtidSet.parse(f"{text},{UUID(bytes=A)}:3-4").count() == read.count() + 2
 
 
-def test_the_largest_number_survives():
+def test_the_largest_gtid_number_survives_a_round_trip():
     """The last number that a server can give survives both forms."""
     gtids = GtidSet()
     gtids.add(A, "", GTID_NUMBER_MAX, GTID_NUMBER_MAX)

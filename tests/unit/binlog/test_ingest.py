@@ -358,7 +358,7 @@ def test_an_open_transaction_waits_for_its_end_or_a_full_batch():
     check_against_relay_state([first, second, third])
 
 
-def test_nothing_is_handed_out_before_a_batch_is_full_unless_idle():
+def test_a_partial_batch_is_returned_only_when_the_stream_is_idle():
     """Under load batches have about the size asked for; no packet is cut."""
     file = BinlogFile("bin.1").begin()
     for number in range(1, 200):
@@ -386,7 +386,7 @@ def test_nothing_is_handed_out_before_a_batch_is_full_unless_idle():
     ],
 )
 @pytest.mark.parametrize("crc", [True, False])
-def test_events_around_the_packet_limit(sizes, crc):
+def test_events_near_the_16_mib_packet_limit_are_ingested_with_bounded_memory(sizes, crc):
     """Sizes around 16 MiB: the packets are the source's, entries and memory stay within limits."""
     file = BinlogFile("bin.1", crc=crc).begin().transaction(A, 1, insert())
     parts = [(EventType.WRITE_ROWS, bytes(size - 19 - file.crc_bytes)) for size in sizes]
@@ -456,7 +456,7 @@ def three_transactions(**facts):
 
 
 @pytest.mark.parametrize("crc", [True, False])
-def test_a_resume_by_position_drops_what_is_held_and_compares_it(crc):
+def test_a_resume_by_position_compares_the_resent_transaction_and_stores_it_only_once(crc):
     """The last stored transaction is sent again, compared, and not stored twice."""
     file = three_transactions(crc=crc)
     held = ingest(IngestStream(fresh(), first_rotate_has_crc=crc), packets_of(file.sent_from(4)))
@@ -477,7 +477,7 @@ def test_a_resume_by_position_drops_what_is_held_and_compares_it(crc):
     assert executed.count() == 4
 
 
-def test_a_resume_from_the_files_beginning_drops_its_first_events():
+def test_a_resume_from_the_start_of_a_file_drops_the_repeated_header_events():
     """When only the file's beginning is held, its two events come again and are dropped."""
     file = BinlogFile("bin.7").begin()
     held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
@@ -518,7 +518,7 @@ def test_a_source_that_lost_its_tail_is_noticed():
         assert not batches
 
 
-def test_another_file_under_a_held_name_is_noticed():
+def test_a_different_file_with_the_name_of_a_stored_file_is_detected():
     """The time in its FORMAT_DESCRIPTION tells it apart, on resume and when it comes later."""
     file = three_transactions()
     held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
@@ -554,7 +554,7 @@ def test_a_gtid_dump_that_starts_inside_a_file_leaves_a_gap():
         assert state.visible.position == file.position
 
 
-def test_a_gtid_dump_into_the_held_file_goes_on_where_it_ends():
+def test_a_gtid_dump_into_a_stored_file_continues_at_the_end_of_the_stored_part():
     """What is below the known position is dropped; a skipped stretch beyond it is a gap."""
     file = three_transactions()
     known = file.events[6].end
@@ -636,7 +636,7 @@ def test_a_gap_names_the_missing_transactions():
     assert events_of(batches) == [e.event for e in file.events]
 
 
-def test_the_ends_of_a_stream():
+def test_eof_and_error_packets_end_the_stream_after_all_complete_events():
     """EOF and ERR packets end it behind everything that was complete."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     packets = packets_of(file.sent_from(4))
@@ -702,7 +702,7 @@ FUTURE = (200, b"of a later server")
 
 @pytest.mark.parametrize("version", [MODERN, OLD])
 @pytest.mark.parametrize("gtid_mode", [True, False])
-def test_types_of_later_servers_pass_untouched(version, gtid_mode):
+def test_unknown_event_types_of_newer_servers_are_relayed_unchanged(version, gtid_mode):
     """Between transactions and inside them, alone in one, and of several packets."""
     large = (201, bytes(range(256)) * 4)
     file = BinlogFile("bin.1", version=version).begin().add(*FUTURE)
@@ -745,7 +745,7 @@ def test_group_replication_events_form_transactions(version):
         assert state.visible.position == file.position
 
 
-def test_a_later_servers_kind_of_gtid_is_noticed():
+def test_an_unknown_gtid_event_type_of_a_newer_server_is_a_fatal_error():
     """What follows it would be a transaction that nobody counts."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert()).add(*FUTURE).add(*BEGIN)
     _, error = failure_of(IngestStream(fresh()), packets_of(file.sent_from(4)))
@@ -753,7 +753,7 @@ def test_a_later_servers_kind_of_gtid_is_noticed():
     assert isinstance(error, AnonymousTransactionError) and error.fatal
 
 
-def test_a_source_without_any_gtid_events():
+def test_a_source_without_gtid_events_is_ingested_by_position_but_refused_in_gtid_mode():
     """A 5.6 source without GTIDs: refused with GTIDs, whole transactions by position."""
     file = BinlogFile("bin.1", version=OLD).format_description()
     for part in (*insert(), (EventType.INTVAR, bytes(9)), (EventType.QUERY, query(b"INSERT x"))):
@@ -774,7 +774,7 @@ def test_a_source_without_any_gtid_events():
         assert check_against_relay_state(batches).visible.position == file.position
 
 
-def test_an_idle_source_without_gtids_in_a_new_file():
+def test_a_heartbeat_makes_a_new_file_of_an_idle_source_without_gtids_visible():
     """Such a file of 5.6 has one event, and a heartbeat shows that no other is on its way."""
     file = BinlogFile("bin.1", version=OLD).format_description()
     sent = [*file.sent_from(4), file.heartbeat(file.position)]

@@ -123,7 +123,7 @@ def test_captured_events_are_read() -> None:
 @pytest.mark.parametrize("crc", [True, False])
 @pytest.mark.parametrize("capability", range(5))
 @pytest.mark.parametrize("annotate", [True, False])
-def test_replacements_have_the_length_of_what_they_replace(crc, capability, annotate):
+def test_replacement_events_have_the_length_of_the_original_events(crc, capability, annotate):
     """And an intact checksum; what is left out is so only for who tolerates holes."""
     table = types_to_change(capability, annotate=annotate)
     for stored in some_of_everything(crc=crc).events:
@@ -260,7 +260,7 @@ def padded(*sizes, gtids_before=None):
 
 
 @pytest.mark.parametrize("length_max", [0xFFFFFF, 300])
-def test_another_nodes_file_is_never_taken_for_the_held_one(length_max):
+def test_another_servers_file_of_the_same_name_is_never_mistaken_for_the_stored_file(length_max):
     """Its name and start time are equal. Wherever its next transaction lies, before the stored end,
     exactly up to it, across it or after it, none of it is left out or joined to the held file."""
     held = padded(40, 900)
@@ -279,7 +279,7 @@ def test_another_nodes_file_is_never_taken_for_the_held_one(length_max):
     assert ingest(point, padded(40, 900, 400).sent_to(point.executed))
 
 
-def test_another_nodes_file_shows_by_its_head_its_end_or_its_bytes():
+def test_another_servers_file_is_detected_by_its_header_its_end_or_its_bytes():
     """It begins after other GTIDs, is closed earlier, or has no event where the relay asks."""
     point = resumed(padded(40, 900))
     other_head = padded(40, 900, gtids_before=gtids("7-1-1"))
@@ -381,7 +381,7 @@ def test_an_encrypted_file_is_taken_as_it_is_sent(crc):
     assert (str(state.executed), state.visible.position) == ("0-1-3", file.position)
 
 
-def test_nothing_may_be_left_out_of_a_dump_by_position():
+def test_a_missing_transaction_in_a_dump_by_position_is_an_error():
     """There the source sends all: what is missing was lost, in a later file, too."""
     file = MariaDBFile().begin().insert(1)
     state = applied(ingest(fresh(), file.sent_from(4)))
@@ -420,7 +420,7 @@ def artificial_event(event):
     return bytes(event)
 
 
-def test_a_file_that_begins_inside_gets_its_head_by_position_first():
+def test_if_a_dump_starts_mid_file_the_file_header_is_first_fetched_by_position():
     """As sources with a GTID index begin it; what lies between is a gap, or is not missing."""
     file = some_of_everything(gathered=True)
     head = file.events[1].end
@@ -453,7 +453,7 @@ def following(listed):
     return MariaDBFile("mdb-bin.000002").begin(listed).sent_from(4)
 
 
-def test_what_cannot_be_relayed_is_refused_in_one_sentence():
+def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
     """Numbers that do not rise for one server, or for members that are too old, and what the source
     purged."""
     file = MariaDBFile().begin().insert(5).insert(6, server=2).insert(4)

@@ -77,7 +77,7 @@ def test_a_guess_finds_what_the_lengths_say(
     walks(buffer_of(data), data, [100, *sorted(len(calm) + each for each in (60, *pieces))])
 
 
-def test_a_dense_run_is_guessed() -> None:
+def test_packet_offsets_of_many_small_events_are_found_without_walking_each_length() -> None:
     """Not a single packet of small events is walked over, though some hold what looks like one."""
     dice = random.Random(1)
     data = b"".join(
@@ -92,14 +92,14 @@ def test_a_dense_run_is_guessed() -> None:
     assert (guessed.tolist(), stop) == (offsets, len(data))
 
 
-def test_lengths_that_cross_a_byte_are_walked_over() -> None:
+def test_packets_are_found_across_a_length_that_carries_into_the_highest_byte() -> None:
     """An event of 65,535 bytes has a packet whose length differs in the highest byte."""
     small = b"".join(event_packet(b"x", at) for at in range(1000))
     data = small + event_packet(bytes(0xFFFF - 19)) + small
     assert walks(buffer_of(data), data, [len(small), len(data)]) == 2001
 
 
-def test_nothing_behind_the_end_counts() -> None:
+def test_stale_bytes_after_the_end_of_the_buffer_are_not_parsed_as_packets() -> None:
     """What an earlier life of the memory left there is no packet."""
     packet = event_packet(b"x")
     buffer = buffer_of(packet * 2000)

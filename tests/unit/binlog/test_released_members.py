@@ -109,7 +109,7 @@ def said(message: Message) -> Iterator[str]:
                 yield from said(each)
 
 
-def test_the_state_that_old_members_come_to_is_the_same() -> None:
+def test_the_state_has_only_fields_that_old_members_know_while_one_is_in_the_cluster() -> None:
     """Its hash is made of what they know, too, whatever they are told while one of them is left."""
     applied = Applied()
     user = User(name="u", rights=["replication"], sha2_digest=b"1", sha2_digest_of=b"2")

@@ -103,7 +103,7 @@ def test_the_plain_stream_comes_out_of_any_cut(shape, cuts, passed_on_from):
 
 
 @pytest.mark.parametrize("size", range(SHORT - 4, SHORT + 3))
-def test_events_around_the_size_of_a_packet_are_split_where_a_plain_connection_would(size):
+def test_events_near_the_packet_limit_are_split_as_on_a_connection_without_semi_sync(size):
     """Two bytes less make one packet of two, or an empty packet of a short one."""
     events = [(event(size), True), (event(30), False)]
     assert bytes(converted(marked(events))[1].data) == plain(events)
@@ -130,7 +130,7 @@ def test_large_events_of_one_packet_lose_their_marks_as_small_ones_do(sizes):
         assert stream.asked == sum(asks for _, asks in events)
 
 
-def test_a_source_that_does_not_mark_is_taken_as_it_is():
+def test_a_stream_without_semi_sync_headers_is_passed_on_unchanged():
     """The first event of a plain stream has time 0 and cannot be taken for a mark."""
     events = [(event(30, fill=0), False), (event(30, fill=0xEF), False)]
     data = plain(events)
@@ -139,7 +139,7 @@ def test_a_source_that_does_not_mark_is_taken_as_it_is():
     assert stream.is_active is False and not stream.is_asked
 
 
-def test_an_error_packet_has_no_mark():
+def test_an_error_packet_has_no_semi_sync_header_and_is_passed_on_unchanged():
     """It ends a stream at any place, the first included, and goes through as it is."""
     error, _ = framed(b"\xff\xd4\x04#HY000no", 1)
     assert bytes(converted(error)[1].data) == error

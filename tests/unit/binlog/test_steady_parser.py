@@ -314,7 +314,7 @@ def test_a_falling_number_of_mariadb_is_left_to_the_general_path():
 
 
 @pytest.mark.parametrize(("marks", "asks"), [(True, True), (True, False), (None, False)])
-def test_a_stream_is_left_to_the_general_path_unless_the_source_waits(marks, asks):
+def test_the_fast_path_is_used_only_when_the_source_requests_an_acknowledgement(marks, asks):
     """There it is gathered into large batches."""
     kind = Kind(marks=marks)
     source, reader = Source(kind), Reader(kind)
@@ -326,7 +326,7 @@ def test_a_stream_is_left_to_the_general_path_unless_the_source_waits(marks, ask
 
 @pytest.mark.parametrize("server", ["modern", "old", "mariadb"])
 @pytest.mark.parametrize("form", ["alone", "with a GTID", "in a transaction"])
-def test_the_last_incident_is_noticed_on_both_paths(server, form):
+def test_the_fast_and_the_general_parser_both_record_the_last_incident_event(server, form):
     """Bytes in an event that look like its type are none."""
     kind, incident = Kind(server=server), (EventType.INCIDENT, bytes(3))
     source = Source(kind)

@@ -27,7 +27,7 @@ def failed(arguments: list[str], code: int, capsys: Captured) -> str:
     return found.err
 
 
-def test_version(capsys: Captured) -> None:
+def test_the_version_option_prints_the_program_name_and_version(capsys: Captured) -> None:
     """`--version` prints name and version."""
     assert invoke(["--version"]) == 0
     assert capsys.readouterr().out.startswith("kingbus ")
@@ -55,7 +55,9 @@ def test_version(capsys: Captured) -> None:
         ["binlog", "purge", "--to", "a", "--before", "2026-11-21"],
     ],
 )
-def test_usage_errors(arguments: list[str], capsys: Captured) -> None:
+def test_usage_errors_print_one_line_and_exit_with_2(
+    arguments: list[str], capsys: Captured
+) -> None:
     """What cannot be meant ends with 2 and one line."""
     failed(arguments, 2, capsys)
 
@@ -92,7 +94,9 @@ def test_the_scheme_of_the_source_url_may_name_its_flavor(
     assert (source.flavor, source.user, str(source.addresses[0])) == (flavor, "a@b", "h:3306")
 
 
-def test_a_configuration_file_that_is_not_there(capsys: Captured, tmp_path: Path) -> None:
+def test_a_missing_configuration_file_is_reported_with_its_path(
+    capsys: Captured, tmp_path: Path
+) -> None:
     """It is named once a line."""
     path = tmp_path / "none.yaml"
     assert invoke(["run", "--config", str(path)]) == 2
@@ -100,7 +104,9 @@ def test_a_configuration_file_that_is_not_there(capsys: Captured, tmp_path: Path
     assert lines[0] == f"{path}: No such file or directory"
 
 
-def test_a_token_that_no_header_can_carry(capsys: Captured, tmp_path: Path) -> None:
+def test_a_token_with_control_characters_is_refused_without_being_printed(
+    capsys: Captured, tmp_path: Path
+) -> None:
     """One line that names the file and does not show the token."""
     file = tmp_path / "token"
     file.write_text("ge\x07heim\n")
@@ -117,14 +123,14 @@ def test_the_short_form_needs_user_and_password(capsys: Captured, tmp_path: Path
     assert not (tmp_path / "d").exists()
 
 
-def test_no_node_answers(capsys: Captured) -> None:
+def test_a_refused_connection_prints_a_hint_and_exits_with_1(capsys: Captured) -> None:
     """A refused connection is one line with a hint, exit code 1."""
     line = failed(["status", "--admin", "http://127.0.0.1:1"], 1, capsys)
 
     assert "check that the node is running" in line
 
 
-def test_config_check(capsys: Captured, tmp_path: Path) -> None:
+def test_config_check_prints_each_problem_with_its_key(capsys: Captured, tmp_path: Path) -> None:
     """Every problem with its key on a line of its own, exit 2; a good file exits 0."""
     path = tmp_path / "kingbus.yaml"
     path.write_text("name: n1\ncolour: green\nelection-timeout: 1ms\n")
@@ -144,7 +150,7 @@ def test_config_check(capsys: Captured, tmp_path: Path) -> None:
     assert invoke(["config", "check", "--join", str(path)]) == 0
 
 
-def test_config_check_finds_what_a_start_would(
+def test_config_check_finds_the_problems_that_would_fail_a_start(
     capsys: Captured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Secrets that are missing, empty or malformed, beside what is wrong with the keys."""
@@ -238,7 +244,9 @@ def test_status_without_a_leader_still_shows_this_node(api: RunningApi, capsys: 
     assert "no leader" in capsys.readouterr().out
 
 
-def test_members(api: RunningApi, capsys: Captured) -> None:
+def test_member_commands_change_the_membership_and_print_the_members(
+    api: RunningApi, capsys: Captured
+) -> None:
     """Add, update, promote, remove, list and transfer go to the API and print the members."""
     add = ["member", "add", "n3", "--peer-url", "http://127.0.0.1:5003", "--learner"]
     assert invoke(add) == 0
@@ -267,7 +275,7 @@ def test_members(api: RunningApi, capsys: Captured) -> None:
     assert capsys.readouterr().out == "n2 leads\n"
 
 
-def test_source(
+def test_source_commands_configure_start_and_stop_the_receiver(
     api: RunningApi, capsys: Captured, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`set` stores, its password from a file or the environment; start, stop, status follow."""
@@ -312,7 +320,7 @@ def test_source(
     assert tried == [("10.0.0.9:3306", "hunter3"), ("10.0.0.8:3306", "hunter3")]
 
 
-def test_server_and_files(
+def test_server_commands_control_the_listener_and_binlog_commands_list_its_files(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The listener of the node asked; the list of files."""
@@ -334,7 +342,7 @@ def test_server_and_files(
     assert "no such file" in failed(["binlog", "events", "nothing"], 1, capsys)
 
 
-def test_a_password_that_no_replica_can_have(
+def test_a_listener_password_longer_than_32_characters_causes_a_warning(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is said, and stored all the same: other clients take longer ones."""
@@ -347,7 +355,7 @@ def test_a_password_that_no_replica_can_have(
         assert api.pair.n2.listener.is_running
 
 
-def test_another_user_of_the_listener_replaces_none(
+def test_starting_the_listener_with_a_new_user_warns_that_the_old_user_remains(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Replicas log in as the first one; how to remove it is said."""
@@ -370,7 +378,9 @@ def test_a_user_of_the_cluster_that_the_listener_replaces_is_named(
     assert api.pair.n2.listener.is_running
 
 
-def test_purge(api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_purge_accepts_a_file_name_or_a_time_and_lists_the_remaining_files(
+    api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """To a file or before a time; what is left is listed. A user may, if told so."""
     purger = api.pair.n1.purger
     purger.held = {"binlog.000002"}
@@ -407,7 +417,9 @@ def test_a_small_reserve_is_warned_of(api: RunningApi, capsys: Captured) -> None
     assert api.pair.shared.state.source_config is not None
 
 
-def test_archive(api: RunningApi, capsys: Captured) -> None:
+def test_archive_commands_show_the_status_and_the_files_of_the_archive(
+    api: RunningApi, capsys: Captured
+) -> None:
     """Where none is configured that is said; else what the node asked knows of it."""
     assert invoke(["archive", "status"]) == 0
     assert capsys.readouterr().out == "no archive is configured\n"
@@ -426,7 +438,9 @@ def test_archive(api: RunningApi, capsys: Captured) -> None:
     assert "\nARCHIVE\nLocation" in capsys.readouterr().out
 
 
-def test_export_from_an_empty_log(api: RunningApi, capsys: Captured, tmp_path: Path) -> None:
+def test_an_export_from_an_empty_log_writes_nothing(
+    api: RunningApi, capsys: Captured, tmp_path: Path
+) -> None:
     """Nothing is written, and a file that is not there is named; so is a set that is none."""
     to = ["binlog", "export", "--to", str(tmp_path / "files")]
     assert invoke([*to, "--json"]) == 0

@@ -16,13 +16,15 @@ def found(directory: Path, *, joins: bool = False, **more: str) -> list[str]:
     return [each.partition(":")[0] for each in surroundings(parsed, joins=joins)]
 
 
-def test_a_reserve_larger_than_the_disk(tmp_path: Path) -> None:
+def test_a_reserve_larger_than_the_disk_is_reported(tmp_path: Path) -> None:
     """What is held counts as room, also in a directory that is not there yet."""
     assert found(tmp_path) == []
     assert found(tmp_path, reserve_data_size="900TB") == ["reserve-data-size"]
 
 
-def test_a_cluster_of_one_that_others_could_reach(tmp_path: Path) -> None:
+def test_a_new_single_member_cluster_with_a_non_loopback_peer_url_is_reported(
+    tmp_path: Path,
+) -> None:
     """Only where a new cluster would begin."""
     url = "http://10.0.0.1:1"
     assert found(tmp_path, peer_url=url) == ["initial-cluster"]
@@ -41,7 +43,9 @@ def test_a_cluster_of_one_that_others_could_reach(tmp_path: Path) -> None:
         ("n1=http://127.0.0.1:1", False),
     ],
 )
-def test_one_name_for_all_nodes(tmp_path: Path, members: str, warned: bool) -> None:
+def test_an_initial_cluster_with_one_name_for_all_nodes_causes_a_warning(
+    tmp_path: Path, members: str, warned: bool
+) -> None:
     """A file that was copied without another name makes as many clusters as machines."""
     data = {"name": "n1", "peer-url": "http://127.0.0.1:1", "data-dir": str(tmp_path)}
     parsed = config.parse(data | {"initial-cluster": members})

@@ -102,7 +102,7 @@ def commands(group: Any, *words: str) -> Iterator[tuple[str, Any]]:
             yield " ".join((*words, name)), each
 
 
-def test_every_command_is_in_a_table() -> None:
+def test_every_command_is_declared_as_read_only_or_has_a_confirmation_message() -> None:
     """A new one must be declared to read only, or show its line here."""
     found = dict(commands(command_tree()))
     changing = {" ".join(each.split()[:2]) for each in CHANGES}
@@ -111,7 +111,7 @@ def test_every_command_is_in_a_table() -> None:
         assert line in Path(inspect.getfile(inspect.unwrap(found[name].callback))).read_text(), name
 
 
-def test_changes_are_confirmed(
+def test_commands_that_change_state_print_a_confirmation_message(
     api: RunningApi, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In one line; a secret stays alone on stdout."""

@@ -78,7 +78,7 @@ WITH_URL = {
 }
 
 
-def test_each_has_the_options_for_it() -> None:
+def test_every_command_that_takes_a_url_has_the_tls_and_token_options() -> None:
     lacking = [
         words
         for words, command in WITH_URL.items()
@@ -95,7 +95,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningApi]:
 
 
 @pytest.mark.parametrize("words", sorted(WITH_URL.keys() - OWN))
-def test_each_verifies_the_node(
+def test_every_command_that_takes_a_url_verifies_the_nodes_certificate(
     secure: RunningApi,
     words: str,
     tmp_path: Path,

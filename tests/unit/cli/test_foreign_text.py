@@ -28,7 +28,7 @@ def words_in_a_shell(text: str) -> list[str]:
 
 
 @pytest.mark.process
-def test_a_shell_reads_the_same_words() -> None:
+def test_quoted_names_are_parsed_back_unchanged_by_a_shell() -> None:
     quoted = " ".join(map(shell_word, NAMES))
     assert quoted.isprintable()
     assert words_in_a_shell(quoted) == NAMES
@@ -36,13 +36,13 @@ def test_a_shell_reads_the_same_words() -> None:
 
 @pytest.mark.parametrize("uuid", ["x; echo y", "`id`", "--help"])
 @pytest.mark.process
-def test_advice_names_the_replica(uuid: str) -> None:
+def test_the_suggested_forget_command_quotes_the_replica_uuid_for_the_shell(uuid: str) -> None:
     (command,) = re.findall("`([^`]*)`", _if_gone({"uuid": uuid, "channel": "two"}))
     arguments = ["--channel", "two", "--", uuid] if uuid[0] == "-" else [uuid, "--channel", "two"]
     assert words_in_a_shell(command) == ["kingbus", "replica", "forget", *arguments]
 
 
-def test_a_name_does_not_end_its_literal() -> None:
+def test_quotes_and_backslashes_are_escaped_in_sql_string_literals() -> None:
     assert sql_string("a'; b\\") == "'a''; b\\\\'"
 
 

@@ -45,7 +45,7 @@ def failed(arguments: list[str], code: int, capsys: Captured) -> str:
     return found.err
 
 
-def test_a_node_is_verified(
+def test_the_nodes_certificate_is_verified_against_the_given_ca(
     secure: RunningApi, token: str, tmp_path: Path, capsys: Captured
 ) -> None:
     """By --ca or KINGBUS_CA; otherwise nothing is sent, and the message says what to do."""
@@ -63,7 +63,9 @@ def test_a_node_is_verified(
     assert "this port uses HTTPS" in failed(plain, 1, capsys)
 
 
-def test_files_that_cannot_be_used(secure: RunningApi, tmp_path: Path, capsys: Captured) -> None:
+def test_unusable_certificate_files_are_reported_with_option_and_file_name(
+    secure: RunningApi, tmp_path: Path, capsys: Captured
+) -> None:
     """The option and the file are named, before anybody is asked."""
     cert, key = issue(tmp_path, shift=EXPIRED)
     asked = ["status", "--admin", secure.url]
@@ -129,7 +131,7 @@ def test_another_member_is_asked_about_the_cluster(
     assert invoke(["status", "--check", "--admin", down]) == 2
 
 
-def test_a_login_with_a_file(
+def test_login_accepts_a_ca_file_and_a_token_file(
     secure: RunningApi, token: str, tmp_path: Path, capsys: Captured
 ) -> None:
     """What `ca show` prints; a wrong token stores nothing."""
@@ -158,7 +160,7 @@ def test_credentials_are_for_their_own_cluster(
     assert "this needs a bearer token" in failed([*asked, "--ca", str(ca)], 1, capsys)
 
 
-def test_a_login_on_a_member(
+def test_login_on_a_member_takes_its_credentials_from_the_node_config(
     secure: RunningApi, token: str, tmp_path: Path, capsys: Captured
 ) -> None:
     """By the node's configuration; a certificate of the operator's own needs its authority."""
@@ -182,7 +184,7 @@ def test_a_login_on_a_member(
     assert f"--ca must name the authority that signed {cert}" in refused
 
 
-def test_a_login_while_the_key_is_about_to_change(
+def test_login_works_when_the_key_file_already_contains_the_next_cluster_key(
     secure: RunningApi, token: str, tmp_path: Path
 ) -> None:
     """The next key is already the first one in the file, and the cluster still has the other."""
@@ -204,7 +206,7 @@ def test_members_may_show_certificates_of_two_authorities() -> None:
     assert _with_own(ClientTls(), told).authorities == ""  # those of the system
 
 
-def test_a_member_that_the_login_does_not_know(
+def test_the_token_is_not_sent_over_http_to_a_url_that_the_login_does_not_list(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     """Over HTTP nothing proves that it is one, so the token is not sent; the message says why."""

@@ -36,7 +36,9 @@ def test_a_mariadb_source_has_mariadb_replicas() -> None:
     ("version", "setting", "word"),
     [("8.4.2", "PERSIST replica", "SOURCE"), ("5.7.44", "GLOBAL slave", "MASTER")],
 )
-def test_a_short_timeout_comes_with_its_heartbeat(version: str, setting: str, word: str) -> None:
+def test_a_short_net_timeout_also_sets_a_matching_heartbeat_period(
+    version: str, setting: str, word: str
+) -> None:
     first, attach, *_ = _statements(FOUND, NODES, "repl", version, "c", tls=False, net_timeout=3)
     assert first == f"SET {setting}_net_timeout = 3"
     assert attach.endswith(f", {word}_HEARTBEAT_PERIOD=1.0 FOR CHANNEL 'c'")

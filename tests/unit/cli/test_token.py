@@ -9,7 +9,9 @@ from kingbus.cli.main import invoke
 from tests.support.admin.running_api import RunningApi
 
 
-def test_tokens(api: RunningApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_join_tokens_can_be_created_listed_and_revoked(
+    api: RunningApi, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Created, listed and revoked."""
     assert invoke(["token", "create"]) == 0
     (line,) = capsys.readouterr().out.splitlines()

@@ -11,7 +11,9 @@ from kingbus.cli.main import invoke
 from tests.support.admin.running_api import RunningApi
 
 
-def test_an_account_is_a_credential(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_an_accounts_credential_file_works_as_a_token_file_limited_by_its_role(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
     """Its file serves as `--token-file`, for what its role allows, until it is dropped."""
     token, ana = tmp_path / "token", tmp_path / "ana"
     token.write_text("secret\n")
@@ -71,7 +73,9 @@ def test_the_audit_is_shown(api: RunningApi, capsys: pytest.CaptureFixture[str])
     del api
 
 
-def test_accounts_with_a_host(api: RunningApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_accounts_with_a_host_part_can_be_created_changed_and_dropped(
+    api: RunningApi, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The only one of a name needs no host; with several, the printed commands work."""
 
     def run(*arguments: str) -> int:

@@ -12,7 +12,7 @@ def copy(*changes: tuple[str, int, int]) -> Copy:
     )
 
 
-def test_a_lost_update_shows_although_it_was_overwritten() -> None:
+def test_a_lost_update_is_detected_even_if_the_row_was_overwritten_later() -> None:
     assert not copy(("read", 1, 0), ("update", 1, 1), ("update", 1, 2)).gaps
     assert copy(("read", 1, 0), ("update", 1, 2)).gaps
 
@@ -22,7 +22,7 @@ def test_a_lost_insert_shows_although_the_row_was_deleted() -> None:
     assert copy(("delete", 2, 0)).gaps
 
 
-def test_a_stream_that_begins_before_the_snapshot_repeats() -> None:
+def test_a_change_already_contained_in_the_snapshot_is_counted_as_repeated() -> None:
     assert copy(("read", 1, 5), ("update", 1, 5)).repeated == 1
 
 

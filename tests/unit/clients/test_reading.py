@@ -79,7 +79,7 @@ def test_only_an_exact_repetition_is_left_out() -> None:
     assert made.counts["insert"] == 2 + 1 + 1 + 2
 
 
-def test_changes_that_each_name_their_transaction() -> None:
+def test_changes_without_commit_markers_are_grouped_into_transactions_by_gtid() -> None:
     """As Debezium tells them: no end comes, and a change of another one ends it."""
     made = Reading()
     for gtid, row in (("u:1", "a"), ("u:1", "b"), ("u:2", "c")):
@@ -93,7 +93,7 @@ def test_changes_that_each_name_their_transaction() -> None:
 
 
 @pytest.mark.parametrize("line", ["", "Exception in thread main", "[]", "{}", '{"no": "kind"}'])
-def test_other_lines_are_refused(line: str) -> None:
+def test_lines_in_an_unexpected_format_are_refused(line: str) -> None:
     """With the line in the error."""
     with pytest.raises(UnreadableError, match="not as agreed"):
         Reading().take(line)

@@ -4,7 +4,7 @@ from tests.drills.clients.table import ATTACH, COLUMNS, GTID, RESUME, TLS, Row, 
 from tests.drills.clients.tools import comparable
 
 
-def test_a_no_is_not_covered_by_a_later_yes() -> None:
+def test_a_failed_check_is_not_overwritten_by_a_later_success() -> None:
     """Nor is a row with one good; and only the first line of a reason is shown."""
     row = Row(client="c")
     row.yes(*COLUMNS)
@@ -15,7 +15,7 @@ def test_a_no_is_not_covered_by_a_later_yes() -> None:
     assert not row.is_good
 
 
-def test_what_was_not_reached_is_not_good() -> None:
+def test_a_client_with_skipped_or_failed_checks_does_not_count_as_working() -> None:
     """A cell that nothing was said of, a client that was not run, an option that failed."""
     row = Row(client="c")
     row.yes(*COLUMNS[1:])
@@ -54,7 +54,7 @@ def test_a_bar_in_a_reason_does_not_end_its_cell() -> None:
     assert line.replace("\\|", "").count("|") == len(COLUMNS) + 2
 
 
-def test_only_what_is_a_servers_own_is_not_compared() -> None:
+def test_the_comparison_ignores_only_the_server_id_of_artificial_events() -> None:
     """The id in an event that it makes up, with its checksum and hexadecimal lines; all else is."""
     written = (
         b"# at 4\n#261121 server id 1  end_log_pos 127 CRC32 0x1 Start\n# 00000004 aa bb\nBINLOG"

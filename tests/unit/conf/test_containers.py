@@ -36,7 +36,7 @@ POD = PODS["template"]["spec"]
 CONTAINER = POD["containers"][0]
 
 
-def test_the_image_runs_as_a_number_and_writes_only_to_its_volume() -> None:
+def test_the_image_runs_as_a_numeric_user_and_writes_only_to_its_volumes() -> None:
     """Kubernetes cannot tell from a name that a user is not root."""
     (user,) = re.findall(r"^USER (\d+):\d+$", DOCKERFILE, re.MULTILINE)
     assert f"--uid {user} " in DOCKERFILE
@@ -132,7 +132,7 @@ def test_the_pods_of_the_manifest_form_a_cluster() -> None:
         assert list(node.warnings()) == []
 
 
-def test_the_objects_of_the_manifest_find_each_other() -> None:
+def test_selectors_ports_and_volumes_in_the_kubernetes_manifest_are_consistent() -> None:
     """Services and the budget select the pods; ports, volumes and probes have names that exist."""
     labels: dict[str, Any] = PODS["template"]["metadata"]["labels"]
     budget = KUBERNETES["PodDisruptionBudget", "kingbus"]["spec"]

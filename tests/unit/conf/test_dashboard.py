@@ -40,7 +40,7 @@ def test_every_metric_that_is_named_exists() -> None:
 
 
 @pytest.mark.process
-def test_prometheus_likes_every_name() -> None:
+def test_every_metric_name_follows_the_prometheus_naming_rules() -> None:
     """Its linter knows the conventions: units, suffixes, and a text for each."""
     command = [installations.prometheus("promtool"), "check", "metrics"]
     checked = subprocess.run(command, input=metrics.exposition(), capture_output=True, check=False)
@@ -61,7 +61,7 @@ def test_prometheus_understands_every_panel(tmp_path: Path) -> None:
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-def test_panels_have_their_own_place() -> None:
+def test_dashboard_panels_do_not_overlap() -> None:
     """And all of them follow the choice of cluster and data source."""
     places = [panel["gridPos"] for panel in PANELS]
     for one, other in combinations(places, 2):
@@ -165,7 +165,7 @@ def test_the_first_row_is_green_only_for_ok_and_grey_without_a_judgement() -> No
         assert colors == {None: "#6e6e6e", 0: "green", 1: "yellow", 2: "orange", 3: "red"}
 
 
-def test_panels_that_show_names_ask_only_for_the_present() -> None:
+def test_panels_that_show_names_use_instant_queries() -> None:
     """A query over the dashboard's time range would also show former primaries and leaders."""
     for panel in PANELS:
         if "name" in panel.get("options", {}).get("textMode", ""):

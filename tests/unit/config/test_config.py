@@ -201,7 +201,9 @@ def test_a_password_in_a_url_is_never_shown() -> None:
         ({"auth": {"read-token-file": "f"}}, "auth.token-file", "needed"),
     ],
 )
-def test_what_is_refused(changes: dict[str, object], key: str, part: str) -> None:
+def test_each_invalid_setting_gives_exactly_one_problem_at_its_key(
+    changes: dict[str, object], key: str, part: str
+) -> None:
     """Each of these gives exactly one problem, at this key."""
     found = problems(**changes)
 
@@ -289,7 +291,7 @@ def test_addresses_read_back() -> None:
             Address.parse(wrong)
 
 
-def test_source_candidates() -> None:
+def test_source_addrs_accepts_a_list_or_a_comma_separated_string() -> None:
     """`addrs` takes a list or a text with commas, `addr` a single one."""
     for given_as in (["h1:1", "h2:2"], "h1:1,h2:2"):
         parsed = config.parse(MINIMAL | {"source": {"addrs": given_as, "user": "u"}})
@@ -297,7 +299,7 @@ def test_source_candidates() -> None:
         assert [str(each) for each in parsed.source.addresses] == ["h1:1", "h2:2"]
 
 
-def test_the_form_at_rest_is_off_by_default_and_each_part_by_itself() -> None:
+def test_compression_and_encryption_at_rest_are_off_by_default_and_set_separately() -> None:
     """zstd with its own level, or one that is given; the key of a file outside of data-dir."""
     assert config.parse(MINIMAL).at_rest.zstd_level == 0
     assert config.parse(MINIMAL).at_rest.encrypt == "none"
@@ -332,7 +334,7 @@ def test_invalid_at_rest_settings_are_reported(
     assert message in found[key]
 
 
-def test_where_an_archive_lies() -> None:
+def test_the_archive_location_is_an_s3_bucket_with_prefix_or_a_directory() -> None:
     """A bucket and a prefix, or a directory."""
     found = config.parse(MINIMAL | {"archive": {"to": "s3://backups/kingbus/one"}}).archive
     assert found is not None
@@ -420,7 +422,7 @@ def test_an_advertised_address_may_leave_out_the_port(written: str, host: str, p
 @pytest.mark.parametrize(
     "written", ["0.0.0.0", "[::]:3390", "::", "http://relay1", "a b", "relay1:", "relay1:x", ":1"]
 )
-def test_an_advertised_address_can_be_reached(written: str) -> None:
+def test_an_advertised_address_that_replicas_cannot_connect_to_is_refused(written: str) -> None:
     """Replicas store it and dial it."""
     assert list(problems(server={"advertise": written})) == ["server.advertise"]
 

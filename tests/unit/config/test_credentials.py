@@ -56,7 +56,7 @@ def test_a_password_in_another_encoding_is_refused() -> None:
     ]
 
 
-def test_a_start_tells_every_problem_at_once(
+def test_startup_reports_all_credential_problems_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A file that cannot be read does not hide a password that is missing elsewhere."""
@@ -80,7 +80,7 @@ def test_a_start_tells_every_problem_at_once(
     ]
 
 
-def test_the_keys_of_an_archive(tmp_path: Path) -> None:
+def test_archive_keys_are_read_from_files_or_the_environment(tmp_path: Path) -> None:
     """From files or the environment, and then both; without any the node's role counts."""
     file = tmp_path / "access"
     file.write_text("access\n")
@@ -101,7 +101,7 @@ def test_the_keys_of_an_archive(tmp_path: Path) -> None:
         assert found.archive_access_key is None
 
 
-def test_half_of_the_keys_of_an_archive(tmp_path: Path) -> None:
+def test_a_missing_or_empty_archive_key_is_reported_at_its_config_key(tmp_path: Path) -> None:
     """Each problem is told once, where it is."""
     empty = tmp_path / "empty"
     empty.write_text("")
@@ -120,7 +120,7 @@ def test_half_of_the_keys_of_an_archive(tmp_path: Path) -> None:
     assert [problem.key for problem in problems] == ["archive.access-key-file"]
 
 
-def test_the_certificate_that_replicas_see(tmp_path: Path) -> None:
+def test_the_listeners_certificate_is_loaded_with_its_key_and_validated(tmp_path: Path) -> None:
     """It is loaded with its key; what may be wrong with the two is told, with the file."""
     cert, key = certificate(tmp_path)
     other = tmp_path / "other"
@@ -162,14 +162,16 @@ def test_the_certificate_that_replicas_see(tmp_path: Path) -> None:
         ({"key": "x"}, "tls.server.cert"),
     ],
 )
-def test_tls_that_cannot_be_meant(settings: dict[str, object], key: str) -> None:
+def test_contradictory_listener_tls_settings_are_refused(
+    settings: dict[str, object], key: str
+) -> None:
     """One problem, at this key."""
     with pytest.raises(ConfigError) as caught:
         parsed(tls={"server": settings})
     assert [problem.key for problem in caught.value.problems] == [key]
 
 
-def test_the_certificate_of_the_admin_api(tmp_path: Path) -> None:
+def test_the_admin_api_certificate_must_match_the_host_of_the_admin_url(tmp_path: Path) -> None:
     """It must be for the host of admin-url; a check also tells what is not valid now."""
     cert, key = issue(tmp_path, names=["n1.example"])
     old, old_key = issue(tmp_path, names=["n1.example"], shift=EXPIRED, name="old")
@@ -196,7 +198,7 @@ def test_the_certificate_of_the_admin_api(tmp_path: Path) -> None:
     assert (where, why) == ("tls.admin.client-ca", f"{key} holds a private key, not a certificate")
 
 
-def test_a_check_looks_at_the_files_for_the_source(tmp_path: Path) -> None:
+def test_config_check_validates_the_tls_files_for_the_source(tmp_path: Path) -> None:
     """They are read when a source is connected, which may be much later."""
     cert, _ = issue(tmp_path)
     _, other_key = issue(tmp_path, name="other")
@@ -221,7 +223,7 @@ def test_a_check_looks_at_the_files_for_the_source(tmp_path: Path) -> None:
         ({"admin-url": "https://h\u00fc:1"}, "admin-url"),
     ],
 )
-def test_https_that_cannot_be_meant(settings: dict[str, object], key: str) -> None:
+def test_contradictory_https_settings_are_refused(settings: dict[str, object], key: str) -> None:
     """One problem, at this key."""
     with pytest.raises(ConfigError) as caught:
         config.parse({"name": "n", "peer-url": "http://h:2", "data-dir": "d"} | settings)
@@ -249,7 +251,9 @@ def test_the_files_for_other_members_are_checked(tmp_path: Path) -> None:
     ]
 
 
-def test_files_by_which_others_are_refused(tmp_path: Path) -> None:
+def test_a_peer_certificate_not_signed_by_the_configured_ca_causes_a_warning(
+    tmp_path: Path,
+) -> None:
     """They can be used, so it is a warning: another authority, or no authority at all."""
     cert, key = issue(tmp_path)
     ca = authority_file(tmp_path)

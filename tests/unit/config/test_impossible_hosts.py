@@ -18,7 +18,7 @@ URL = f"http://{ADDRESS}"
 STORED = SourceConfig(addresses=["db1:3306", ADDRESS], user="u")
 
 
-def test_which_hosts_can_exist() -> None:
+def test_host_names_are_checked_for_valid_syntax() -> None:
     assert all(map(is_possible, ["db_1", "a.b.", "*", "fe80::1%eth0", "bücher.example", "x" * 63]))
     assert not any(map(is_possible, ["a..b", ".a", "x" * 64, "a." * 127 + "a", "a\0b"]))
 
@@ -35,12 +35,14 @@ def test_which_hosts_can_exist() -> None:
         (schema.Failover, {"to": ADDRESS}),
     ],
 )
-def test_requests_are_refused(body: type[schema.Body], fields: dict[str, object]) -> None:
+def test_api_requests_with_an_invalid_host_name_are_refused(
+    body: type[schema.Body], fields: dict[str, object]
+) -> None:
     with pytest.raises(ValueError, match=IMPOSSIBLE_HOST):
         body.model_validate(fields)
 
 
-def test_statements_and_options_are_refused() -> None:
+def test_statements_and_options_with_an_invalid_host_name_are_refused() -> None:
     with pytest.raises(BadRequestError, match=IMPOSSIBLE_HOST):
         changed_source(STORED, schema.ChangeSource(host="c..d"))
     with pytest.raises(UsageError, match=f"--source: {IMPOSSIBLE_HOST}"):
@@ -58,12 +60,12 @@ def test_statements_and_options_are_refused() -> None:
         {"server": {"advertise": "a..b"}},
     ],
 )
-def test_configurations_are_refused(keys: dict[str, object]) -> None:
+def test_configurations_with_an_invalid_host_name_are_refused(keys: dict[str, object]) -> None:
     (problem,) = problems(**keys).values()
     assert IMPOSSIBLE_HOST in problem
 
 
-def test_what_is_stored_can_be_read_changed_and_removed() -> None:
+def test_settings_stored_with_an_invalid_host_name_can_still_be_changed_or_removed() -> None:
     assert normalize_url(URL) == schema.RemoveMember(name="n", peer_url=URL).peer_url == URL
     assert ADDRESS in merged_source(STORED, schema.ChangeStoredSource(semi_sync=True)).addresses
     assert ADDRESS in changed_source(STORED, schema.ChangeSource(password="new")).addresses

@@ -202,7 +202,7 @@ def test_the_api_takes_the_spellings_of_the_file() -> None:
         ("status --admin http://u:hunter2/x@h:1", "not an admin URL"),
     ],
 )
-def test_options_are_refused_in_our_words(
+def test_invalid_options_are_refused_with_the_cause_and_without_the_password(
     words: str, cause: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Before anything is dialled, and without a password."""

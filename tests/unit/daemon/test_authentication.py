@@ -28,7 +28,7 @@ def with_token(digest: bytes) -> Authentication:
     return Authentication(required=True, tokens=[TokenVerifier(digest=digest)])
 
 
-def test_only_configurations_open_a_cluster() -> None:
+def test_only_a_config_change_disables_authentication_and_a_member_removal_does_not() -> None:
     """Removing members does not, and a replaced token never comes back."""
     members = {each: MemberAttributes(member_id=each) for each in (1, 2, 3)}
     present = set(members)
@@ -76,7 +76,7 @@ async def status(app: App, method: str, path: str, token: str = "") -> int:
         return (await client.request(method, path, headers=headers)).status_code
 
 
-async def test_a_member_accepts_tokens_that_it_does_not_have() -> None:
+async def test_a_member_accepts_tokens_configured_on_other_members() -> None:
     """With their roles, and only while the cluster has them."""
     required = Authentication(
         required=True,
@@ -103,7 +103,9 @@ async def test_a_member_accepts_tokens_that_it_does_not_have() -> None:
     assert await status(app, *stop, "admin:token") == 401
 
 
-async def test_the_leader_refuses_what_a_member_that_lags_has_accepted() -> None:
+async def test_the_leader_refuses_an_unauthenticated_request_that_a_lagging_member_forwards() -> (
+    None
+):
     pair = Pair()
     attributes = MemberAttributes(
         member_id=pair.n1.node.status().member_id, authentication=with_token(b"t")
@@ -154,7 +156,7 @@ class Members:
 
 
 @pytest.mark.parametrize("has_joined", [True, False])
-async def test_a_member_asks_before_it_has_caught_up(
+async def test_a_member_that_has_not_caught_up_asks_its_peers_if_authentication_is_required(
     autojump_clock: object, nursery: trio.Nursery, has_joined: bool
 ) -> None:
     """While nobody answers, one that has joined refuses; one of a new cluster stays usable."""

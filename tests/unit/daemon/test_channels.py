@@ -16,7 +16,9 @@ from tests.support.relay_logs import binlog
 from tests.support.relay_node import Applied
 
 
-async def test_a_channel_is_noticed_behind_a_snapshot_that_had_its_state(tmp_path: Path) -> None:
+async def test_adding_a_channel_wakes_waiters_even_if_a_snapshot_already_had_its_state(
+    tmp_path: Path,
+) -> None:
     """The log begins before the channel was added, the channel's state in it is of later: who
     waits for changes is woken when the log comes to the channel, as on any other member."""
     old, new = Inert(tmp_path / "old"), Inert(tmp_path / "new")
@@ -76,7 +78,7 @@ def two_channels(failing: str) -> Channels:
     )
 
 
-async def test_a_failure_in_a_named_channel_ends_that_one_only(autojump_clock: object) -> None:
+async def test_a_failure_in_a_named_channel_stops_only_that_channel(autojump_clock: object) -> None:
     """It begins again after a pause, and the others go on."""
     channels = two_channels("orders")
     with trio.move_on_after(2 * (1 + RESTART_SECONDS) + 0.5):
@@ -84,7 +86,7 @@ async def test_a_failure_in_a_named_channel_ends_that_one_only(autojump_clock: o
     assert {name: each.starts for name, each in channels.all().items()} == {"": 1, "orders": 3}
 
 
-async def test_a_failure_in_the_default_channel_is_the_nodes(autojump_clock: object) -> None:
+async def test_a_failure_in_the_default_channel_stops_the_node(autojump_clock: object) -> None:
     channels = two_channels("")
     with pytest.RaisesGroup(
         pytest.RaisesExc(RuntimeError, match="broken: ''"), flatten_subgroups=True
@@ -92,7 +94,9 @@ async def test_a_failure_in_the_default_channel_is_the_nodes(autojump_clock: obj
         await channels.run()
 
 
-async def test_a_channel_of_a_removed_one_s_name_is_another_one(autojump_clock: object) -> None:
+async def test_a_channel_that_reuses_the_name_of_a_removed_channel_is_a_new_channel(
+    autojump_clock: object,
+) -> None:
     """The tasks of the first end, its metrics are gone, and those of the second begin."""
     relay = SimpleNamespace(default=None, named={"orders": "first", "other": "other"})
     changes = [trio.Event()]

@@ -45,7 +45,7 @@ async def inline(function):
     return function()
 
 
-async def test_the_share_is_the_least() -> None:
+async def test_a_small_index_still_counts_with_its_full_share_of_the_disk() -> None:
     """An index that takes little leaves the rest of its share free."""
     store = Held()
     disk = NodeDisk(store=store, database=Growing([SHARE // 2]), runner=Threads(1))
@@ -75,7 +75,7 @@ async def test_a_peak_of_the_index_is_remembered_and_decays() -> None:
     ("exceeds", "only_open_left", "is_full"),
     [(False, False, True), (False, True, True), (True, False, True), (True, True, False)],
 )
-def test_only_the_open_file_may_exceed(
+def test_the_reserve_may_be_exceeded_only_when_just_the_open_file_is_left(
     *, exceeds: bool, only_open_left: bool, is_full: bool
 ) -> None:
     """Where it is told to, and only once no purge can make room any more."""

@@ -38,7 +38,7 @@ class World:
         self.changes += 1
 
 
-async def test_a_node_without_room_for_a_segment(autojump_clock):
+async def test_no_space_for_a_new_segment_is_reported_until_space_is_freed(autojump_clock):
     """It says so, asks the log to look, and all is well again with the room."""
     world, node = World(), Node()
     async with trio.open_nursery() as nursery:

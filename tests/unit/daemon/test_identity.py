@@ -31,7 +31,9 @@ def leader_of(state: RelayState, monkeypatch: pytest.MonkeyPatch, *versions: int
     return IdentityDraw(node, SimpleNamespace(state=state, changed=trio.Event()))
 
 
-async def test_each_new_cluster_draws_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_each_new_cluster_generates_its_own_random_identity(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     states = RelayState(), RelayState()
     for state in states:
         draw = leader_of(state, monkeypatch, *[COMMAND_VERSION] * 3)
@@ -39,7 +41,7 @@ async def test_each_new_cluster_draws_its_own(monkeypatch: pytest.MonkeyPatch) -
     assert len({0, *(state.drawn_identity for state in states)}) == 3
 
 
-async def test_a_late_member_is_waited_for_a_moment(
+async def test_generating_the_cluster_identity_waits_briefly_for_a_late_member(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     """It may be too old for a drawn identity; then the cluster has none."""
@@ -57,7 +59,7 @@ async def test_a_late_member_is_waited_for_a_moment(
         assert bool(state.drawn_identity) != is_old
 
 
-def test_an_identity_that_may_have_been_seen_stays() -> None:
+def test_a_cluster_identity_that_may_already_be_in_use_is_never_replaced() -> None:
     """That of a cluster with a key, of a restored log, and one that was drawn before."""
     with_key, restored, drawn = RelayNode(), RelayNode(), RelayNode()
     with_key.command(Command(cluster_key=ClusterKey(key_id="k")))

@@ -30,7 +30,9 @@ NOW = 1_000_000_000
         (SERVED_SECONDS - 100, True, False, SERVED_SECONDS - 100),
     ],
 )
-def test_a_lease(left: int, is_served: bool, is_news: bool, seconds: int) -> None:
+def test_the_renewed_lease_of_a_recovery_depends_on_whether_it_was_served(
+    left: int, is_served: bool, is_news: bool, seconds: int
+) -> None:
     assert renewed(NOW + left, NOW, is_served=is_served, is_news=is_news) == NOW + seconds
 
 
@@ -67,7 +69,7 @@ class Kept:
         return self.state.users["r"].expires - time.time()
 
 
-async def test_a_recovery_goes_when_it_has_served() -> None:
+async def test_a_recovery_expires_sooner_after_all_its_data_has_been_sent() -> None:
     """An hour after its server, wherever that is connected; a server that is there keeps it."""
     pair = Pair()
     leader, follower = Kept(pair, pair.n1), Kept(pair, pair.n2)

@@ -68,14 +68,14 @@ def _not_judged(text: str) -> list[tuple[str, float]]:
     return [(text, -1)] * len(QUESTIONS)
 
 
-def test_a_failover_replaces_the_answers(relay: Facts) -> None:
+def test_the_site_gauges_show_the_new_primary_after_a_failover(relay: Facts) -> None:
     before = _guarded(relay, OLD, NEW)
     assert _exported(before) == [(OLD, 0), ("safe", 0), (NEW, 0), ("1 running", 0)]
     after = _guarded(relay, NEW, OLD, obstacle="the cool-down ends in 17 s")
     assert _exported(after) == [(NEW, 0), ("safe", 0), ("nobody", 1), ("1 running", 0)]
 
 
-def test_a_relay_is_neither_good_nor_bad(relay: Facts) -> None:
+def test_the_site_gauges_give_no_rating_for_a_plain_relay(relay: Facts) -> None:
     assert _exported(relay) == _not_judged("only a relay")
 
 

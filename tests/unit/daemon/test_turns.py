@@ -6,7 +6,7 @@ from kingbus import metrics
 from kingbus.daemon.turns import TurnWatch
 
 
-def test_long_turns_are_counted_and_the_longest_is_kept() -> None:
+def test_long_event_loop_iterations_are_counted_and_the_longest_is_recorded() -> None:
     """From the end of one wait to the beginning of the next; time spent waiting is none."""
     times = iter([0.0, 10.0, 10.004, 20.0, 20.006, 30.0, 30.002, 40.0, 40.2, 50.0, 50.1])
 

@@ -164,7 +164,7 @@ def test_a_client_resumes_after_any_event(log, pads):
         (Type.TRANSACTION_PAYLOAD, payload([XID])[1][:-9]),
     ],
 )
-def test_nothing_is_sent_of_a_short_transaction_that_cannot_be_judged(event):
+def test_no_part_of_a_short_transaction_that_cannot_be_filtered_is_sent(event):
     whole, sent = [GTID, query(b"BEGIN"), XID], []
     with pytest.raises(UnfilterableError) as raised:
         sent.extend(filtered([*whole, *whole[:2], event, XID]))
@@ -191,7 +191,7 @@ def test_skipping_is_not_advised_if_later_changes_would_be_missed(text, may_skip
 
 
 @pytest.mark.parametrize(("more", "compresses"), [(0, False), (2, False), (99, True)])
-def test_events_of_several_packets(more, compresses):
+def test_events_that_span_several_packets_are_filtered_correctly(more, compresses):
     size = FULL - 32 + more
     events, kept = statement([OWN, OTHER], [(0, size), (1, size)])
     stored = [query(b"BEGIN"), *events, XID]
@@ -231,7 +231,7 @@ def test_a_savepoint_is_found_under_its_new_name(name):
         ("10.11.18-MariaDB", b"", False),
     ],
 )
-def test_only_mysql_5_shows_that_a_change_was_not_run(version, more, expected):
+def test_only_mysql_5_query_events_show_that_a_statement_was_not_executed(version, more, expected):
     event = query(b"DELETE FROM `shop`.`a`", status=b"\4" + b"\x0c\0" * 3 + more)
     decoded = Query.decode(build_event(*event, server_id=1, crc=False))
     assert decoded.was_not_run(version) == expected

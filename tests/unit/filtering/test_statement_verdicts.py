@@ -126,23 +126,23 @@ def verdict(text: str | bytes, database: str = "crm", mode: int = 0, charset: in
 
 
 @pytest.mark.parametrize("text", KEPT.splitlines())
-def test_kept(text: str) -> None:
+def test_statements_that_the_replica_needs_are_kept(text: str) -> None:
     assert verdict(text) == Ruling(Action.KEEP)
 
 
 @pytest.mark.parametrize("text", DROPPED.splitlines())
-def test_dropped(text: str) -> None:
+def test_statements_that_the_replica_does_not_need_are_dropped(text: str) -> None:
     assert verdict(text) == Ruling(Action.DROP)
 
 
 @pytest.mark.parametrize("text", REFUSED.splitlines())
-def test_refused_without_a_word_about_other_tables(text: str) -> None:
+def test_a_refused_statement_does_not_reveal_the_names_of_hidden_tables(text: str) -> None:
     assert verdict(text).action is Action.REFUSE
     assert "secret" not in repr(verdict(text))
 
 
 @pytest.mark.parametrize("text", REPLACED)
-def test_replaced(text: str) -> None:
+def test_rewritten_statements_have_the_expected_text(text: str) -> None:
     assert re.sub(r"`_kingbus_\w+`", "?", verdict(text).text.decode()) == REPLACED[text]
 
 
@@ -154,20 +154,22 @@ def test_replaced(text: str) -> None:
         "ALTER TABLE secret UNION (a)",
     ],
 )
-def test_a_tie_to_another_table_must_not_be_skipped(text: str) -> None:
+def test_a_statement_that_links_to_an_unlisted_table_is_refused_as_not_skippable(text: str) -> None:
     assert verdict(text).is_lasting
     assert "crm.a" in verdict(text).reason
     assert "secret" not in verdict(text).reason
 
 
-def test_length_changes_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_length_of_a_statement_does_not_change_how_it_is_filtered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     texts = [*f"{KEPT}\n{DROPPED}\n{REFUSED}".splitlines(), *REPLACED]
     wanted = list(map(verdict, texts))
     monkeypatch.setattr(reader, "TOKENS_MAX", 4)
     assert list(map(verdict, texts)) == wanted
 
 
-def test_a_change_is_left_out_unless_it_may_reach_the_tables() -> None:
+def test_a_data_change_is_dropped_unless_it_may_affect_the_listed_tables() -> None:
     statements, sums = StatementFilter(PATTERNS), b"DELETE FROM t WHERE db = 'a' AND tbl = 'b'"
     for text, status, action in (
         (b"DELETE FROM t", b"\x0c\x02p\0q\0", Action.DROP),
@@ -251,7 +253,9 @@ def test_any_text_gets_a_verdict(
         ("ALTER TABLE order_1 EXCHANGE PARTITION p WITH TABLE order_drafts", Action.REFUSE),
     ],
 )
-def test_statements_under_wildcards_and_exclusions(text: str, sent: Action | bytes) -> None:
+def test_statements_are_filtered_by_wildcard_and_exclusion_patterns(
+    text: str, sent: Action | bytes
+) -> None:
     patterns = TablePatterns.parse("shop.order_*,!shop.order_drafts,t*.orders,!t1.*")
     ruling = judge(text.encode(), database="shop", patterns=patterns, sql_mode=0, charset=0)
     assert (ruling.text or ruling.action) == sent

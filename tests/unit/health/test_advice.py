@@ -26,7 +26,9 @@ def actions(healthy: Facts, fault: Fault) -> dict[str, str]:
         ("8.4.3", 0, "the source's provider"),
     ],
 )
-def test_a_source_keeps_more(healthy: Facts, version: str, days: int, action: str) -> None:
+def test_the_advice_for_a_source_that_purges_too_early_is_a_longer_binlog_retention(
+    healthy: Facts, version: str, days: int, action: str
+) -> None:
     fault = source(
         source_version=version,
         source_keeps_seconds=days * DAY,
@@ -35,10 +37,10 @@ def test_a_source_keeps_more(healthy: Facts, version: str, days: int, action: st
     assert actions(healthy, fault)["source-purges"].endswith(action)
 
 
-def test_a_backup_ends_a_gap(healthy: Facts) -> None:
+def test_a_backup_taken_after_an_archive_gap_clears_the_finding(healthy: Facts) -> None:
     assert "kingbus backup note" in actions(healthy, archive(files_missing=2))["archive-gap"]
     assert actions(healthy, archive(files_missing=2, backup_after_gap="new")) == {}
 
 
-def test_a_rebuilt_replica_is_forgotten(healthy: Facts) -> None:
+def test_the_advice_for_a_cut_off_replica_includes_replica_forget(healthy: Facts) -> None:
     assert "kingbus replica forget " in actions(healthy, refused("purged"))["replica-cut-off"]

@@ -40,7 +40,9 @@ def site(
     return source(current_addr=SOURCE, problems=list(problems), instances=rows, failover=failover)
 
 
-def test_a_stopped_receiver_holds_commits_and_prevents_a_failover(healthy: Facts) -> None:
+def test_a_stopped_receiver_is_one_finding_with_its_blocked_commits_and_failover(
+    healthy: Facts,
+) -> None:
     unready = site(problem("failover-unready", SOURCE, "remove that obstacle"))
     codes, (found,) = shown(healthy, HOLDS_COMMITS, source(status="stopped"), unready)
     assert codes == ["commits-wait", "source-stopped", "failover-unready"]
@@ -51,7 +53,9 @@ def test_a_stopped_receiver_holds_commits_and_prevents_a_failover(healthy: Facts
     assert "Do not shut the source down" in found.advice
 
 
-def test_a_dead_source_holds_commits(healthy: Facts) -> None:
+def test_an_unreachable_source_and_its_waiting_commits_are_shown_as_one_finding(
+    healthy: Facts,
+) -> None:
     lost = source(status="connecting", error="Connection refused", code="unreachable")
     codes, (found,) = shown(healthy, HOLDS_COMMITS, lost)
     assert codes == ["commits-wait", "source-unreachable"]
@@ -64,7 +68,9 @@ def test_a_missing_guard_is_a_cause_of_its_own(healthy: Facts) -> None:
     assert [each.code for each in found] == codes == ["source-stopped", "failover-unready"]
 
 
-def test_a_dead_replica_is_away_and_cannot_take_over(healthy: Facts) -> None:
+def test_a_dead_replica_is_one_finding_with_its_absence_and_the_blocked_failover(
+    healthy: Facts,
+) -> None:
     down = problem("instance-down", REPLICA, START)
     unready = problem("failover-unready", SOURCE, LIST_INSTANCES)
     codes, (found,) = shown(healthy, away(None), site(down, unready, replicas=(REPLICA,)))
@@ -73,7 +79,9 @@ def test_a_dead_replica_is_away_and_cannot_take_over(healthy: Facts) -> None:
     assert found.text.endswith("no other server could replace a dead source")
 
 
-def test_a_suspect_replica_explains_only_its_own_unfitness(healthy: Facts) -> None:
+def test_a_suspect_replica_explains_a_blocked_failover_only_if_it_is_the_only_replica(
+    healthy: Facts,
+) -> None:
     problems = (
         problem("instance-suspect", REPLICA, "rebuild it"),
         problem("failover-unready", SOURCE, LIST_INSTANCES),
@@ -82,14 +90,16 @@ def test_a_suspect_replica_explains_only_its_own_unfitness(healthy: Facts) -> No
     assert len(shown(healthy, site(*problems, replicas=(REPLICA, OTHER)))[1]) == 2
 
 
-def test_an_obstacle_with_the_action_of_another_finding(healthy: Facts) -> None:
+def test_a_failover_obstacle_is_merged_into_a_finding_with_the_same_action(healthy: Facts) -> None:
     action = TABLE["semi-sync-off"].action
     problems = (problem(code, SOURCE, action) for code in ("semi-sync-off", "failover-unready"))
     (found,) = shown(healthy, site(*problems))[1]
     assert (found.code, found.action) == ("semi-sync-off", action)
 
 
-def test_a_lost_majority(healthy: Facts) -> None:
+def test_a_lost_majority_is_one_finding_with_its_down_members_and_waiting_commits(
+    healthy: Facts,
+) -> None:
     def awaited(facts: Facts) -> None:
         facts["cluster_status"]["awaited_by"] = {"": SOURCE}
 

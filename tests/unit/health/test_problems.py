@@ -82,7 +82,9 @@ def test_every_code_that_is_raised_is_in_the_table() -> None:
 
 
 @pytest.mark.parametrize(("code", "severity"), [("disk-full", "degraded"), ("of-0.9", "down")])
-def test_the_code_counts_and_not_the_text(healthy: Facts, code: str, severity: str) -> None:
+def test_a_problem_is_classified_by_its_code_and_not_by_its_text(
+    healthy: Facts, code: str, severity: str
+) -> None:
     """Also one that only a later version knows."""
     raised = {"code": code, "severity": severity, "subject": "n1", "text": "voll", "action": ""}
     verdict, (found,) = judged(healthy, member("n1", warnings=["voll"], problems=[raised]))
@@ -93,7 +95,9 @@ def test_the_code_counts_and_not_the_text(healthy: Facts, code: str, severity: s
     ("gone", "attached", "said"),
     [(1, 0, "OK "), (2, 2, "OK "), (2, 1, "DEGRADED 2 of 3 "), (28, 2, "DEGRADED 28 of 30 ")],
 )
-def test_replicas_that_are_away(healthy: Facts, gone: int, attached: int, said: str) -> None:
+def test_several_disconnected_replicas_are_summarized_in_one_message(
+    healthy: Facts, gone: int, attached: int, said: str
+) -> None:
     """One entry each, but one for people and for the journal."""
 
     def many(facts: Facts) -> None:
@@ -116,7 +120,9 @@ def test_replicas_that_are_away(healthy: Facts, gone: int, attached: int, said: 
         (refused("ahead"), "refused"),
     ],
 )
-def test_a_replica_has_one_word_everywhere(healthy: Facts, fault: Fault, state: str) -> None:
+def test_a_replicas_state_has_the_same_name_in_status_doctor_events_and_the_page(
+    healthy: Facts, fault: Fault, state: str
+) -> None:
     facts = copy.deepcopy(healthy)
     fault(facts)
     (found,), (gone,) = examined(facts, NOW), facts["cluster_status"]["away"]
@@ -131,7 +137,9 @@ def test_a_replica_has_one_word_everywhere(healthy: Facts, fault: Fault, state: 
 
 
 @pytest.mark.parametrize(("removed", "said"), [(0, "OK "), (1, "DEGRADED only two voters")])
-def test_two_voters(healthy: Facts, removed: int, said: str) -> None:
+def test_a_cluster_with_two_voters_is_reported_as_having_no_redundancy(
+    healthy: Facts, removed: int, said: str
+) -> None:
     def two(facts: Facts) -> None:
         del facts["cluster"][2], facts["cluster_status"]["members"][2]
         facts["cluster_status"]["removed_members"] = removed
@@ -173,7 +181,9 @@ def test_a_replaced_member_needs_no_command(healthy: Facts) -> None:
         ),
     ],
 )
-def test_a_silent_voter_is_no_spare(healthy: Facts, fault: Fault, said: str) -> None:
+def test_a_voter_that_does_not_answer_does_not_count_as_redundancy(
+    healthy: Facts, fault: Fault, said: str
+) -> None:
     assert judged(healthy, fault, member("n3", problem="timed out"))[0] == f"DEGRADED {said}"
 
 
@@ -186,7 +196,7 @@ def test_a_silent_voter_is_no_spare(healthy: Facts, fault: Fault, said: str) -> 
         ("led", "led", ["node-cut-off"], False),
     ],
 )
-def test_members_that_are_not_reached(
+def test_starting_an_unreachable_member_is_advised_only_if_it_is_known_to_be_stopped(
     healthy: Facts, n2: str, n3: str, codes: list[str], may_force: bool
 ) -> None:
     """Only those that are known to be stopped are to be started, or given up."""
@@ -198,7 +208,9 @@ def test_members_that_are_not_reached(
     assert "member remove" not in advice
 
 
-def test_admin_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_admin_ports_of_lost_members_are_classified_as_closed_or_hanging(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(admin_ports, "SECONDS_MAX", 0.2)
     with socket.socket() as closed, socket.create_server(("127.0.0.1", 0)) as hangs:
         closed.bind(("127.0.0.1", 0))

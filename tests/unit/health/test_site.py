@@ -120,7 +120,9 @@ def test_a_healthy_site_answers_all_four_questions(healthy: Facts, capsys: Captu
     assert json.loads(json.dumps(site_of(report))) == site_of(report)
 
 
-def test_a_relay_with_several_addresses_is_no_site(healthy: Facts, capsys: Captured) -> None:
+def test_several_source_addresses_alone_do_not_show_the_primary_overview(
+    healthy: Facts, capsys: Captured
+) -> None:
     """With semi-sync it keeps the line about a failover below its source."""
     off = failover(is_guarded=False, guards=[], candidate=None, obstacle="no guard runs")
     report = guarded(healthy, 2, failover=off)
@@ -239,7 +241,9 @@ def test_the_first_line_of_a_site_counts_its_warnings(healthy: Facts, capsys: Ca
     assert first.startswith("OK 3 of 3 members up") and first.endswith("But note 1 warning:")
 
 
-def test_the_obstacle_of_a_single_instance_is_said_once(healthy: Facts, capsys: Captured) -> None:
+def test_the_failover_obstacle_of_a_single_instance_is_shown_once(
+    healthy: Facts, capsys: Captured
+) -> None:
     obstacle = "the only candidate is the source"
     report = guarded(
         healthy,
@@ -253,7 +257,9 @@ def test_the_obstacle_of_a_single_instance_is_said_once(healthy: Facts, capsys: 
     assert list(instances_in(text)) == [DB1]
 
 
-def test_many_problems_leave_the_answers_on_the_screen(healthy: Facts, capsys: Captured) -> None:
+def test_the_summary_stays_on_the_first_screen_even_with_many_problems(
+    healthy: Facts, capsys: Captured
+) -> None:
     """Of 64 instances the troubled ones come first, and no problem is dropped."""
     report = guarded(healthy, 64)
     for row in report["source"]["instances"][44:]:

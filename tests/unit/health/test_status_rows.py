@@ -32,7 +32,9 @@ def sections(capsys: Captured) -> dict[str, list[str]]:
     return found
 
 
-def test_replicas_of_all_members(api: RunningApi, capsys: Captured) -> None:
+def test_status_lists_the_replicas_of_all_members_by_urgency(
+    api: RunningApi, capsys: Captured
+) -> None:
     """With their node, by urgency; one that is away is no attached one, whatever names it has."""
     n1, n2 = api.pair.n1, api.pair.n2
     n1.listener.attached = [attached("a"), attached("", seen_as="of-mariadb")]
@@ -95,7 +97,9 @@ def test_a_members_exit_reason_is_shown(api: RunningApi, capsys: Captured) -> No
     assert "! n1: does not answer: connection refused" in sections(capsys)[""]
 
 
-def test_a_member_of_an_earlier_version(api: RunningApi, capsys: Captured) -> None:
+def test_status_notes_that_an_older_member_does_not_report_its_replicas(
+    api: RunningApi, capsys: Captured
+) -> None:
     """It is up, and it is said that its replicas are missing here."""
     api.pair.transport.status[api.pair.n1.node.id] = None
     assert invoke(["status"]) == 0
@@ -105,7 +109,9 @@ def test_a_member_of_an_earlier_version(api: RunningApi, capsys: Captured) -> No
     assert shown["MEMBERS"][1].split()[:4] == ["n1", "leader", "up", "-"]
 
 
-def test_what_members_are_warned_of(api: RunningApi, capsys: Captured) -> None:
+def test_status_shows_clock_and_archive_warnings_with_the_members_name(
+    api: RunningApi, capsys: Captured
+) -> None:
     """A clock that is wrong, and an archive that is not written, with the member's name."""
     n1, n2 = api.pair.n1, api.pair.n2
     ahead = PeerFacts(clock_difference_seconds=90.0, last_contact=0.0, connected=True)
@@ -121,7 +127,9 @@ def test_what_members_are_warned_of(api: RunningApi, capsys: Captured) -> None:
     ]
 
 
-def test_the_source_in_one_line(api: RunningApi, capsys: Captured) -> None:
+def test_status_shows_the_source_with_semi_sync_and_tls_in_one_line(
+    api: RunningApi, capsys: Captured
+) -> None:
     """With semi-sync and TLS; how to set one where there is none."""
     assert invoke(["status"]) == 0
     assert sections(capsys)["SOURCE"] == ["none: kingbus source set"]
@@ -162,12 +170,14 @@ def test_a_refused_login_is_not_a_cluster_that_is_down() -> None:
     ("seconds", "text"),
     [(None, None), (0.4, "0 s"), (119, "119 s"), (120, "2 min"), (7200, "2 h"), (1e6, "11 d")],
 )
-def test_durations(seconds: float | None, text: str | None) -> None:
+def test_durations_use_the_largest_unit_that_fits_at_least_twice(
+    seconds: float | None, text: str | None
+) -> None:
     """In the largest unit of which there are two."""
     assert duration(seconds) == text
 
 
-def test_how_far_back_the_log_reaches() -> None:
+def test_status_shows_how_far_back_each_channels_log_reaches() -> None:
     """A file that is held in part proves only a limit. An empty log and an old node say nothing."""
     first = {"first_file": "binlog.000003", "first_time": "1970-01-01T01:00:00Z"}
     channels = [

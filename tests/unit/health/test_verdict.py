@@ -80,7 +80,7 @@ def members(*up: bool, leader: int = 0, learners: int = 0) -> list[dict[str, Any
         ),
     ],
 )
-def test_verdicts(
+def test_the_verdict_and_exit_code_follow_from_the_members_and_the_source(
     cluster: list[dict[str, Any]], source: dict[str, Any], told: str, code: int
 ) -> None:
     """Voters count, learners are missed only."""
@@ -88,7 +88,7 @@ def test_verdicts(
     assert (str(verdict), verdict.exit_code) == (told, code)
 
 
-def test_sources_of_named_channels() -> None:
+def test_a_source_error_in_a_named_channel_degrades_the_verdict() -> None:
     """Each counts as much as that of the default channel."""
     refused = {"status": "error", "mysql_addr": "h:2", "error": "access denied"}
     verdict = verdict_on(members(True), RUNNING, {"a": RUNNING, "b": refused, "c": NO_SOURCE})

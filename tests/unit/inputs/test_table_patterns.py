@@ -38,12 +38,12 @@ def test_names_are_taken_literally() -> None:
         ("a." + "b" * 65, "at most 64"),
     ],
 )
-def test_malformed(text: str, reason: str) -> None:
+def test_malformed_table_patterns_are_refused_with_a_reason(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         TablePatterns.parse(text)
 
 
-def test_another_case_is_an_error_unless_it_is_meant_or_does_not_matter() -> None:
+def test_a_letter_case_mismatch_is_an_error_unless_quoted_or_case_is_ignored() -> None:
     assert "the source has shop.*" in TablePatterns.parse("Shop.*").case_error("shop", "t")
     assert not TablePatterns.parse("`Shop`.*").case_error("shop", "t")
     assert not TablePatterns.parse("Shop.*,shop.*").case_error("shop", "t")
@@ -87,7 +87,7 @@ def test_the_shortened_copy_of_an_excluded_table_is_excluded(length: int) -> Non
             assert patterns.matches("s", copy) == is_listed, copy
 
 
-def test_an_exclusion_in_the_wrong_case_gives_nothing_away() -> None:
+def test_an_exclusion_in_the_wrong_letter_case_still_hides_its_tables() -> None:
     patterns = TablePatterns.parse("*.*,!shop.Secret*,!HR.*")
     for name in ("shop", "secrets"), ("shop", "_secrets_gho"), ("hr", "pay"):
         assert not patterns.matches(*name)

@@ -90,7 +90,7 @@ def test_a_removed_id_never_comes_back():
         found.find("n3")
 
 
-def test_name_and_url_may_return():
+def test_the_name_and_url_of_a_removed_member_can_be_reused():
     """What a removed member was called, and where it was, may be another's later."""
     found = cluster_of(1, 2, 3).apply(10, remove(3))
     again = Member(id=33, name="n3", peer_urls=("http://h:3",))
@@ -144,7 +144,7 @@ def test_an_impossible_change_is_refused_and_changes_nothing(change, error):
         found.apply(10, change)
 
 
-def test_the_last_voter_stays():
+def test_the_last_voter_cannot_be_removed():
     """Neither alone nor with learners can the only voter be removed."""
     for found in (cluster_of(1), cluster_of(1, learners=(2, 3))):
         with pytest.raises(LastVoterError):
@@ -159,7 +159,7 @@ def test_a_promotion_makes_a_voter():
     assert not found.get(2).promote
 
 
-def test_an_update_only_moves():
+def test_an_update_changes_only_the_peer_urls_of_a_member():
     """A member that is updated keeps name, role and admin URLs."""
     found = cluster_of(1, learners=(2,)).apply(10, update(2, "http://other:2"))
 
@@ -167,7 +167,7 @@ def test_an_update_only_moves():
     assert found.at("http://h:2") is None
 
 
-def test_there_is_a_limit():
+def test_adding_a_member_beyond_the_maximum_is_refused():
     """A cluster takes MEMBERS_MAX members and not one more."""
     found = cluster_of(*range(1, MEMBERS_MAX + 1))
     with pytest.raises(MembershipError, match="at most"):
@@ -263,7 +263,7 @@ def test_both_halves_of_a_replacement_must_be_healthy():
             found.check_health(change, active)
 
 
-def test_whoever_decides_is_up():
+def test_a_change_needs_a_live_majority_in_every_configuration_that_it_passes_through():
     """Every change of up to five voters and a learner, whoever is up: it passes exactly when those
     who are up are a majority in each configuration that it leads through, to the last."""
 
@@ -311,7 +311,9 @@ def test_whoever_decides_is_up():
         ((1, 2), remove(1), {1}, "that are down"),
     ],
 )
-def test_the_hint_fits_who_is_missing(members, change, active, hint):
+def test_the_hint_of_a_refusal_mentions_down_members_only_if_there_are_any(
+    members, change, active, hint
+):
     """It speaks of members that are down only where there are some."""
     with pytest.raises(UnhealthyClusterError) as caught:
         cluster_of(*members).check_health(change, active)
@@ -381,7 +383,7 @@ def test_initial_cluster_reads_names_and_urls():
     )
 
 
-def test_initial_cluster_tells_every_problem():
+def test_parsing_the_initial_cluster_reports_every_problem():
     """All that is wrong is reported at once, each with the part that it is about."""
     with pytest.raises(ConfigError) as caught:
         parse_initial_cluster("a,b=http://0.0.0.0:1,c=http://h:1,d=http://h:1,=http://h:2")

@@ -112,7 +112,7 @@ def test_urls_are_a_set():
     )
 
 
-def test_a_member_survives_its_context():
+def test_a_member_round_trips_through_the_context_of_a_conf_change():
     """Nothing of a member is lost in the context of a change."""
     member = Member(
         id=2**64 - 3,

@@ -14,7 +14,9 @@ def sent(result: ResultSet, charset: Charset = UTF8) -> bytes:
 
 
 @pytest.mark.parametrize("charset", [UTF8, *WIDE], ids=lambda each: each.name)
-def test_a_marker_ends_the_earlier_answers_exactly(charset: Charset) -> None:
+def test_a_marker_result_set_is_split_from_earlier_replies_at_any_block_size(
+    charset: Charset,
+) -> None:
     name = "0123456789abcdef"
     own = ResultSet(columns=[Column(name=name)], rows=[["1"], [None], [""]])
     for before in (b"", sent(ResultSet(columns=[Column(name="a")], rows=[[name[:-1]]]))):

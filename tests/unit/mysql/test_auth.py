@@ -35,7 +35,7 @@ def test_sha2_fast_path(password: bytes, other: bytes, salt: bytes) -> None:
     assert not auth.check_sha2_fast(b"", salt, digest)
 
 
-def test_an_empty_password_opens_nothing() -> None:
+def test_an_empty_password_never_authenticates() -> None:
     """Clients send nothing for it."""
     assert not auth.check_native(b"", SALT, auth.native_digest(b""))
 
@@ -73,7 +73,7 @@ def test_verifiers_are_stored_and_read_back() -> None:
     assert not verifier.check_password(b"hunter3")
 
 
-def test_a_verifier_without_native_stays_so() -> None:
+def test_a_verifier_stored_without_a_native_hash_is_read_back_without_one() -> None:
     """Users that no old replica needs have no unsalted hash stored."""
     verifier = auth.make_verifier(b"hunter2", salt=SALT, native=False)
 

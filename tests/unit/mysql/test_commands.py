@@ -44,7 +44,7 @@ def test_registering_is_read_without_its_password() -> None:
     assert encode_register(command) == REGISTER
 
 
-def test_dump_by_position_of_a_replica() -> None:
+def test_a_captured_com_binlog_dump_decodes_and_encodes_identically() -> None:
     """The captured command of a 9.7 replica."""
     payload = bytes.fromhex("1201090000020047000000") + b"binlog.000007"
     command = decode(payload)
@@ -58,7 +58,7 @@ def test_dump_by_position_of_a_replica() -> None:
     assert encode_dump(command) == payload
 
 
-def test_dump_by_gtid_of_a_replica() -> None:
+def test_a_captured_com_binlog_dump_gtid_decodes_and_encodes_identically() -> None:
     """The captured command of a 9.7 replica with an empty set."""
     payload = bytes.fromhex("1e02004700000000000000040000000000000008000000" + "0000000000000000")
     command = decode(payload)
@@ -95,7 +95,7 @@ def test_gtid_dumps_round_trip(position: int, flags: int, gtid_set: bytes) -> No
     assert command == decode(encode_dump_gtid(command))
 
 
-def test_plain_queries_and_small_commands() -> None:
+def test_queries_and_simple_commands_are_decoded_by_their_first_byte() -> None:
     """One byte says which."""
     assert decode(encode_query("SELECT 'ä'")) == Query(sql="SELECT 'ä'")
     assert decode(b"\x03SELECT '\xe4'", charset=8) == Query(sql="SELECT 'ä'")
@@ -112,7 +112,7 @@ def test_plain_queries_and_small_commands() -> None:
 ATTRIBUTES = Capability.PROTOCOL_41 | Capability.QUERY_ATTRIBUTES
 
 
-def test_queries_with_attributes() -> None:
+def test_query_attributes_are_skipped_when_a_query_is_decoded() -> None:
     """The attributes that may come before the text are read over, NULLs and all."""
     none = b"\x03\x00\x01SELECT 1"
     three = (
@@ -136,7 +136,7 @@ def test_query_text_is_not_shown() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x12\x04", b"\x15\x01\x00", b"\x1e" + b"\xff" * 20])
-def test_cut_commands_are_malformed(payload: bytes) -> None:
+def test_truncated_commands_are_malformed(payload: bytes) -> None:
     """A command whose fields are cut is one error, number 1835."""
     with pytest.raises(MalformedPacketError) as caught:
         decode(payload)

@@ -75,7 +75,9 @@ def test_large_buffers_become_frames_of_a_bounded_size() -> None:
 
 @pytest.mark.parametrize("each", CODECS)
 @pytest.mark.parametrize("wrong", ["short", "more", "less", "garbage", "trailing", "bomb"])
-def test_frames_that_lie_are_refused(each: Codec, wrong: str) -> None:
+def test_frames_whose_payload_does_not_match_their_header_are_refused(
+    each: Codec, wrong: str
+) -> None:
     """A payload that does not hold exactly what its header says; no more than that is unpacked."""
     body = {
         "short": each.compress(b"a" * 100)[:-3],
@@ -118,7 +120,7 @@ def test_the_algorithm_is_negotiated(flags: Capability, algorithm: Algorithm | N
 
 
 @pytest.mark.parametrize(("level", "taken"), [(0, 1), (1, 1), (3, 3), (22, ZSTD_LEVEL_MAX)])
-def test_no_client_asks_for_too_much_work(level: int, taken: int) -> None:
+def test_the_zstd_level_requested_by_a_client_is_capped(level: int, taken: int) -> None:
     """What it gets at a level above the highest is what the highest makes."""
     data = b"".join(b"%d," % (each * each) for each in range(9000))
     wanted = zstandard.ZstdCompressor(level=taken).compress(data)

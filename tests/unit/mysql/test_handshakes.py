@@ -47,7 +47,7 @@ def response(flags: Capability, plugin: str = SHA2, **more: object) -> bytes:
         response(Capability(0xFFFF_FFFF) & ~Capability.SSL & ~Capability.CAPABILITY_EXTENSION),
     ],
 )
-def test_they_are_let_in(payload: bytes) -> None:
+def test_handshake_responses_with_incomplete_trailing_fields_are_accepted(payload: bytes) -> None:
     """By the client's own flags; what follows the password need not be whole."""
     events, _ = login(connection(), CACHED, payload)
 

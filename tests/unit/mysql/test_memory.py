@@ -30,7 +30,7 @@ def test_a_client_over_the_memory_budget_is_refused() -> None:
     assert account.held == 0
 
 
-def test_a_text_counts_as_long_as_it_is_in_memory() -> None:
+def test_the_size_of_a_text_is_its_size_in_memory() -> None:
     """One letter of four bytes makes all of them so."""
     assert text_size("a" * 1000) == 1000
     assert text_size("a" * 1000 + "😀") > 4000
@@ -42,7 +42,9 @@ def half_sent(conn: ServerConnection, size: int) -> None:
     conn.next_event()
 
 
-def test_half_sent_packets_and_unsent_answers_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partial_packets_and_unsent_replies_count_against_the_memory_budget(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A packet until it is whole, an answer until the client is heard again."""
     before = memory.SHARED.held
     monkeypatch.setattr(memory.SHARED, "_all_max", before + 300_000)

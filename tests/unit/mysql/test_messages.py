@@ -108,7 +108,7 @@ def test_an_ssl_request_is_distinguished_from_a_handshake_response() -> None:
     "payload",
     [b"", b"\x00\x82", b"\x00\x00\x00\x00" + bytes(40), b"\x00\x82\x00\x00" + bytes(27) + b"abc"],
 )
-def test_broken_answers_are_a_bad_handshake(payload: bytes) -> None:
+def test_malformed_handshake_responses_raise_error_1043(payload: bytes) -> None:
     """Cut, pre-4.1 and unterminated answers are one error, number 1043."""
     with pytest.raises(BadHandshakeError) as caught:
         decode_handshake_response(payload)

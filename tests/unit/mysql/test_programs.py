@@ -18,7 +18,9 @@ from tests.support.scrambles import sha2_scramble
         ("mysqld", PASSWORD, 0),
     ],
 )
-def test_a_login_by_program(program: str, password: bytes, code: int | None) -> None:
+def test_a_login_is_accepted_or_refused_depending_on_the_client_program_name(
+    program: str, password: bytes, code: int | None
+) -> None:
     """Who has no right to come in learns nothing else; readers of the log come in."""
     conn = connection()
     answer = HandshakeResponse(

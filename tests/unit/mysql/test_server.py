@@ -65,7 +65,7 @@ UNKNOWN = auth.Account(user="nobody", verifier=None)
 OK = "00000002000000"
 
 
-def test_sha2_fast_path() -> None:
+def test_sha2_login_with_a_cached_digest_uses_fast_authentication() -> None:
     """With the digest cached: fast-auth success and OK, numbered on."""
     conn = connection()
     events, sent = login(conn, CACHED, answer(sha2_scramble(PASSWORD, SALT)))
@@ -74,7 +74,7 @@ def test_sha2_fast_path() -> None:
     assert sent == [bytes.fromhex("02000002" + "0103" + "07000003" + OK)]
 
 
-def test_sha2_full_path_with_the_key() -> None:
+def test_sha2_login_without_a_cached_digest_uses_the_rsa_public_key() -> None:
     """Without a cached digest: full authentication, key, encrypted password, OK."""
     conn = connection()
     encrypted = encrypt_password(PASSWORD, SALT, KEY.public_pem)
@@ -86,7 +86,7 @@ def test_sha2_full_path_with_the_key() -> None:
     assert sent[2] == bytes.fromhex("07000006" + OK)
 
 
-def test_sha2_full_path_in_clear_over_tls() -> None:
+def test_sha2_full_authentication_over_tls_accepts_a_cleartext_password() -> None:
     """Through TLS the password itself is sent, and the key is not."""
     conn = connection(offer_tls=True)
     flags = FLAGS | Capability.SSL
@@ -117,7 +117,7 @@ def test_wrong_password_and_unknown_user_look_alike(account: auth.Account) -> No
     assert conn.phase is Phase.CLOSED
 
 
-def test_an_unknown_user_is_refused_even_with_a_password_that_opens_something() -> None:
+def test_an_unknown_user_is_refused_even_if_the_password_check_succeeds() -> None:
     """An account without a verifier lets nobody in, whatever the check said."""
     conn = connection()
     encrypted = encrypt_password(PASSWORD, SALT, KEY.public_pem)
@@ -141,7 +141,7 @@ def test_an_unknown_user_is_refused_even_with_a_password_that_opens_something() 
         (NATIVE, [answer(b"", "client_ed25519"), b""]),
     ],
 )
-def test_no_password_is_named_whatever_the_plugin(
+def test_a_login_without_a_password_reports_using_password_no_for_every_plugin(
     account: auth.Account, greeted: str, payloads: list[bytes]
 ) -> None:
     """The error says that no password was used, to known and unknown users alike."""
@@ -225,7 +225,7 @@ def test_a_client_with_another_plugin_than_the_greeting_is_asked_for_its_own() -
     assert sent[0][4:] == b"\xfe" + SHA2.encode() + b"\0" + SALT + b"\0"
 
 
-def test_the_password_proves_a_certificate() -> None:
+def test_native_login_over_tls_returns_a_password_based_proof_of_the_certificate() -> None:
     """OK tells it to who logs in by the native plugin through TLS, and to nobody else."""
     request = SslRequest(capabilities=FLAGS | Capability.SSL, max_packet_size=0, charset=255)
     fingerprint = bytes(range(32))
@@ -264,7 +264,7 @@ def test_other_plugins_are_switched_to_ours() -> None:
     assert sent[0][4:] == b"\xfe" + SHA2.encode() + b"\0" + SALT + b"\0"
 
 
-def test_clients_without_plugins() -> None:
+def test_clients_without_plugin_auth_log_in_by_native_scramble_or_get_error_1251() -> None:
     """With the native scramble they are let in; without any they get error 1251."""
     flags = FLAGS & ~Capability.PLUGIN_AUTH
     scramble = native_scramble(PASSWORD, SALT)
@@ -412,7 +412,7 @@ def dumping(*, read_input: bool = False) -> ServerConnection:
     return conn
 
 
-def test_a_dump_numbers_its_packets_on() -> None:
+def test_packet_sequence_numbers_continue_through_a_dump_into_its_final_error() -> None:
     """From 1, over packets sent outside, into the error that ends it."""
     conn = dumping()
     assert conn.next_sequence == 1

@@ -41,19 +41,19 @@ def run(scene):
     return trio.run(limited, clock=IdleClock(trio.abc.Instrument()))
 
 
-def test_reads_go_on_until_one_asks_for_its_task(wire):
+def test_idle_reads_continue_until_the_callback_asks_to_wake_the_task(wire):
     wire.far.send(b"abcd")
     assert run(lambda: wire.wait(lambda: wire.taken != b"abc")) is False
     assert wire.taken == b"abc"
 
 
-def test_another_clock_leaves_the_read_to_the_task(wire):
+def test_with_another_trio_clock_the_task_does_the_read_itself(wire):
     wire.far.send(b"a")
     assert trio.run(wire.wait, lambda: True) is True
     assert wire.taken == b""
 
 
-def test_a_socket_that_stays_readable_gives_trio_its_turn(wire):
+def test_idle_reads_on_a_busy_socket_yield_to_trio_after_a_limit(wire):
     wire.far.send(bytes(3 * READS_MAX))
     assert run(lambda: wire.wait(lambda: True)) is True
     assert len(wire.taken) == READS_MAX

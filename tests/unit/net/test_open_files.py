@@ -10,7 +10,7 @@ from kingbus.storage.errors import FatalStorageError
 
 
 @pytest.mark.parametrize("open_files", [64, 256, 1024, 4096, 65536, 1 << 20])
-def test_the_log_keeps_its_files(open_files: int) -> None:
+def test_connection_limits_leave_enough_file_descriptors_for_the_log(open_files: int) -> None:
     """Whatever clients do: a replica has its connection and the segment that it is sent."""
     limits = PortLimits.within(open_files)
     others = (limits.peers, limits.admin, limits.metrics)
@@ -41,7 +41,9 @@ def test_the_limit_is_raised_to_what_is_allowed() -> None:
 @pytest.mark.parametrize(
     ("number", "blamed"), [(errno.EMFILE, "open files"), (errno.EIO, "check the disk")]
 )
-def test_what_is_missing_is_named(number: int, blamed: str) -> None:
+def test_a_storage_error_caused_by_a_file_limit_names_that_limit_in_its_hint(
+    number: int, blamed: str
+) -> None:
     """The log's next segment needs a file that may be opened, not a better disk."""
     error = FatalStorageError("beginning a segment in /data/log failed")
     error.__cause__ = OSError(number, "x")

@@ -11,7 +11,7 @@ from kingbus.net.sockets import ListenError, bind, bound_address, listen, open_l
 LOOPBACK = Address(host="127.0.0.1", port=0)
 
 
-def test_a_taken_port_is_one_line() -> None:
+def test_a_port_in_use_gives_a_one_line_error_with_config_key_and_address() -> None:
     """It names the key and the address."""
     with listen(LOOPBACK, what="admin-url") as opened:
         address = bound_address(opened)
@@ -21,7 +21,7 @@ def test_a_taken_port_is_one_line() -> None:
 
 
 @pytest.mark.parametrize("host", ["nowhere.invalid", "a..b", "x" * 64])
-async def test_an_impossible_host_is_one_line(host: str) -> None:
+async def test_an_invalid_host_gives_a_one_line_error(host: str) -> None:
     """A name that does not resolve, or cannot exist, is told with the address."""
     address = Address(host=host, port=80)
     with pytest.raises(ListenError, match=f"admin-url: listen on {re.escape(host)}:80"):
@@ -30,7 +30,7 @@ async def test_an_impossible_host_is_one_line(host: str) -> None:
         await open_listeners(address)
 
 
-def test_a_bound_socket_refuses_at_once() -> None:
+def test_a_bound_socket_that_is_not_yet_listening_refuses_connections() -> None:
     """Who dials a node that is only starting is not left waiting."""
     with bind(LOOPBACK, what="peer-url") as opened, socket.socket() as dialler:
         address = bound_address(opened)

@@ -89,7 +89,7 @@ async def prepared(directory, config=CONFIG, *, ask=None, members=None):
     )
 
 
-def test_the_path_follows_from_disk_and_state():
+def test_start_join_or_restart_is_chosen_from_the_disk_and_the_configured_state():
     """A log restarts whatever the state says; without one the state decides."""
     own = identity_of("a")
     existing = replace(CONFIG, is_new=False)
@@ -140,13 +140,15 @@ def test_the_path_follows_from_disk_and_state():
         ),
     ],
 )
-def test_what_does_not_fit_is_refused(config, how, error, complaint):
+def test_contradictions_between_the_disk_and_the_configuration_are_refused(
+    config, how, error, complaint
+):
     """Each contradiction between disk and configuration has its error."""
     with pytest.raises(error, match=complaint):
         decide(config, **how)
 
 
-async def test_a_start_needs_nobody(directory):
+async def test_a_new_member_bootstraps_while_all_peers_are_down(directory):
     """With all peers down a new member gets its identity and the entries that begin the log."""
     found = await prepared(directory)
 
@@ -220,7 +222,7 @@ async def test_two_nodes_of_one_name_are_noticed(directory):
     assert (await prepared(directory, config, ask=answers())).path == "start"
 
 
-async def test_a_start_goes_on_when_peers_know_nothing_bad(directory):
+async def test_bootstrap_proceeds_if_no_peer_has_seen_this_members_log(directory):
     """Peers of the same cluster that never heard of this member's log are no reason to stop."""
     ask = answers(h2=answer_of(CLUSTER, bootstrapped={CLUSTER.named("b").id}))
 
@@ -309,7 +311,7 @@ async def test_membership_may_change_during_a_join(directory):
     assert (found.path, found.identity.member_id, found.foreseen) == ("join", 77, GROWN)
 
 
-async def test_a_join_nobody_knows_of_is_refused(directory, autojump_clock):
+async def test_a_join_is_refused_if_no_peer_knows_the_joining_member(directory, autojump_clock):
     """After waiting for a live peer that knows it, the joiner says what is missing."""
     with pytest.raises(BootstrapError, match="add it first"):
         await prepared(directory, JOINING, ask=answers(h1=answer_of(CLUSTER)))
@@ -320,7 +322,7 @@ async def test_a_join_nobody_knows_of_is_refused(directory, autojump_clock):
         await prepared(directory, renamed, ask=answers(h1=answer_of(GROWN)))
 
 
-async def test_nobody_joins_again_without_its_log(directory):
+async def test_a_member_that_lost_its_log_cannot_join_again(directory):
     """It took part before and its directory is empty: refused, be it a voter or a learner."""
     voter = replace(ADDED, learner=False, promote=False)
     promoted = GROWN.apply(13, MemberChange(kind=ChangeKind.PROMOTE, member=voter))
@@ -365,7 +367,7 @@ async def test_members_of_two_clusters_are_not_mixed(directory):
         await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN), h2=answer_of(other)))
 
 
-async def test_a_restart_goes_by_the_disk(directory):
+async def test_a_restart_uses_the_members_on_disk_and_ignores_the_initial_cluster(directory):
     """With a log, the identity and members on disk count and the initial cluster does not."""
     directory.set_identity(identity_of("a"))
     write_something(directory)
@@ -377,7 +379,7 @@ async def test_a_restart_goes_by_the_disk(directory):
     assert any("ignored" in note for note in found.notes)
 
 
-async def test_a_restart_before_anything_was_applied(directory):
+async def test_a_restart_before_any_entry_was_applied_needs_only_the_cluster_id(directory):
     """A joiner that crashed early knows its cluster's id and nothing else, which is enough."""
     directory.set_identity(identity_of("a"))
     write_something(directory)
@@ -474,7 +476,7 @@ async def test_an_identity_never_changes(directory):
         await prepared(directory, JOINING, ask=answers(h1=answer_of(other)))
 
 
-async def test_members_answer_what_is_asked_of_them():
+async def test_a_running_member_reports_its_cluster_leader_and_bootstrapped_members():
     """Over real sockets: a live member tells its cluster, and who has taken part."""
     async with loopback_cluster("a", "b") as cluster:
         leader = await cluster.elect("a")
@@ -489,7 +491,7 @@ async def test_members_answer_what_is_asked_of_them():
         assert answer.bootstrapped == set(cluster.ids.values())
 
 
-def test_an_answer_reads_back():
+def test_a_cluster_description_round_trips_and_invalid_bytes_are_refused():
     """What a member says of its cluster survives the call; nonsense is a ValueError."""
     answer = answer_of(GROWN, bootstrapped={1, 2})
 
@@ -548,7 +550,7 @@ async def test_an_older_copy_of_a_directory_is_noticed(term, last, stale):
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-async def test_a_database_without_its_log_is_not_begun_with(directory, is_new):
+async def test_a_member_with_a_database_but_an_empty_log_refuses_to_start(directory, is_new):
     """Whoever loses the log alone lost what it promised, like whoever loses all."""
     config = replace(CONFIG, is_new=is_new)
 

@@ -70,7 +70,9 @@ async def test_old_entries_wait_for_space_and_new_ones_do_not(nursery, autojump_
 
 
 @pytest.mark.parametrize("learner", [1, 4])
-async def test_a_backlog_is_reported_and_holds_up_only_a_learner(nursery, autojump_clock, learner):
+async def test_an_apply_backlog_is_reported_and_delays_appends_only_on_a_learner(
+    nursery, autojump_clock, learner
+):
     applies = trio.Event()
     room = SimpleNamespace(for_state=applies.wait)
     bench = await follower(nursery, cluster=with_learner(learner), room=room)
@@ -86,7 +88,7 @@ async def test_a_backlog_is_reported_and_holds_up_only_a_learner(nursery, autoju
     assert bench.node.applied == LAST
 
 
-async def test_a_vote_needs_the_log_applied(nursery, autojump_clock):
+async def test_a_learner_becomes_a_voter_only_after_it_has_applied_the_log(nursery, autojump_clock):
     next_to_apply = {4: 10}
     node = await leader(nursery, next_to_apply)
     with pytest.raises(NotCaughtUpError):

@@ -155,13 +155,13 @@ def test_the_core_and_the_membership_agree(history):
         assert again.conf_state == raw.conf_state
 
 
-def test_a_change_about_nobody():
+def test_an_empty_conf_change_is_not_a_member_change():
     """The no-op that refused changes become, and the end of a joint configuration."""
     assert to_member_change(NOTHING, CLUSTER) is None
     assert to_member_change(ConfChangeV2(), CLUSTER) is None
 
 
-async def test_a_proposal_is_settled_by_its_term():
+async def test_a_proposal_is_lost_if_its_index_is_committed_in_another_term():
     """The same index in another term is another entry: the proposal is known to be lost."""
     proposals = Proposals()
     mine = proposals.add(index=5, term=2, data_bytes=10)
@@ -179,7 +179,7 @@ async def test_a_proposal_is_settled_by_its_term():
     assert (len(proposals), proposals.bytes) == (0, 0)
 
 
-async def test_waiting_proposals_are_woken_by_a_loss():
+async def test_failing_all_proposals_wakes_their_waiters_with_the_error():
     """All that wait get the error; what was settled before keeps its answer."""
     proposals = Proposals()
     done = proposals.add(index=1, term=1, data_bytes=1)
@@ -203,7 +203,7 @@ async def test_waiting_proposals_are_woken_by_a_loss():
     assert proposals.bytes == 0
 
 
-async def test_leadership_edges_are_seen():
+async def test_waiters_are_woken_when_leadership_is_gained_and_lost():
     """Who waits for the other edge is woken by it, and by that term's only."""
     leadership = Leadership()
     seen = []

@@ -209,7 +209,7 @@ async def test_a_leader_whose_disk_stalls_hands_over():
         assert stalled.machine.data == [b"one", b"two"]
 
 
-async def test_writes_that_wait_become_one():
+async def test_proposals_made_during_a_slow_write_are_batched_into_the_next_write():
     """What is proposed during a slow write goes to the disk in a single next one."""
     async with loopback_cluster("a") as cluster:
         leader = await cluster.wait_leader()
@@ -501,7 +501,7 @@ async def test_a_member_that_changes_its_address_counts_as_down():
 
 
 @pytest.mark.parametrize("change", ["promote", "replace"])
-async def test_a_new_leader_learns_who_has_caught_up_before_it_judges(change):
+async def test_a_new_leader_checks_that_a_learner_has_caught_up_and_then_promotes_it(change):
     """Asked within milliseconds of a handover to make a learner a voter, it looks, then does it."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -546,7 +546,7 @@ async def test_what_would_lose_the_majority_is_refused():
         assert len(leader.node.cluster) == 2
 
 
-async def test_one_membership_change_at_a_time():
+async def test_a_membership_change_is_refused_while_another_is_pending():
     """While a change is not applied another is refused, not queued and not silently dropped."""
     async with loopback_cluster("a") as cluster:
         leader = await cluster.wait_leader()
@@ -592,7 +592,7 @@ async def test_a_change_waits_for_the_one_before_it():
         assert len({member.id for member in learners}) == len(names)
 
 
-async def test_a_change_is_judged_after_the_one_before_it():
+async def test_a_membership_change_is_validated_after_the_previous_change_is_applied():
     """The member that is being removed has ended, but will not be needed for a majority."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node
@@ -614,7 +614,7 @@ async def test_a_change_is_judged_after_the_one_before_it():
         assert [member.name for member in node.cluster] == ["a"]
 
 
-async def test_changes_right_behind_each_other():
+async def test_back_to_back_membership_changes_all_succeed():
     """Each is proposed in the very moment in which the one before it was seen to be applied."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -628,7 +628,7 @@ async def test_changes_right_behind_each_other():
         assert len(leader.node.cluster.removed) == 30
 
 
-async def test_a_new_leader_gets_to_know_who_is_up_before_it_refuses():
+async def test_a_membership_change_right_after_an_election_waits_to_learn_who_is_up():
     """Asked the moment it leads it has heard from hardly anybody: the change is made all the same,
     a removal, a promotion and a replacement."""
     async with loopback_cluster("a", "b", "c", "d", "e") as cluster:
@@ -685,7 +685,7 @@ async def test_a_handover_that_fails_holds_proposals_back_and_loses_none():
         assert leader.node.leadership.term == term
 
 
-async def test_leadership_is_not_offered_to_who_is_not_up():
+async def test_leadership_is_not_transferred_to_a_member_that_is_down():
     """Refused at once, and proposals are never held back for it."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -749,7 +749,7 @@ async def test_of_two_voters_none_is_removed_while_one_is_down():
         assert len(leader.node.cluster) == 2
 
 
-async def test_the_last_voter_stays():
+async def test_the_last_voter_cannot_be_removed():
     """The only voter cannot be removed."""
     async with loopback_cluster("a") as cluster:
         leader = await cluster.wait_leader()
@@ -823,7 +823,7 @@ async def test_a_transfer_avoids_an_unfit_member(avoided, is_asked):
         assert (await cluster.wait_leader(other_than="a")).name != avoided
 
 
-async def test_leadership_that_comes_back_goes_to_another_member():
+async def test_if_leadership_returns_to_an_unfit_member_it_is_transferred_to_a_third_member():
     """Members of earlier versions do not say that their disks are full too."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node

@@ -8,7 +8,7 @@ def declines(gate: CopyGate) -> bool:
     return gate.outgoing([Message(MessageType.HEARTBEAT_RESP)])[0].reject
 
 
-def test_appends_are_declined_only_while_the_log_lacks_much_and_a_copy_may_come() -> None:
+def test_appends_are_declined_only_while_the_log_is_far_behind_and_copying_is_enabled() -> None:
     gate = CopyGate(lambda: 50)
     gate.entries_min = 100
     assert gate.admits(Message(MessageType.APP, commit=149)) and not declines(gate)
@@ -18,7 +18,7 @@ def test_appends_are_declined_only_while_the_log_lacks_much_and_a_copy_may_come(
     assert not gate.is_engaged
 
 
-def test_a_member_that_copies_its_index_acknowledges_and_votes_but_does_not_stand() -> None:
+def test_a_member_copying_its_index_acknowledges_and_votes_but_does_not_campaign() -> None:
     gate = CopyGate(lambda: 5000)
     gate.entries_min = 100
     with gate.copying():

@@ -26,7 +26,7 @@ async def joiner(nursery, *, name="n4", token="ab"):
     return f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
 
 
-async def test_the_joiner_that_asked_answers(nursery):
+async def test_dial_back_succeeds_if_the_joiner_has_the_requested_name_and_token(nursery):
     """Name and token as in the request: nothing is raised, as often as it is asked."""
     url = await joiner(nursery)
     for _ in range(2):
@@ -34,7 +34,7 @@ async def test_the_joiner_that_asked_answers(nursery):
 
 
 @pytest.mark.parametrize(("name", "token"), [("n5", "ab"), ("n4", "cd"), ("n4", "")])
-async def test_another_joiner_is_not_taken_for_it(nursery, name, token):
+async def test_dial_back_fails_if_the_joiner_has_another_name_or_token(nursery, name, token):
     """Another name or another token: somebody else answers there."""
     url = await joiner(nursery)
     with pytest.raises(DialBackError, match="that sent the request"):
@@ -48,7 +48,7 @@ async def test_a_member_is_not_taken_for_a_joiner():
             await dial_back(cluster.url("a"), name="a", token="ab")
 
 
-async def test_an_address_where_nobody_answers(nursery):
+async def test_dial_back_to_an_unreachable_address_names_the_joiner_and_the_address(nursery):
     """Refused or silent: the error names the joiner and the address, within the time given."""
     listener = await open_listener("127.0.0.1", 0)
     url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}"

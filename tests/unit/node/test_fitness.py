@@ -29,7 +29,7 @@ def voter(shop=SESSION, logs=LOGIN, *, is_full=False, **disk):
         (voter(GREETING), voter(), "reaches"),
     ],
 )
-def test_a_leader_hands_over(leader, other, why):
+def test_a_leader_hands_over_to_a_fitter_voter_with_a_reason(leader, other, why):
     assert why in successors(leader, {2: other})[2]
 
 
@@ -48,11 +48,11 @@ def test_a_leader_hands_over(leader, other, why):
         (voter(delay=1.6), voter(NONE)),
     ],
 )
-def test_a_leader_stays(leader, other):
+def test_a_leader_has_no_successor_if_the_other_voter_is_not_fitter(leader, other):
     assert not successors(leader, {2: other})
 
 
-def test_leadership_never_goes_round():
+def test_handovers_by_fitness_never_form_a_cycle():
     kinds = itertools.product(Access, [NONE, LOGIN], [False, True], [0, 0.2, 0.4, 1, 20])
     voters = {
         number: voter(shop, logs, is_full=is_full, delay=delay, waiting=delay)

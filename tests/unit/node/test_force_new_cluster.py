@@ -59,7 +59,7 @@ async def restart(machine):
     return prepared
 
 
-async def test_the_log_stays_and_everybody_else_goes(tmp_path):
+async def test_forcing_a_new_cluster_keeps_the_log_and_removes_all_other_members(tmp_path):
     """Every entry is kept and committed, the others are removed for good, the ids fit."""
     machine = Machine(tmp_path)
     survivor = machine.examine()
@@ -121,7 +121,7 @@ async def test_a_recovery_that_was_cut_short_is_repeated(tmp_path, step):
     assert (await restart(machine)).path == "restart"
 
 
-async def test_power_lost_at_any_write_of_the_log(tmp_path):
+async def test_recovery_can_be_repeated_after_a_power_loss_at_any_log_write(tmp_path):
     """Whatever part of the changes the disk has kept: the repetition ends with the same members."""
     operations = 0
     done = False
@@ -188,7 +188,7 @@ def test_a_replacement_under_way_is_ended_first(tmp_path):
     assert machine.examine().identity.cluster_id == CLUSTER.cluster_id
 
 
-def test_recovered_twice(tmp_path):
+def test_a_second_recovery_gets_a_new_cluster_id_and_remembers_the_former_ids(tmp_path):
     """The second time it is another cluster again; segments of both are known, the origin stays."""
     machine = Machine(tmp_path)
     machine.recover()

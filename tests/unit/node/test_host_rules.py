@@ -128,7 +128,7 @@ def test_rule_01_no_snapshot_is_sent_before_there_is_a_fresh_one():
     assert cluster[3].applied == cluster[1].applied
 
 
-def test_rule_01_a_snapshot_without_the_receiver_is_of_no_use():
+def test_rule_01_a_snapshot_whose_membership_lacks_the_receiver_is_ignored():
     """It is ignored: so whoever makes one must take the membership of now, not of its index."""
     cluster = behind_the_start()
     disk = cluster.hosts[1].disk
@@ -211,7 +211,7 @@ async def test_rule_03_the_leader_is_not_removed(nursery, autojump_clock):
 # 4. A Ready can carry a snapshot and entries
 
 
-def test_rule_04_a_snapshot_goes_before_the_entries_behind_it(tmp_path):
+def test_rule_04_a_snapshot_and_the_following_entries_are_stored_in_one_write(tmp_path):
     """Both in one message, both in one write, and both there after a restart."""
     snapshot = Snapshot(20, 3, ConfState(voters=VOTERS))
     behind = [Entry(3, 21, data=b"a"), Entry(3, 22, data=b"b")]
@@ -267,7 +267,7 @@ def test_rule_06_a_log_that_begins_behind_what_was_applied_is_refused():
         initial_hard_state(HardState(1, 0, 10), applied=6, log=log)
 
 
-def test_rule_06_the_log_is_given_up_only_below_the_index(tmp_path):
+def test_rule_06_truncation_keeps_the_entry_at_the_given_index(tmp_path):
     """What is asked for is kept whole: `truncate_before` never takes the entry that it names."""
     store = stored(tmp_path)
     data = b"x" * 100_000
@@ -285,7 +285,7 @@ def test_rule_06_the_log_is_given_up_only_below_the_index(tmp_path):
 @pytest.mark.parametrize(
     ("arrived", "following"), [(True, ("StateReplicate", 7)), (False, ("StateProbe", 1))]
 )
-async def test_rule_07_the_fate_of_a_snapshot_reaches_the_core(
+async def test_rule_07_snapshot_success_or_failure_is_reported_to_the_raft_core(
     nursery, autojump_clock, arrived, following
 ):
     """The peer leaves the snapshot state either way, and goes on behind what it surely has.
@@ -317,7 +317,7 @@ async def lead_with_two_behind(bench: Bench) -> None:
     await wait_all_tasks_blocked()
 
 
-async def test_rule_07_a_lost_append_reaches_the_core(nursery, autojump_clock):
+async def test_rule_07_a_lost_append_makes_the_leader_probe_the_follower(nursery, autojump_clock):
     """What the transport dropped is not streamed behind: the leader probes."""
     bench = Bench()
     await lead(bench, nursery)
@@ -373,7 +373,7 @@ async def test_rule_08_entries_are_applied_in_order(autojump_clock):
     assert bench.machine.data == [b"1", b"2", b"3", b"4"]
 
 
-async def test_rule_08_a_restart_applies_only_what_was_not(nursery, autojump_clock):
+async def test_rule_08_a_restart_applies_only_unapplied_entries(nursery, autojump_clock):
     """What the machine has kept is not given to it again."""
     bench = Bench(entries=[Entry(1, index, data=b"%d" % index) for index in range(1, 5)], applied=2)
     nursery.start_soon(bench.node.run)
@@ -383,7 +383,9 @@ async def test_rule_08_a_restart_applies_only_what_was_not(nursery, autojump_clo
     assert bench.machine.data == [b"3", b"4"]
 
 
-async def test_rule_08_a_change_acts_only_after_it_is_kept(nursery, autojump_clock):
+async def test_rule_08_a_conf_change_takes_effect_only_after_the_state_machine_stores_it(
+    nursery, autojump_clock
+):
     """When the machine keeps a change, the core still goes by the old configuration."""
     bench = Bench()
     seen = []
@@ -419,7 +421,7 @@ async def test_rule_09_nothing_goes_to_a_removed_member(nursery, autojump_clock)
     assert {message.to for message in bench.transport.sent} == {2}
 
 
-def test_rule_09_of_several_acknowledgements_the_last_counts():
+def test_rule_09_acknowledgements_are_coalesced_to_the_last_per_peer_and_term():
     """Per peer and term; what refuses always says something."""
 
     def response(to, index, *, term=1, reject=False):
@@ -491,7 +493,7 @@ async def test_rule_10_too_much_uncommitted_is_refused(nursery, autojump_clock):
         await bench.node.propose(b"x")
 
 
-async def test_rule_10_what_is_under_way_to_a_follower_is_bounded(nursery, autojump_clock):
+async def test_rule_10_in_flight_appends_to_a_follower_are_bounded(nursery, autojump_clock):
     """A follower that does not answer gets so many bytes of entries and no more."""
     bench = Bench(message_bytes_max=100, inflight_bytes_max=500)
     await lead(bench, nursery)

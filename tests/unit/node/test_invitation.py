@@ -23,7 +23,7 @@ async def port(nursery):
 
 
 @pytest.mark.parametrize("kind", ["plain", "encrypted", "certified"])
-async def test_a_member_that_does_not_invite_is_noticed(port, kind):
+async def test_a_visiting_member_without_an_invitation_is_detected(port, kind):
     """Also one that requires a certificate, and therefore sends no hello."""
     visitors, url = port
     hello = stranger_hello()

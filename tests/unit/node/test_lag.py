@@ -28,19 +28,19 @@ def after(*waits: float, is_learner: bool = False) -> tuple[Evidence, float]:
         ((0, 6, 3), False),
     ],
 )
-def test_it_takes_more_to_catch_up_than_to_stay(
+def test_the_lag_limit_for_catching_up_is_stricter_than_for_staying_caught_up(
     waits: tuple[float, ...], *, has_caught_up: bool
 ) -> None:
     evidence, now = after(*waits)
     assert evidence.lag(now) == Lag(has_caught_up=has_caught_up)
 
 
-def test_a_learner_may_be_far_away() -> None:
+def test_a_learner_with_high_latency_counts_as_caught_up() -> None:
     evidence, now = after(3, is_learner=True)
     assert evidence.lag(now).has_caught_up
 
 
-def test_it_falls_behind_while_it_waits() -> None:
+def test_a_members_lag_grows_while_its_reply_is_outstanding() -> None:
     evidence, now = after(0)
     evidence.told(now)
     assert evidence.lag(now + 2) == Lag(seconds=2)
@@ -49,7 +49,7 @@ def test_it_falls_behind_while_it_waits() -> None:
     assert not late.has_caught_up
 
 
-def test_a_member_that_was_cut_off_needs_new_evidence() -> None:
+def test_a_member_that_was_disconnected_must_prove_again_that_it_has_caught_up() -> None:
     evidence, now = after(0)
     now += EVIDENCE_SECONDS + 1
     assert evidence.lag(now) == Lag(has_caught_up=False)

@@ -25,7 +25,7 @@ async def propose(member, entries):
     await proposal.applied()
 
 
-async def test_a_cluster_lives_on_its_segments(make_log):
+async def test_a_cluster_on_segment_files_loses_nothing_in_a_failover_and_a_full_restart(make_log):
     """Through a leader's end, a full restart and over many segments nothing is lost or changed."""
     first = [b"%07d" % number * 1000 for number in range(500)]
     second = [b"second %d" % number for number in range(200)]

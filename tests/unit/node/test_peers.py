@@ -27,7 +27,9 @@ async def pass_on(newcomer, peer):
 
 
 @pytest.mark.parametrize("kind", ["HEARTBEAT", "PRE_VOTE"])
-async def test_an_answer_without_a_log_is_not_taking_part(nursery, autojump_clock, kind):
+async def test_a_reply_from_a_member_without_a_log_does_not_count_as_participation(
+    nursery, autojump_clock, kind
+):
     newcomer, peer = await newcomer_and_peer(nursery)
     newcomer.hear(MessageType[kind])
     await pass_on(newcomer, peer)
@@ -37,7 +39,9 @@ async def test_an_answer_without_a_log_is_not_taking_part(nursery, autojump_cloc
     assert not peer.peers.took_part(NEWCOMER)
 
 
-async def test_a_read_without_a_log_is_not_taking_part(nursery, autojump_clock):
+async def test_a_read_index_request_without_a_log_does_not_count_as_participation(
+    nursery, autojump_clock
+):
     """An original voter asks for a read index as soon as it knows a leader."""
     newcomer, peer = await newcomer_and_peer(nursery)
     newcomer.hear(MessageType.HEARTBEAT)
@@ -53,7 +57,9 @@ async def test_a_read_without_a_log_is_not_taking_part(nursery, autojump_clock):
     [("VOTE", {}), ("APP", {"entries": [Entry(1, 1)]}), ("APP", {"index": 5, "log_term": 1})],
     ids=["vote", "append", "rejected append"],
 )
-async def test_a_member_takes_part_once_it_has_written(nursery, autojump_clock, kind, fields):
+async def test_a_member_counts_as_participating_once_its_hard_state_is_written(
+    nursery, autojump_clock, kind, fields
+):
     newcomer, peer = await newcomer_and_peer(nursery)
     newcomer.hear(MessageType[kind], **fields)
     await pass_on(newcomer, peer)

@@ -51,7 +51,7 @@ async def test_without_a_leader_an_election_begins_in_time(nursery, autojump_clo
     assert ELECTION_SECONDS <= waited <= 2 * ELECTION_SECONDS + 0.2
 
 
-async def test_a_long_stall_is_no_election(nursery, mock_clock):
+async def test_a_long_process_stall_does_not_trigger_an_election(nursery, mock_clock):
     """A process that stood still for a minute hears its leader before it takes it for dead."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -124,7 +124,7 @@ async def test_a_commit_index_reaches_the_disk_when_there_is_time(nursery, autoj
     assert bench.disk.hard_state.commit == 1
 
 
-async def test_a_broken_machine_ends_the_node(autojump_clock):
+async def test_an_exception_in_the_state_machine_stops_the_node(autojump_clock):
     """What apply raises is what run raises, by itself and not within a group."""
     bench = Bench()
 
@@ -156,7 +156,9 @@ async def test_a_change_that_is_impossible_does_nothing(nursery, autojump_clock,
     assert bench.disk.members == before.to_record()
 
 
-async def test_a_change_is_kept_with_what_was_applied(nursery, autojump_clock):
+async def test_an_applied_conf_change_updates_state_machine_core_log_and_transport(
+    nursery, autojump_clock
+):
     """Machine, core, log and transport all go by the new membership after the change."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -207,7 +209,9 @@ async def test_a_replacement_is_kept_joint_until_it_is_left(nursery, autojump_cl
     assert again.node._raw.conf_state == ConfState(voters=(1, 2, 9))
 
 
-async def test_a_sole_new_half_does_not_elect_itself(nursery, autojump_clock):
+async def test_the_only_incoming_voter_of_a_joint_configuration_does_not_elect_itself(
+    nursery, autojump_clock
+):
     """While the old half still counts, the only voter of the new one waits as any follower does."""
     learner = Member(id=1, name="n1", peer_urls=("http://h:1",), learner=True)
     voter = Member(id=2, name="n2", peer_urls=("http://h:2",))
@@ -283,7 +287,7 @@ async def test_leadership_counts_from_an_entry_of_its_own_term(nursery, autojump
     assert bench.node.leadership.term == 2
 
 
-async def test_what_applying_postpones_is_done_before_more_is_applied(nursery, autojump_clock):
+async def test_postponed_work_is_finished_before_more_entries_are_applied(nursery, autojump_clock):
     """In turns of the event loop of their own."""
     bench = Bench(apply_bytes_max=50)
     apply, done = bench.machine.apply, []
@@ -304,7 +308,9 @@ async def test_what_applying_postpones_is_done_before_more_is_applied(nursery, a
     assert done == ["apply", "postponed", "postponed"] * 2
 
 
-async def test_a_follower_does_nothing_for_the_leader(nursery, autojump_clock):
+async def test_a_follower_refuses_proposals_and_membership_changes_and_names_the_leader(
+    nursery, autojump_clock
+):
     """Proposals and changes are refused with the leader's id; reads end in NoLeaderError."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -364,7 +370,7 @@ async def test_a_snapshot_from_a_peer_is_not_taken(nursery, autojump_clock):
     assert bench.node.status().committed == 0
 
 
-def test_the_start_goes_by_what_was_applied():
+def test_at_startup_the_commit_index_is_raised_to_the_applied_index():
     """Applied but not recorded as committed counts as committed; beyond the log it is refused."""
     log = MemoryLog(Disk(entries=[Entry(1, index) for index in range(1, 11)]))
     recorded = HardState(3, 2, 4)
@@ -391,7 +397,9 @@ async def test_a_sole_voter_campaigns_once_while_its_disk_is_slow(nursery, autoj
     assert bench.node.role == "leader"
 
 
-async def test_a_leader_that_knows_more_of_this_log_than_there_is(autojump_clock):
+async def test_a_heartbeat_that_commits_beyond_the_log_reveals_a_stale_data_directory(
+    autojump_clock,
+):
     """Its heartbeat commits what this member had acknowledged: an older copy was put back."""
     bench = Bench(entries=[Entry(1, index) for index in (1, 2, 3)], applied=3)
     bench.hear(MessageType.HEARTBEAT, commit=3)
@@ -401,7 +409,9 @@ async def test_a_leader_that_knows_more_of_this_log_than_there_is(autojump_clock
         await bench.node.run()
 
 
-async def test_a_new_voter_takes_over_once_it_knows_that_it_is_one(nursery, autojump_clock):
+async def test_a_promoted_learner_campaigns_on_timeout_now_once_its_promotion_is_applied(
+    nursery, autojump_clock
+):
     """The first request to lead may come while the promotion is not applied yet."""
     members = (
         Member(id=1, name="n1", peer_urls=("http://h:1",), learner=True),

@@ -29,13 +29,13 @@ def handovers(*, own, others, every=1, ticks=300):
 
 
 @pytest.mark.parametrize("every", [1, 7, 1000])
-def test_a_disk_that_stalls_is_left(every):
+def test_a_leader_whose_disk_stalls_hands_over_leadership(every):
     """Also if there is only a single entry."""
     assert ELECTION < handovers(own=1000, others=1, every=every)[0] <= HANGING * ELECTION
 
 
 @pytest.mark.parametrize("every", [1, 16])
-def test_a_disk_that_is_always_late_is_left(every):
+def test_a_leader_whose_disk_is_always_slow_hands_over_leadership(every):
     """Also if each entry comes after the one before is written, as with a semi-sync client."""
     assert handovers(own=15, others=1, every=every)
     assert handovers(own=2, others=0, every=every)

@@ -234,7 +234,7 @@ async def test_a_snapshot_is_not_acknowledged_before_it_is_durable(nursery, auto
     assert not node.status().catch_up.installing
 
 
-async def test_rule_04_a_snapshot_and_the_entries_behind_it_in_one_go(
+async def test_rule_04_a_snapshot_and_the_following_entries_are_installed_in_one_write(
     nursery, autojump_clock, host
 ):
     """The snapshot is installed, then the entries are there, in one write."""
@@ -269,7 +269,9 @@ async def test_pending_entries_are_written_before_a_snapshot(nursery, autojump_c
     assert host.log.last_index() == 50
 
 
-async def test_rule_02_what_a_snapshot_overtook_is_never_applied(nursery, autojump_clock, host):
+async def test_rule_02_entries_superseded_by_a_snapshot_are_never_applied(
+    nursery, autojump_clock, host
+):
     """Neither while it is installed nor after; the core is told all the same."""
     node = node_of(host)
     nursery.start_soon(node.run)
@@ -397,7 +399,7 @@ async def refuse(node, host):
     return host.of(MessageType.SNAP)
 
 
-async def test_rule_01_a_snapshot_has_the_membership_of_now(nursery, autojump_clock, host):
+async def test_rule_01_a_snapshot_carries_the_current_membership(nursery, autojump_clock, host):
     """And the index of that, however old the state in it is."""
     node = await leading(nursery, host)
     [sent] = await refuse(node, host)

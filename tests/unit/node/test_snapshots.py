@@ -108,7 +108,7 @@ async def test_a_purge_cuts_every_log_at_the_same_entry(open_stores):
             assert stores.passed.index("behind the sync") < stores.passed.index("before the cut")
 
 
-async def test_a_purge_needs_what_follows_it_durable_first(open_stores):
+async def test_a_log_truncation_interrupted_by_a_crash_is_completed_after_the_restart(open_stores):
     """A crash before the cut leaves the log whole; it is cut when the member is back."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         feed = Feed((await cluster.elect("a")).node)
@@ -250,7 +250,9 @@ async def test_a_fresh_member_joins_behind_the_purge_point(open_stores):
 
 
 @pytest.mark.parametrize("step", STEPS)
-async def test_a_crash_while_installing(open_stores, tmp_path, step):
+async def test_a_member_catches_up_after_a_crash_at_any_step_of_a_snapshot_install(
+    open_stores, tmp_path, step
+):
     """Whatever step it comes at, the member starts again and catches up."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         await left_behind(cluster)
@@ -282,7 +284,7 @@ async def test_a_crash_while_installing(open_stores, tmp_path, step):
         assert bool(back.stores.passed) == untouched
 
 
-async def test_a_crash_of_a_fresh_member_while_installing(open_stores):
+async def test_a_new_member_catches_up_after_a_crash_during_a_snapshot_install(open_stores):
     """It has neither log nor members yet; what the mark says is enough to go on."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         await left_behind(cluster)
@@ -296,7 +298,7 @@ async def test_a_crash_of_a_fresh_member_while_installing(open_stores):
         await same(cluster, "d")
 
 
-async def test_a_membership_newer_than_the_snapshot(open_stores):
+async def test_conf_changes_already_in_a_snapshots_membership_are_not_applied_again(open_stores):
     """Changes that lie between its index and that of its membership are not applied again."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         feed = await left_behind(cluster)
@@ -324,7 +326,7 @@ async def test_a_membership_newer_than_the_snapshot(open_stores):
         assert changed.id in back.node.cluster
 
 
-async def test_a_purge_while_a_snapshot_is_on_its_way(open_stores):
+async def test_a_member_gets_a_second_snapshot_if_the_log_is_purged_during_the_first(open_stores):
     """The log is cut again before the member has what follows its snapshot: it gets another."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         feed = await left_behind(cluster)

@@ -84,7 +84,7 @@ def appends(bench):
     return [(each.to, len(each.entries), each.commit) for each in sent]
 
 
-async def test_a_follower_answers_in_the_turn_in_which_it_reads(nursery, mock_clock):
+async def test_a_follower_acknowledges_an_append_without_a_task_switch(nursery, mock_clock):
     """No other task has to run."""
     bench = await follower(nursery, Writer())
     bench.append(FIRST, commit=2)
@@ -196,7 +196,9 @@ async def test_a_new_commit_index_is_not_answered_but_a_probe_is(nursery, mock_c
     assert acknowledged(bench) == [2, 2]
 
 
-async def test_the_proposer_hears_first_then_members_then_readers(nursery, mock_clock):
+async def test_a_commit_is_announced_to_the_proposer_then_to_members_then_to_readers(
+    nursery, mock_clock
+):
     """A member without readers learns the commit index with the next message."""
     bench = await leader(nursery, Writer())
     seen = []
@@ -286,7 +288,9 @@ async def test_a_leader_whose_writes_are_late_stays_on_the_steady_path(nursery, 
         assert bench.node.write_seconds == pytest.approx(0.1)
 
 
-async def test_who_has_waited_for_the_general_path_gets_the_steady_one(nursery, mock_clock):
+async def test_a_proposer_can_use_the_fast_path_right_after_a_general_path_proposal(
+    nursery, mock_clock
+):
     """It may run before the loop, which was woken by the same entry."""
     bench = await leader(nursery, Writer())
     proposal = bench.node.propose_now(b"x")
@@ -323,7 +327,7 @@ async def test_entries_behind_a_late_write_share_the_next_one(nursery, mock_cloc
     assert (bench.log.writes - writes, acknowledged(bench)[-1]) == (2, 11)
 
 
-async def test_few_messages_are_held_for_a_disk_that_stalls(nursery, mock_clock):
+async def test_messages_queued_behind_a_stalled_write_are_limited(nursery, mock_clock):
     bench, _ = await slow(follower, nursery)
     bench.runner.close()
     bench.append(FIRST)
@@ -335,7 +339,7 @@ async def test_few_messages_are_held_for_a_disk_that_stalls(nursery, mock_clock)
     assert (bench.node.status().committed, acknowledged(bench)) == (3, [])
 
 
-async def test_a_held_append_that_does_not_fit_is_refused(nursery, mock_clock):
+async def test_a_queued_append_that_does_not_match_the_log_is_rejected(nursery, mock_clock):
     """By the loop, as any other."""
     bench, writer = await slow(follower, nursery)
     bench.append(FIRST)

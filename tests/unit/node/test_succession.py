@@ -34,7 +34,7 @@ def test_no_two_members_campaign_at_the_same_moment(voters):
 
 
 @pytest.mark.parametrize("now", [{"leader_id": 3, "term": 1}, {"leader_id": 0, "term": 2}])
-def test_turns_end_with_the_next_election(now):
+def test_the_succession_schedule_ends_with_the_next_election(now):
     """Somebody leads, or this member has voted for somebody."""
     succession = Succession(1)
     succession.begin(voters=(1, 2, 3), leader_id=LEADER, term=1, now=0.0)
@@ -59,7 +59,9 @@ async def test_only_a_leader_that_ended_is_replaced_at_once(nursery, autojump_cl
     assert (waited >= ELECTION_SECONDS) != is_down
 
 
-async def test_a_leader_that_is_heard_again_stays(nursery, autojump_clock):
+async def test_no_election_starts_if_the_lost_leader_sends_heartbeats_again(
+    nursery, autojump_clock
+):
     """It was started again before anybody stood."""
     bench = Bench()
     bench.transport.of_peers = PeerFacts(is_down=True)

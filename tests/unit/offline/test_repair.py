@@ -64,7 +64,7 @@ def closed_segment(path):
     return segments[1]
 
 
-def test_a_damaged_member_is_as_before(tmp_path, promised, peer, capsys):
+def test_repair_restores_a_corrupt_segment_from_a_peer(tmp_path, promised, peer, capsys):
     """verify names the place, repair puts it right, verify and a start find all of it."""
     path = tmp_path / "whole"
     segment = closed_segment(path)

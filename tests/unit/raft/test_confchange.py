@@ -56,7 +56,7 @@ def test_any_sequence_of_changes(sequence: list[ConfChangeV2]) -> None:
         }
 
 
-def test_progress_of_those_who_stay_is_kept() -> None:
+def test_a_conf_change_keeps_the_progress_of_the_remaining_members() -> None:
     """Only new members begin anew, and they count as active until the next check."""
     configuration, progress = restore(ConfState((1, 2)), last_index=10, max_inflight_msgs=4)
     progress[2].maybe_update(7)
@@ -84,7 +84,9 @@ def test_progress_of_those_who_stay_is_kept() -> None:
         (ConfState(), ConfChangeV2(ConfChangeTransition.JOINT_EXPLICIT), "zero-voter"),
     ],
 )
-def test_impossible_changes(conf_state: ConfState, change: ConfChangeV2, message: str) -> None:
+def test_an_impossible_conf_change_is_refused_with_its_reason(
+    conf_state: ConfState, change: ConfChangeV2, message: str
+) -> None:
     """Each is refused with its reason."""
     configuration, progress = restore(conf_state, last_index=10, max_inflight_msgs=4)
     with pytest.raises(ConfChangeError, match=message):

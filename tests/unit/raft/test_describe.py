@@ -19,7 +19,7 @@ def test_data_is_quoted_and_cut() -> None:
     assert quote(b"x" * 1025) == '"' + "x" * 1024 + '"...(1025 bytes)'
 
 
-def test_message_with_everything() -> None:
+def test_a_message_description_shows_every_field() -> None:
     """Ids in hexadecimal, inner lines with the indent of their message."""
     message = Message(
         MessageType.STORAGE_APPEND,
@@ -46,7 +46,7 @@ def test_message_with_everything() -> None:
     assert describe_message(Message(MessageType.HUP)) == "None->None MsgHup Term:0 Log:0/0"
 
 
-def test_ready_with_everything() -> None:
+def test_a_ready_description_lists_all_parts_in_processing_order() -> None:
     """The parts stand in the order in which they are to be done."""
     ready = Ready(
         soft_state=SoftState(1, Role.LEADER),

@@ -33,7 +33,7 @@ def answers(cluster: Cluster, from_: int) -> list[Message]:
     return cluster.take(lambda message: message.from_ == from_)
 
 
-def test_one_vote_a_term() -> None:
+def test_a_node_votes_only_once_per_term() -> None:
     """The second candidate of a term is refused, the first may ask again; a restart forgets
     neither.
     """
@@ -90,7 +90,7 @@ def test_only_the_first_answer_of_a_voter_counts() -> None:
     assert cluster[1].role is Role.LEADER
 
 
-def test_the_own_vote_counts_when_it_is_durable() -> None:
+def test_a_candidates_own_vote_counts_only_once_durable() -> None:
     """A candidate of one asks its disk first."""
     cluster = started(nodes=1)
     cluster[1].campaign()
@@ -289,7 +289,9 @@ def test_a_leader_of_a_lower_term_learns_of_the_higher_one(option: str) -> None:
 
 
 @pytest.mark.parametrize(("is_learner", "told"), [(False, []), (True, [7])])
-def test_a_member_that_cannot_campaign_tells_its_higher_term(is_learner: bool, told: list) -> None:
+def test_a_member_that_cannot_campaign_still_reports_its_higher_term(
+    is_learner: bool, told: list
+) -> None:
     """Without pre-vote and check-quorum, a voter's own campaign does that."""
     cluster = started(check_quorum=False, pre_vote=False)
     if is_learner:
@@ -312,7 +314,7 @@ def test_a_candidate_leads_only_when_its_own_vote_is_durable() -> None:
     assert cluster[1].role is Role.LEADER
 
 
-def test_a_leader_forgotten_frees_the_vote() -> None:
+def test_a_follower_that_forgets_its_leader_grants_a_pre_vote_at_once() -> None:
     """A follower that forgets its leader may grant a pre-vote at once."""
     cluster = started(check_quorum=True, pre_vote=True)
     cluster.elect(1)

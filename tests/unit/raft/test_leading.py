@@ -104,7 +104,7 @@ def test_inflight_bytes_are_limited() -> None:
     assert (progress.inflight_messages, progress.inflight_bytes) == (3, 1200)
 
 
-def test_a_lost_window_is_found_by_a_heartbeat() -> None:
+def test_appends_lost_with_a_full_inflight_window_are_resent_after_a_heartbeat() -> None:
     """After its answer an empty append is refused, and everything is sent again."""
     cluster = led(max_inflight_msgs=2)
     for _ in range(5):
@@ -184,7 +184,7 @@ def test_payloads_are_passed_by_reference() -> None:
 # Proposals
 
 
-def test_a_follower_forwards_or_refuses() -> None:
+def test_a_follower_forwards_a_proposal_or_drops_it_if_forwarding_is_impossible() -> None:
     """Forwarding can be switched off; without a leader there is nobody to forward to."""
     cluster = led()
     assert cluster[2].propose(b"forwarded") == 0
@@ -277,7 +277,7 @@ def test_a_snapshot_is_installed_whatever_the_term_by_then() -> None:
     assert cluster[3]._raft.log.applied == work.snapshot.index
 
 
-def test_a_snapshot_is_not_sent_to_who_does_not_answer() -> None:
+def test_no_snapshot_is_sent_to_an_unresponsive_peer() -> None:
     """It would be for nothing; it goes when the peer is heard again."""
     cluster = lagging(check_quorum=True)
     cluster.tick(1, 10)
@@ -289,7 +289,9 @@ def test_a_snapshot_is_not_sent_to_who_does_not_answer() -> None:
 
 
 @pytest.mark.parametrize(("ok", "next_"), [(True, 10), (False, 5)])
-def test_the_fate_of_a_snapshot_resumes_the_peer(ok: bool, next_: int) -> None:
+def test_reporting_a_snapshot_result_puts_the_peer_back_into_probe_state(
+    ok: bool, next_: int
+) -> None:
     """Behind the snapshot when it arrived, where it was before when not; in either case only after
     the next answer.
     """
@@ -318,7 +320,7 @@ def test_an_old_snapshot_is_ignored() -> None:
     assert cluster[2]._raft.log.unstable.snapshot is None
 
 
-def test_a_snapshot_of_what_is_here_only_moves_the_commit_index() -> None:
+def test_a_snapshot_of_entries_already_in_the_log_only_moves_the_commit_index() -> None:
     """The log is kept: what follows in it need not be sent again."""
     cluster = led()
     cluster[1].propose(b"a")
@@ -357,7 +359,7 @@ def test_a_later_configuration_is_not_undone_by_older_changes() -> None:
 # Transfer
 
 
-def test_transfer_to_a_peer_that_is_up_to_date() -> None:
+def test_leadership_is_transferred_to_an_up_to_date_peer() -> None:
     """It is told at once, and wins in spite of the others' lease."""
     cluster = led(check_quorum=True, pre_vote=True)
     cluster[1].transfer_leader(2)
@@ -365,7 +367,7 @@ def test_transfer_to_a_peer_that_is_up_to_date() -> None:
     assert (cluster[2].role, cluster[1].role) == (Role.LEADER, Role.FOLLOWER)
 
 
-def test_transfer_to_a_peer_that_lags() -> None:
+def test_leadership_is_transferred_to_a_lagging_peer() -> None:
     """It first gets what it lacks; proposals are refused meanwhile."""
     cluster = led(check_quorum=True)
     cluster.propose(1, b"x", 1, 3)
@@ -392,7 +394,7 @@ def test_transfer_ends_after_an_election_timeout() -> None:
     cluster[1].propose(b"x")
 
 
-def test_transfer_is_asked_for_at_a_follower_too() -> None:
+def test_a_leadership_transfer_can_be_requested_at_a_follower() -> None:
     """It forwards the wish to the leader."""
     cluster = led()
     cluster[3].transfer_leader(2)
@@ -410,7 +412,7 @@ def test_transfer_to_a_learner_or_to_itself_is_ignored() -> None:
         assert cluster[1].lead_transferee == 0
 
 
-def test_a_transfer_under_way_may_be_asked_for_again_and_be_changed() -> None:
+def test_a_running_leadership_transfer_can_be_repeated_or_redirected() -> None:
     """The same target changes nothing, its time runs on; another takes its place, or none."""
     cluster = led()
     cluster[1].transfer_leader(2)
@@ -429,7 +431,7 @@ def test_a_transfer_under_way_may_be_asked_for_again_and_be_changed() -> None:
     cluster[1].propose(b"x")
 
 
-def test_a_transfer_to_who_is_removed_ends() -> None:
+def test_a_leadership_transfer_is_aborted_when_its_target_is_removed() -> None:
     """Proposals are taken again at once."""
     cluster = led()
     cluster[1].propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 3))
@@ -440,7 +442,7 @@ def test_a_transfer_to_who_is_removed_ends() -> None:
     cluster[1].propose(b"x")
 
 
-def test_without_a_leader_there_is_nobody_to_ask() -> None:
+def test_a_follower_without_a_leader_drops_transfer_and_read_requests() -> None:
     """A follower drops a transfer and a read that it is asked for; nothing waits for a leader."""
     cluster = Cluster(nodes=3)
     cluster.settle()
@@ -464,7 +466,7 @@ def test_without_a_leader_there_is_nobody_to_ask() -> None:
         MessageType.TRANSFER_LEADER,
     ],
 )
-def test_a_leader_takes_nothing_from_who_is_no_member(kind: MessageType) -> None:
+def test_a_leader_ignores_messages_from_non_members(kind: MessageType) -> None:
     """One that was removed may still be heard of; its word has no effect and sends nothing."""
     cluster = led(nodes=4)
     cluster[1].propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 4))
@@ -515,7 +517,7 @@ def test_a_read_is_confirmed_by_a_quorum() -> None:
     assert cluster.hosts[1].reads == [ReadState(cluster[1].committed, b"r")]
 
 
-def test_a_read_ends_with_the_leadership_that_it_was_asked_in() -> None:
+def test_a_pending_read_is_dropped_when_leadership_ends() -> None:
     """When the node leads again the index may be behind what others acknowledged in between."""
     cluster = led()
     cluster[1].read_index(b"r")
@@ -565,7 +567,7 @@ def test_a_single_node_reads_after_its_first_commit() -> None:
     assert read.index >= index
 
 
-def test_a_removed_leader_asks_the_only_voter() -> None:
+def test_a_removed_leader_does_not_confirm_a_read_without_the_remaining_voter() -> None:
     """Being a leader of a configuration of one does not mean to be that one."""
     cluster = led(nodes=2)
     cluster[1].propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 1))
@@ -577,7 +579,7 @@ def test_a_removed_leader_asks_the_only_voter() -> None:
     assert cluster.hosts[1].reads == []
 
 
-def test_a_follower_asks_the_leader() -> None:
+def test_a_follower_forwards_a_read_index_request_to_the_leader() -> None:
     """And gets the answer as a read state."""
     cluster = led()
     cluster[3].read_index(b"r")
@@ -603,7 +605,7 @@ def changes_in_log(cluster: Cluster, node: int) -> list[EntryType]:
     return [entry.type for entry in log.entries(log.first_index(), 1 << 30)]
 
 
-def test_one_change_at_a_time() -> None:
+def test_only_one_conf_change_may_be_pending_at_a_time() -> None:
     """The second one becomes an empty entry while the first is not applied."""
     cluster = led(nodes=5, voters=3)
     for node in (4, 5):
@@ -615,7 +617,7 @@ def test_one_change_at_a_time() -> None:
     assert cluster[1].conf_state.learners == (4, 5)
 
 
-def test_a_new_leader_takes_its_tail_for_pending_changes() -> None:
+def test_a_new_leader_proposes_no_conf_change_until_inherited_entries_are_applied() -> None:
     """It proposes none before all that it took over is applied."""
     cluster = led(nodes=4, voters=3)
     cluster[1].propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER_NODE, 4))
@@ -662,7 +664,9 @@ def test_a_refused_change_does_not_block_the_next() -> None:
 
 
 @pytest.mark.parametrize("transition", list(ConfChangeTransition))
-def test_joint_change(transition: ConfChangeTransition) -> None:
+def test_a_joint_configuration_is_left_automatically_unless_it_is_explicit(
+    transition: ConfChangeTransition,
+) -> None:
     """Several members at once; left by itself unless it was asked to stay."""
     cluster = led(nodes=5, voters=3)
     swap = (

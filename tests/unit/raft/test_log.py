@@ -54,7 +54,7 @@ def test_stable_and_unstable_are_one_sequence(
         assert sum(map(entry_size, taken[: len(some) + 1])) > limit
 
 
-def test_ends_of_the_log() -> None:
+def test_indexes_below_the_log_are_compacted_and_those_above_are_unavailable() -> None:
     """Below it is compacted, above it unavailable; the entry before the first has a term."""
     log = log_of(2, 2, stable=1, start=5)
     assert log.term(5) == 1
@@ -88,7 +88,9 @@ def test_up_to_date_compares_term_then_index(term: int, index: int, expected: bo
         ([(9, 1)], 1),
     ],
 )
-def test_find_conflict(new: list[tuple[int, int]], expected: int) -> None:
+def test_find_conflict_returns_the_first_entry_that_the_log_lacks(
+    new: list[tuple[int, int]], expected: int
+) -> None:
     """The first entry that the log does not have, 0 when it has all."""
     assert log_of(1, 2, 3).find_conflict(entries(*new)) == expected
 
@@ -111,7 +113,7 @@ def test_find_conflict_by_term_skips_whole_terms(
     assert log_of(2, 2, 2, 4, 4, 5).find_conflict_by_term(index, term) == expected
 
 
-def test_append_of_a_leader() -> None:
+def test_an_append_needs_the_previous_entry_and_replaces_only_conflicting_entries() -> None:
     """Refused without the entry before; old entries are kept, conflicting ones replaced."""
     log = log_of(1, 2, 3, stable=3)
     assert log.maybe_append(2, 3, entries((4, 4)), 4) is None
@@ -197,7 +199,7 @@ def test_unstable_entries_are_applied_only_where_allowed() -> None:
     assert [entry.index for entry in log.next_committed(allow_unstable=True)] == [1, 2, 3]
 
 
-def test_snapshot_takes_the_place_of_the_log() -> None:
+def test_a_restored_snapshot_replaces_the_log() -> None:
     """Its index is committed; nothing is applied before it is."""
     log = log_of(1, 1, stable=2)
     log.commit_to(1)
@@ -278,7 +280,7 @@ def test_entries_are_handed_out_once() -> None:
     assert [entry.index for entry in tail.next_entries()] == [7]
 
 
-def test_report_about_replaced_entries_says_nothing() -> None:
+def test_a_durability_report_for_replaced_entries_is_ignored() -> None:
     """Only a report of the very entry that is held makes it durable."""
     tail = unstable((2, 5), (2, 6), in_progress=7)
     tail.stable_to(1, 6)

@@ -37,7 +37,7 @@ def test_window_counts_what_is_in_it(
         assert window.is_full == (len(model) == 4 or (bytes_max > 0 and held >= bytes_max))
 
 
-def test_full_window_takes_nothing() -> None:
+def test_a_full_inflight_window_accepts_no_more_messages() -> None:
     """Adding to a full window is a mistake of the caller."""
     window = Inflights(1)
     window.add(1, 10)
@@ -78,7 +78,7 @@ def test_replicate_streams_until_the_window_is_full() -> None:
     assert peer.is_paused
 
 
-def test_snapshot_pauses_until_it_is_over() -> None:
+def test_sending_to_a_peer_is_paused_until_its_snapshot_is_finished() -> None:
     """Nothing is sent meanwhile; probing goes on behind the snapshot, or behind match."""
     peer = progress()
     peer.become_snapshot(20)
@@ -108,7 +108,7 @@ def test_snapshot_pauses_until_it_is_over() -> None:
         (ProgressState.PROBE, 10, 9, 0, 6),  # never below what is known to match
     ],
 )
-def test_rejections(
+def test_a_fresh_rejection_lowers_the_next_index_and_a_stale_rejection_is_ignored(
     state: ProgressState, next_: int, rejected: int, hint: int, expected: int | None
 ) -> None:
     """A fresh rejection lowers next as far as it tells, an old one does nothing."""
@@ -130,7 +130,7 @@ def test_acknowledgement_never_moves_back() -> None:
     assert (peer.match, peer.next) == (12, 13)
 
 
-def test_commit_is_worth_a_message_only_when_it_is_news() -> None:
+def test_a_commit_index_is_sent_only_if_it_is_new_to_the_peer() -> None:
     """Not when it was sent, and not beyond what the peer was sent."""
     peer = progress(next=9)
     peer.note_sent_commit(6)
@@ -140,7 +140,7 @@ def test_commit_is_worth_a_message_only_when_it_is_news() -> None:
     assert not peer.can_bump_commit(20)
 
 
-def test_text() -> None:
+def test_the_text_of_a_progress_shows_every_property_that_is_set() -> None:
     """Every property shows when it is there."""
     peer = progress()
     assert str(peer) == "StateProbe match=5 next=6"

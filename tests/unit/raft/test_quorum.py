@@ -91,7 +91,7 @@ def test_any_two_quorums_of_overlapping_configurations_meet(
             assert config.vote_result(outside) is VoteResult.LOST
 
 
-def test_text() -> None:
+def test_a_joint_configuration_prints_both_halves_with_hexadecimal_ids() -> None:
     """Ids in hexadecimal, halves joined by &&."""
     assert str(JointConfig(MajorityConfig.of((17, 2)), MajorityConfig.of((1,)))) == "(2 11)&&(1)"
     assert str(JointConfig(MajorityConfig.of((1,)))) == "(1)"

@@ -96,7 +96,7 @@ def test_a_single_node_commits_alone() -> None:
     assert not node.has_ready()
 
 
-def test_restart_goes_on_where_it_was() -> None:
+def test_a_restarted_node_resumes_from_its_stored_state() -> None:
     """What is applied is not handed out again; the vote and the term are kept."""
     node, storage = make()
     node.bootstrap([(1, b"")])
@@ -156,7 +156,7 @@ def test_local_messages_from_peers_are_refused() -> None:
     node.step(Message(MessageType.STORAGE_APPEND_RESP, 1, APPEND_THREAD, term=1))
 
 
-def test_update_and_impossible_changes() -> None:
+def test_a_node_update_or_an_impossible_change_leaves_the_configuration_unchanged() -> None:
     """An update leaves the configuration; what cannot be applied raises and leaves it too."""
     node, _ = make()
     node.bootstrap([(1, b"")])

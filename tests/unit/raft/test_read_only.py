@@ -14,7 +14,7 @@ def waiting(count: int) -> tuple[ReadOnly, list[PendingRead]]:
     return read_only, reads
 
 
-def test_an_answer_confirms_all_reads_before_it() -> None:
+def test_a_heartbeat_response_confirms_only_reads_requested_before_the_heartbeat() -> None:
     """And none that came after the heartbeat was sent."""
     read_only, reads = waiting(2)
     context = read_only.heartbeat_context
@@ -29,7 +29,7 @@ def test_an_answer_confirms_all_reads_before_it() -> None:
     assert read_only.heartbeat_context == b""
 
 
-def test_answers_of_two_rounds_add_up_to_the_older() -> None:
+def test_responses_to_two_heartbeat_rounds_form_a_quorum_for_the_older_read() -> None:
     """A quorum is counted for each read."""
     five = JointConfig(MajorityConfig.of((1, 2, 3, 4, 5))).committed_index
     read_only, reads = waiting(1)

@@ -15,7 +15,7 @@ def filled() -> MemoryStorage:
     return storage
 
 
-def test_ends() -> None:
+def test_reading_outside_the_stored_range_raises_compacted_or_unavailable() -> None:
     """The entry before the first has a term and cannot be read."""
     storage = filled()
     assert (storage.first_index(), storage.last_index()) == (4, 6)
@@ -54,7 +54,7 @@ def test_append_leaves_no_gap() -> None:
         filled().append([Entry(9, 8)])
 
 
-def test_compact() -> None:
+def test_compaction_drops_entries_up_to_the_index_and_keeps_its_term() -> None:
     """The index becomes the entry before the first."""
     storage = filled()
     storage.compact(5)
@@ -65,7 +65,7 @@ def test_compact() -> None:
         storage.compact(7)
 
 
-def test_snapshots() -> None:
+def test_an_older_snapshot_is_refused_and_a_newer_snapshot_replaces_the_log() -> None:
     """An older one is refused, a newer one takes the place of everything."""
     storage = filled()
     with pytest.raises(SnapshotOutOfDateError):

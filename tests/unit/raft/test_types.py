@@ -77,7 +77,7 @@ def test_decoding_anything_gives_a_change_or_one_error(data: bytes) -> None:
         (b"\x0b", "unknown wire type 3"),
     ],
 )
-def test_decoding_names_what_is_wrong(data: bytes, message: str) -> None:
+def test_a_decoding_error_names_the_problem(data: bytes, message: str) -> None:
     """The error says what was wrong."""
     with pytest.raises(DecodeError, match=message):
         ConfChange.decode(data)
@@ -91,7 +91,7 @@ def test_unknown_fields_are_skipped() -> None:
     assert ConfChange.decode(data) == ConfChange(ConfChangeType.ADD_NODE, 7)
 
 
-def test_what_a_change_asks_for() -> None:
+def test_a_conf_change_reports_whether_it_enters_or_leaves_a_joint_configuration() -> None:
     """Leave without operations, joint for several or when told, simple otherwise."""
     one = (ConfChangeSingle(ConfChangeType.ADD_NODE, 1),)
     two = (*one, ConfChangeSingle(ConfChangeType.ADD_NODE, 2))
@@ -159,14 +159,14 @@ def test_conf_state_sorts_its_members() -> None:
     assert ConfState((1,), (4,), (2,), (2,)).members == {1, 2, 4}
 
 
-def test_hard_state_is_empty_only_when_all_is() -> None:
+def test_hard_state_is_empty_only_when_all_fields_are_empty() -> None:
     """Any part makes it worth saving."""
     assert HardState().is_empty
     for hard_state in (HardState(term=1), HardState(vote=1), HardState(commit=1)):
         assert not hard_state.is_empty
 
 
-def test_names_are_those_of_the_origin() -> None:
+def test_enum_values_print_with_the_names_that_etcd_uses() -> None:
     """The words that appear in logs and data files."""
     assert str(MessageType.APP_RESP) == "MsgAppResp"
     assert str(MessageType.STORAGE_APPEND) == "MsgStorageAppend"

@@ -134,14 +134,14 @@ OTHER = update(2, "a", "b")
     ],
 )
 @pytest.mark.parametrize("size", [2, 100])
-def test_what_depends_on_the_first_transaction(
+def test_transactions_that_depend_on_the_first_transaction_are_found(
     log: list[Transaction], dependent: list[int], doubtful: list[int], size: int
 ) -> None:
     found = found_in(log, size=size)
     assert (numbers(found.dependent), numbers(found.doubtful)) == (dependent, doubtful)
 
 
-def test_all_are_counted_up_to_the_end_and_the_first_are_listed() -> None:
+def test_all_dependents_up_to_the_end_are_counted_but_only_the_first_are_listed() -> None:
     found = found_in(["ALTER TABLE t DROP c", *map(insert, range(40))], "1:3", end=30, listed=2)
     assert numbers(found.dependent) == [2, *range(4, 31)]
     assert [each.gtid.rpartition(":")[2] for each in found.listed] == ["2", "4"]
@@ -161,7 +161,9 @@ def test_all_are_counted_up_to_the_end_and_the_first_are_listed() -> None:
         ("DROP USER a", False),
     ],
 )
-def test_what_changes_unknown_tables_is_warned_of(statement: str, *, is_untraced: bool) -> None:
+def test_a_transaction_that_changes_unknown_tables_causes_a_warning(
+    statement: str, *, is_untraced: bool
+) -> None:
     changes = found_in([statement, OTHER]).left_out_changes
     named = [str(table) for kind, table in changes if kind == dependence.STATEMENT]
     assert bool(list(of_untraced(named, [Table("shop", "v")]))) is is_untraced
@@ -175,12 +177,16 @@ def test_what_changes_unknown_tables_is_warned_of(statement: str, *, is_untraced
         ({"update": ["s.parent"]}, False),
     ],
 )
-def test_foreign_keys_change_rows_unseen(changes: dict[str, list[str]], *, is_named: bool) -> None:
+def test_tables_changed_by_cascading_foreign_keys_are_named(
+    changes: dict[str, list[str]], *, is_named: bool
+) -> None:
     keys = [("delete", Table("s", "parent"), Table("s", "child"))]
     assert cascading(changes, keys) == (["s.child"] if is_named else [])
 
 
-def test_of_too_many_rows_every_one_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_above_the_row_limit_any_change_to_the_table_counts_as_dependent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(dependence, "ROWS_MAX", 1)
     assert numbers(found_in([WRONG + update(3, "a", "wrong"), OTHER]).dependent) == [2]
 
@@ -218,7 +224,9 @@ def test_exactly_those_that_change_its_rows_depend_on_an_update(
     ],
 )
 @pytest.mark.parametrize("size", [2, 100])
-def test_nothing_depends_on_a_chain_that_is_left_out(log: list[Transaction], size: int) -> None:
+def test_no_dependents_remain_when_the_whole_dependency_chain_is_left_out(
+    log: list[Transaction], size: int
+) -> None:
     assert numbers(found_in(log, size=size, chained=True).dependent) == [2, 4]
     assert not found_in(log, "1-2:4", size=size).dependent
 
@@ -229,6 +237,6 @@ def test_a_mistake_in_statement_format_is_followed_whatever_its_table_is_called(
     assert numbers(found.dependent) == [2]
 
 
-def test_all_depends_on_a_mistake_that_cannot_be_read() -> None:
+def test_everything_depends_on_a_skipped_transaction_that_cannot_be_parsed() -> None:
     found = found_in(["UPDATE [t] SET a = 'wrong'", update(1, "wrong", "later")])
     assert numbers(found.dependent) == [2]

@@ -41,7 +41,7 @@ async def planned(node: RelayNode, backup: str, after: str, without: str = "") -
     return plan_recovery(node.relay.state, gtids(backup), end, left_out=gtids(without))
 
 
-async def test_a_plan_counts_what_the_backup_lacks(node: RelayNode) -> None:
+async def test_a_plan_counts_the_transactions_that_the_backup_lacks(node: RelayNode) -> None:
     plan = await planned(node, "a:1-6", "a:10", "a:9")
     assert plan.end.executed == gtids("a:1-10")
     assert not plan.missing
@@ -53,13 +53,13 @@ async def test_a_plan_counts_what_the_backup_lacks(node: RelayNode) -> None:
     assert not any(part.archived for part in plan.parts)
 
 
-async def test_a_backup_of_nothing_needs_everything(node: RelayNode) -> None:
+async def test_a_backup_with_an_empty_gtid_set_needs_every_transaction(node: RelayNode) -> None:
     plan = await planned(node, "", "a:12")
     assert plan.transactions == 12
     assert plan.size == sum(part.until - 4 for part in plan.parts)
 
 
-async def test_what_is_purged_is_missing_unless_it_is_archived(node: RelayNode) -> None:
+async def test_purged_transactions_are_missing_unless_they_are_archived(node: RelayNode) -> None:
     archived = ArchivedNode(node)
     await archived.archive_all()
     node.command(Command(purge=Purge(first_index=node.relay.state.files[2].first_index)))
@@ -82,7 +82,7 @@ async def test_what_is_purged_is_missing_unless_it_is_archived(node: RelayNode) 
         ("a:1-6", "a:10", "a:6", "6 cannot be left out: the backup contains it"),
     ],
 )
-async def test_what_does_not_fit_is_refused(
+async def test_a_plan_with_inconsistent_backup_end_or_skipped_gtids_is_refused(
     node: RelayNode, backup: str, after: str, without: str, why: str
 ) -> None:
     with pytest.raises(PlanError, match=why):
@@ -113,7 +113,7 @@ async def test_a_position_maps_to_the_gtids_executed_there(node: RelayNode) -> N
     assert await contained_at(node.relay, "binlog.000003", file.end) == gtids("a:1-12")
 
 
-async def test_a_position_inside_a_transaction_is_of_another_log(node: RelayNode) -> None:
+async def test_a_backup_position_inside_a_transaction_is_refused(node: RelayNode) -> None:
     """As that of a replica, whose files may have the same names."""
     inside = 0
     for file in files_of(4, 4, 4):
@@ -151,7 +151,7 @@ def maria(backup: str, end: str, without: str = "") -> Plan:
     return plan_recovery(MariaState(), GtidSet.parse(backup), at, left_out=left_out)
 
 
-def test_a_position_of_mariadb_contains_all_before_it() -> None:
+def test_a_mariadb_position_contains_all_earlier_transactions() -> None:
     plan = maria("0-1-8", "0-1-10,0-2-11..15,5-1-2", "0-2-12")
     assert plan.transactions == 2 + 4 + 2
     assert text_of(plan.end.executed) == "0-2-15,5-1-2"
@@ -163,7 +163,7 @@ def test_a_position_of_mariadb_contains_all_before_it() -> None:
         maria("0-3-18", "0-1-10,0-2-11..20")
 
 
-def test_one_transaction_is_no_set() -> None:
+def test_a_gtid_range_is_refused_where_a_single_transaction_is_expected() -> None:
     assert one_transaction("0-1-5").count() == 1
     assert one_transaction(f"{str(gtids('a:1'))[:36]}:5").count() == 1
     with pytest.raises(MalformedGtidSetError, match="is not the GTID of one transaction"):

@@ -44,7 +44,7 @@ def test_a_removed_channel_leaves_nothing(tmp_path: Path) -> None:
     node.database.close()
 
 
-def test_the_same_name_gives_another_channel_at_once(tmp_path: Path) -> None:
+def test_reusing_a_removed_name_creates_a_new_channel_at_once(tmp_path: Path) -> None:
     """Even if all of it is applied together, with commands of the old channel that come late."""
     node = RelayNode(database=StateStore.open(tmp_path))
     one = add_channel(node, "one")
@@ -76,7 +76,7 @@ def test_the_same_name_gives_another_channel_at_once(tmp_path: Path) -> None:
     node.database.close()
 
 
-def test_a_user_that_is_bound_too_late_goes_with_the_channel() -> None:
+def test_a_user_bound_to_an_already_removed_channel_is_dropped() -> None:
     """Whoever could read only this channel must not read any other now."""
     node = RelayNode()
     add_channel(node, "one")
@@ -87,7 +87,7 @@ def test_a_user_that_is_bound_too_late_goes_with_the_channel() -> None:
 
 
 @pytest.mark.parametrize("number", [0, 3])
-def test_what_was_never_there_is_not_removed(number: int) -> None:
+def test_removing_an_unknown_channel_changes_nothing(number: int) -> None:
     """Number 0 is the default channel."""
     node = RelayNode()
     add_channel(node, "one")
@@ -99,7 +99,7 @@ def test_what_was_never_there_is_not_removed(number: int) -> None:
     assert node.relay.state.digest() != before  # only the index
 
 
-def test_channels_come_and_go_for_ever() -> None:
+def test_removed_channels_do_not_count_towards_the_channel_limit() -> None:
     """The limit is for those that are there; names are remembered in limited number."""
     node = RelayNode()
     for number in range(1, 3 * REMOVED_NAMES_MAX):
@@ -113,7 +113,7 @@ def test_channels_come_and_go_for_ever() -> None:
     assert len(node.machine.named) == CHANNELS_MAX
 
 
-def test_an_older_program_refuses_the_removal_and_what_follows_from_it() -> None:
+def test_an_older_version_refuses_a_channel_removal_and_the_resulting_state() -> None:
     """Both have version 8; before the first removal nothing has."""
     node = RelayNode()
     add_channel(node, "one")
@@ -141,7 +141,9 @@ async def test_readers_of_a_removed_channel_get_an_error() -> None:
 
 
 @pytest.mark.parametrize("is_used", [True, False])
-async def test_the_log_begins_later_without_the_channel(tmp_path: Path, is_used: bool) -> None:
+async def test_a_removed_channel_no_longer_keeps_old_log_entries(
+    tmp_path: Path, is_used: bool
+) -> None:
     """A removed channel keeps no entries, and a member can still begin from a snapshot."""
     old, new = Inert(tmp_path / "old"), Inert(tmp_path / "new")
     one = add_channel(old.node, "one")

@@ -163,7 +163,7 @@ def test_a_channel_that_cannot_be_added_is_ignored(number: int, name: str) -> No
     assert node.relay.state.channels == {"one": 1}
 
 
-def test_there_are_at_most_so_many_channels() -> None:
+def test_the_number_of_channels_is_limited() -> None:
     """The next one is ignored."""
     node = RelayNode()
     for number in range(CHANNELS_MAX):
@@ -205,7 +205,7 @@ def description(node: RelayNode) -> bytes:
     return file.events[0].data
 
 
-def test_a_cut_takes_what_is_held_and_leaves_where_the_channel_stands() -> None:
+def test_a_cut_purges_stored_events_but_keeps_the_executed_set_and_resume_point() -> None:
     """Executed set, session and resume point stay, and the purged set becomes the executed one."""
     node, quiet = quiet_and_busy()
     state = quiet.relay.state
@@ -225,7 +225,7 @@ def test_a_cut_takes_what_is_held_and_leaves_where_the_channel_stands() -> None:
     assert node.database.others[1].files == {}
 
 
-def test_a_cut_that_would_take_more_than_it_says_is_ignored() -> None:
+def test_a_cut_is_ignored_after_a_newer_batch_or_inside_an_open_transaction() -> None:
     """A batch has come since the cut was proposed, or a transaction is open."""
     _, quiet = quiet_and_busy()
     state = quiet.relay.state
@@ -248,7 +248,7 @@ def test_a_cut_that_would_take_more_than_it_says_is_ignored() -> None:
     assert state.files[0].cut_position == position
 
 
-async def test_a_cut_at_a_mark_leaves_what_came_behind_it() -> None:
+async def test_a_cut_at_a_mark_keeps_the_events_after_the_mark() -> None:
     """Replicas that have what came before the mark continue in the file; others get error 1236."""
     node, quiet = quiet_and_busy()
     end = quiet.relay.state.visible.position
@@ -347,7 +347,7 @@ async def test_replicas_that_are_up_to_date_survive_a_cut_and_others_get_1236(cu
         assert stored == [begun_with, *rest]
 
 
-async def test_a_dump_right_behind_a_cut_waits_for_what_comes() -> None:
+async def test_a_dump_that_starts_right_after_a_cut_waits_for_new_events() -> None:
     """Nothing of the file is held then, but nothing is missing either."""
     _, quiet = quiet_and_busy()
     end = quiet.relay.state.visible.position
@@ -414,7 +414,7 @@ async def test_whatever_has_happened_a_snapshot_leads_to_the_same_state(
 
 
 @pytest.mark.parametrize("how", ["purged", "cut", "empty"])
-async def test_a_member_that_begins_from_a_snapshot_comes_to_the_same_state(
+async def test_a_member_that_starts_from_a_snapshot_reaches_the_same_state(
     tmp_path: Path, how: str
 ) -> None:
     """With a purged channel, one that was cut and one without files, and also over a restart."""
@@ -464,7 +464,7 @@ async def test_a_member_that_begins_from_a_snapshot_comes_to_the_same_state(
     ]
 
 
-def test_an_encoded_command_says_its_channel_s_version() -> None:
+def test_an_encoded_command_carries_the_version_its_channel_requires() -> None:
     """`encode` sets it, so callers need not think of it."""
     data = encode(Command(channel=Channel(number=1, name="one")))
     assert decode(data)[0].version == 3

@@ -40,7 +40,7 @@ def change(path, write):
         database.close()
 
 
-def test_what_a_member_writes_fits(member):
+def test_the_check_passes_on_a_members_own_data_and_changes_nothing(member):
     """The check starts at the beginning of the log and changes nothing."""
     before = {path: path.read_bytes() for path in member.rglob("*") if path.is_file()}
 
@@ -88,7 +88,7 @@ def ahead(applied, term, rows, files, _):
     "write",
     [other_row, one_row_less, one_row_more, behind_the_last, other_file, other_state, ahead],
 )
-def test_what_does_not_fit_is_named(member, write):
+def test_the_check_reports_a_database_that_differs_from_the_log(member, write):
     """Different, missing and surplus rows, a wrong state, and an impossible index."""
     change(member, write)
 

@@ -74,7 +74,7 @@ async def test_a_large_event_is_not_read_up_to_the_requested_offset() -> None:
     assert node.log.reads - reads <= 4
 
 
-async def test_what_is_held_in_part_has_no_hole() -> None:
+async def test_a_partly_stored_file_is_read_as_contiguous_bytes() -> None:
     """The held parts follow each other, and the position of each byte is known."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     for number in range(1, 5):

@@ -66,7 +66,9 @@ async def test_readers_run_freely_if_no_commit_waits(autojump_clock, pacing, gro
         (Pacing.follow, 90, 100),
     ],
 )
-async def test_the_background_rests_while_it_keeps_up(autojump_clock, rest, growth, speed) -> None:
+async def test_background_work_is_throttled_while_it_keeps_up_with_the_log(
+    autojump_clock, rest, growth, speed
+) -> None:
     """Growth and speed are in parts a second. Without rests, the work does 100."""
     pacing, start = Pacing(), trio.current_time()
     pacing.growth()
@@ -79,6 +81,6 @@ async def test_the_background_rests_while_it_keeps_up(autojump_clock, rest, grow
     assert 100 / (trio.current_time() - start - 10) == pytest.approx(speed, rel=0.01)
 
 
-async def test_every_reader_gains_on_the_log(autojump_clock) -> None:
+async def test_every_throttled_reader_still_reads_faster_than_the_log_grows(autojump_clock) -> None:
     counts = await parts_read(semi_sync(), readers=30, growth=100_000)
     assert min(counts) * PART > 0.8 * SPEED_MIN * 100_000_000

@@ -57,7 +57,7 @@ def test_how_entries_are_gathered_makes_no_difference(
     assert other.relay.state.digest() == feed.node.relay.state.digest()
 
 
-async def test_fences_that_commit_together_leave_nothing_of_what_they_cut() -> None:
+async def test_sessions_applied_together_leave_no_rows_of_abandoned_transactions() -> None:
     """Two abandoned transactions and two sessions in one run leave the same rows as one by one."""
     single = RelayNode()
     file = binlog(2)
@@ -99,7 +99,7 @@ class CutDatabase(MemoryDatabase):
 
 
 @pytest.mark.parametrize("writes", range(5))
-def test_a_crash_between_two_writes_of_a_run_leaves_a_whole_state(writes: int) -> None:
+def test_a_crash_between_two_writes_of_an_apply_leaves_a_consistent_state(writes: int) -> None:
     """Each write of a run has the checkpoint and the membership that belong to it.
 
     The run purges a file, then begins a session that abandons a transaction: one write cannot do
@@ -221,7 +221,7 @@ def test_applied_batches_are_counted_in_bytes() -> None:
     )
 
 
-async def test_a_node_whose_parts_do_not_fit_does_not_start() -> None:
+async def test_a_node_with_inconsistent_stores_does_not_start() -> None:
     """The error names the database and both indexes."""
     node = RelayNode()
     node.hold(binlog(3), size=4)
@@ -235,7 +235,7 @@ async def test_a_node_whose_parts_do_not_fit_does_not_start() -> None:
         node.restart()
 
 
-async def test_a_start_reads_only_what_is_behind_the_checkpoint() -> None:
+async def test_startup_reads_only_entries_after_the_checkpoint() -> None:
     """The restarted node serves what was applied before."""
     node = RelayNode()
     file = binlog(50)
@@ -268,7 +268,7 @@ def test_an_entry_that_begins_a_file_weighs_as_much_as_the_executed_set(
     assert len(batches) > 1
 
 
-async def test_nobody_misses_a_wake_up() -> None:
+async def test_every_waiting_reader_is_woken_when_the_visible_end_moves() -> None:
     """Thousands wait, and each sees every visible end that it waits for."""
     node = RelayNode()
     file = binlog(10)
@@ -320,7 +320,7 @@ async def test_an_open_transaction_wakes_nobody() -> None:
             await woken.wait()
 
 
-async def test_rows_never_pass_the_visible_end_of_when_they_were_asked_for() -> None:
+async def test_a_row_read_never_returns_data_past_the_visible_end_at_its_start() -> None:
     """A row that is read while a session truncates it shows nothing of what was cut off."""
     node = RelayNode()
     file = binlog(3)
@@ -353,7 +353,7 @@ async def test_rows_never_pass_the_visible_end_of_when_they_were_asked_for() -> 
     assert found[-1].row.end_position == file.events[5].end
 
 
-async def test_one_read_serves_all_who_want_the_batch() -> None:
+async def test_concurrent_readers_of_a_batch_share_one_read() -> None:
     node = RelayNode()
     node.hold(binlog(30), size=4)
     node.restart()
@@ -402,7 +402,7 @@ async def test_shared_batches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     assert (await node.relay.read_start(node.relay.state.files[-1])).count == 6
 
 
-def test_entries_of_one_run_across_a_gap_leave_no_row_of_before() -> None:
+def test_entries_applied_together_across_a_gap_leave_no_rows_from_before_the_gap() -> None:
     """A gap, a session and the next file are applied in one run, with files before them; a restart
     gives the same state.
     """
@@ -503,7 +503,7 @@ class StoredNode(RelayNode):
         self.states.close()
 
 
-async def test_over_the_real_stores(tmp_path: Path) -> None:
+async def test_the_relay_works_with_a_real_database_and_real_segment_files(tmp_path: Path) -> None:
     """Rows and packets from database and segments, a session, a restart, and a waiting dump."""
     node = StoredNode(tmp_path)
     try:

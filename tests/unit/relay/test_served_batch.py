@@ -29,7 +29,7 @@ def file_of(*transactions: int) -> BinlogFile:
     return file
 
 
-def test_a_batch_counts_what_is_kept_of_its_meta() -> None:
+def test_the_size_of_a_batch_includes_its_parsed_metadata() -> None:
     """The first batch of a file contains a set twice, which takes memory once it is parsed."""
     previous = gtids(",".join(f"b:{number}" for number in range(1, 4001, 2)))
     file = BinlogFile("binlog.000001", UUID_A, previous)
@@ -57,7 +57,7 @@ def test_every_event_has_its_position() -> None:
 
 
 @pytest.mark.parametrize("cut", range(8, 12))
-def test_positions_hold_where_an_event_goes_over_the_end(cut: int) -> None:
+def test_positions_are_right_in_a_batch_that_begins_or_ends_inside_an_event(cut: int) -> None:
     """Positions are also right in a batch that begins or ends inside an event."""
     file = file_of(1)
     file.transaction(3, sizes=[5, 33 << 20, 5])
@@ -74,7 +74,7 @@ def test_positions_hold_where_an_event_goes_over_the_end(cut: int) -> None:
                     batch.position_of(number)
 
 
-def test_cutting_by_transaction() -> None:
+def test_a_batch_is_split_into_whole_transactions_to_send_and_to_skip() -> None:
     """Spans alternate, contain whole transactions, and cover what was asked for."""
     file = file_of(1, 2, 3, 4, 5)
     batch = served(file, packets_of(file.events))

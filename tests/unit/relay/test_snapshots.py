@@ -25,7 +25,7 @@ def files(count):
     return made
 
 
-async def test_a_dump_is_refused_before_its_first_event(autojump_clock):
+async def test_a_snapshot_install_refuses_a_dump_before_its_first_event(autojump_clock):
     """It gets an error after which a replica tries again, and is served after the installation."""
     node = RelayNode()
     node.hold(*files(2))
@@ -38,7 +38,7 @@ async def test_a_dump_is_refused_before_its_first_event(autojump_clock):
 
 
 @pytest.mark.parametrize("held", [0, 2])
-async def test_a_dump_that_waits_is_ended(autojump_clock, held):
+async def test_a_snapshot_install_ends_a_waiting_dump(autojump_clock, held):
     """Both at the end of the log and while it waits for the first file."""
     node = RelayNode()
     node.hold(*files(held))
@@ -50,7 +50,7 @@ async def test_a_dump_that_waits_is_ended(autojump_clock, held):
         assert not node.relay.readers
 
 
-async def test_a_dump_to_a_slow_replica_is_ended(autojump_clock):
+async def test_a_snapshot_install_ends_a_dump_to_a_slow_replica(autojump_clock):
     """It must not keep anything of the old log while its replica is slow."""
     node = RelayNode()
     node.hold(*files(2))
@@ -68,7 +68,7 @@ async def test_a_dump_to_a_slow_replica_is_ended(autojump_clock):
     assert replica.refusal.code == 1105
 
 
-async def test_reading_says_why_it_ended(autojump_clock):
+async def test_a_read_distinguishes_a_snapshot_install_from_other_cancellations(autojump_clock):
     """A cancellation from elsewhere does not become an InstallingError."""
     node = RelayNode()
     with trio.move_on_after(1) as scope, node.relay.reading():
@@ -79,7 +79,7 @@ async def test_reading_says_why_it_ended(autojump_clock):
         await trio.sleep_forever()
 
 
-def test_only_a_purge_makes_the_beginning_needless():
+def test_entries_before_the_first_file_are_kept_until_a_purge():
     """Entries before the first file may still be needed by a member that is far behind."""
     node = RelayNode()
     snapshots = RelaySnapshots(relays=node.machine, database=Starts({}), runner=run_inline)

@@ -265,7 +265,7 @@ async def test_a_dump_reads_once_for_each_span() -> None:
     assert node.log.reads <= len(node.database.notes) + 2 < 15
 
 
-async def test_a_replica_that_reconnects_reads_no_span_that_it_has() -> None:
+async def test_a_reconnecting_replica_causes_no_read_of_spans_it_already_has() -> None:
     node = await noted(RelayNode())
     node.log.reads = 0
     await node.dump(by_gtid("a:1-99"))
@@ -416,7 +416,7 @@ async def test_a_cut_before_a_reader_comes_to_the_file_is_an_error() -> None:
         await steps.next()
 
 
-async def test_a_span_of_a_quiet_channel_ends_within_a_stretch_of_the_log(monkeypatch) -> None:
+async def test_a_span_covers_a_limited_number_of_log_entries(monkeypatch) -> None:
     monkeypatch.setattr(runs, "SPAN_ENTRIES", 5)
     node = await noted(RelayNode())
     assert max(it.last_index - it.first_index for it in node.database.notes.values()) < 5
@@ -429,7 +429,7 @@ async def test_nothing_is_noted_on_a_full_disk() -> None:
     assert not node.database.notes
 
 
-async def test_notes_go_with_their_entries(tmp_path: Path) -> None:
+async def test_span_notes_are_deleted_with_their_entries(tmp_path: Path) -> None:
     """In a purge, and with a removed channel."""
     database = StateStore.open(tmp_path)
     try:
@@ -451,7 +451,7 @@ async def test_notes_go_with_their_entries(tmp_path: Path) -> None:
         database.close()
 
 
-async def test_the_task_notes_a_log_that_exists_and_follows_it(autojump_clock) -> None:
+async def test_the_background_task_indexes_an_existing_log_into_spans(autojump_clock) -> None:
     node, file = RelayNode(), shop(600)
     hold_as_committed(node, file)
     async with trio.open_nursery() as nursery:

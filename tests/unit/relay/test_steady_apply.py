@@ -313,7 +313,7 @@ def test_any_bytes_leave_the_same_state(batches, damage, kept) -> None:
         assert_same(twins, twins.steady)
 
 
-def test_what_is_no_next_batch_is_left_to_the_general_path() -> None:
+def test_anything_but_the_next_batch_is_left_to_the_general_path() -> None:
     twins, command, packets = before_a_batch()
     machine, entry = twins.steady.machine, twins.steady.entry(data_of(command, packets))
     for version in (0, COMMAND_VERSION + 1):
@@ -359,7 +359,9 @@ def at_the_end(node: RelayNode) -> Feed:
 @pytest.mark.parametrize(
     ("limit", "value"), [("CHECKPOINT_ENTRIES", 4), ("CHECKPOINT_BYTES", 1500)]
 )
-def test_checkpoints_are_written_as_often(monkeypatch, limit, value) -> None:
+def test_the_steady_path_writes_checkpoints_as_often_as_the_general_path(
+    monkeypatch, limit, value
+) -> None:
     monkeypatch.setattr(relays, limit, value)
     twins = Twins()
     feed = at_the_end(add_channel(twins, "east"))
@@ -378,7 +380,7 @@ def test_a_checkpoint_has_the_channels_that_only_the_steady_path_changed() -> No
     assert (twins.steady.taken, twins.steady.load().digest()) == (1, twins.machine.digest())
 
 
-async def test_a_hash_that_was_asked_for_is_made() -> None:
+async def test_a_requested_state_hash_is_computed_on_the_steady_path() -> None:
     twins, command, packets = before_a_batch()
     found = []
 
@@ -394,7 +396,7 @@ async def test_a_hash_that_was_asked_for_is_made() -> None:
     assert found == [twins.machine.digest()]
 
 
-def test_rows_that_a_crash_loses_come_back_from_the_log() -> None:
+def test_rows_lost_in_a_crash_are_rebuilt_from_the_log() -> None:
     twins = Twins()
     feed = at_the_end(twins)
     for _ in range(3):
@@ -408,7 +410,7 @@ def test_rows_that_a_crash_loses_come_back_from_the_log() -> None:
     assert stored(node.database) == stored(twins.database)
 
 
-async def test_a_position_is_found_before_the_tick(tmp_path) -> None:
+async def test_a_position_is_found_before_its_row_is_flushed_to_the_database(tmp_path) -> None:
     twins, command, packets = before_a_batch()
     store = StateStore.open(tmp_path / "state")
     try:
@@ -494,7 +496,7 @@ async def test_a_rotate_after_a_transaction_is_left_to_each_dump() -> None:
         assert replica.kinds[-1] == "4"
 
 
-async def test_a_dump_that_fails_ends_alone() -> None:
+async def test_a_failing_dump_does_not_end_other_dumps() -> None:
     """The task that applies is Raft's, and must not see the error."""
     node, broken, sound = SteadyNode(), waiting(), waiting()
     feed, sender = at_the_end(node), SharedSender(node.relay)
@@ -519,7 +521,7 @@ async def test_a_dump_that_fails_ends_alone() -> None:
     assert transactions_in(sound) == missing(feed, sound.request.gtid_set) != []
 
 
-def test_only_the_next_numbers_are_added_at_the_end() -> None:
+def test_add_next_accepts_only_numbers_that_directly_follow_the_gtid_set() -> None:
     gtids = GtidSet()
     assert not gtids.add_next(UUID_A, "", 1, 2)
     gtids.add(UUID_A, "", 1, 2)

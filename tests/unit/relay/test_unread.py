@@ -115,7 +115,7 @@ def hold(node: DiskNode, file: BinlogFile, *, first: int, batch: int) -> None:
         node.batch(file, packets[at : at + batch])
 
 
-def test_batches_in_phase_are_sent_unread(node: DiskNode) -> None:
+def test_batches_with_matching_sequence_ids_are_sent_straight_from_the_file(node: DiskNode) -> None:
     """Over several files. Only the first and the last batch of each are read."""
     first, second = binlog(1, range(1, 100)), binlog(2, range(100, 200))
     first.rotate(second.name)
@@ -241,7 +241,7 @@ def test_unread_and_copied_dumps_are_identical(
 
 @pytest.mark.parametrize("period", [None, 3600.0])
 @pytest.mark.parametrize("known", ["", "a:1-7"])
-def test_a_replica_that_wants_heartbeats_is_brought_into_phase(
+def test_heartbeats_are_inserted_to_align_a_replicas_packet_sequence_ids(
     node: DiskNode, period: float | None, known: str
 ) -> None:
     """There are as few of them as possible, all after the FORMAT_DESCRIPTION and between
@@ -267,7 +267,9 @@ def test_a_replica_that_wants_heartbeats_is_brought_into_phase(
 
 
 @pytest.mark.parametrize("period", [None, 3600.0])
-def test_what_a_replica_has_is_left_out(node: DiskNode, period: float | None) -> None:
+def test_transactions_that_a_replica_already_has_are_skipped(
+    node: DiskNode, period: float | None
+) -> None:
     """In the middle of a batch, across two, and whole batches, with the usual heartbeats."""
     file = binlog(1, range(1, 200))
     hold(node, file, first=2, batch=51)
@@ -368,7 +370,7 @@ def test_an_open_transaction_is_not_sent_with_its_batch(node: DiskNode) -> None:
 
 
 @pytest.mark.parametrize("packets", [1, 3])
-def test_an_attached_replica_gets_what_comes(node: DiskNode, packets: int) -> None:
+def test_an_attached_replica_receives_new_events(node: DiskNode, packets: int) -> None:
     """With and without fitting sequence numbers, at the end of the log and after it."""
 
     async def main() -> None:
@@ -400,7 +402,7 @@ def large(node: DiskNode, *, count: int = 4) -> list[BinlogFile]:
     return made
 
 
-def test_a_purge_under_a_send_ends_the_dump_behind_it(node: DiskNode) -> None:
+def test_a_purge_during_a_send_ends_the_dump_after_the_current_batch(node: DiskNode) -> None:
     """The current batch is sent completely from the removed file, followed by error 1236."""
 
     async def main() -> None:
@@ -456,7 +458,7 @@ def test_a_purge_just_before_a_send_ends_the_dump(node: DiskNode) -> None:
     trio.run(main)
 
 
-def test_an_installed_snapshot_under_a_send_ends_the_dump_behind_it(node: DiskNode) -> None:
+def test_a_snapshot_install_during_a_send_ends_the_dump_after_that_send(node: DiskNode) -> None:
     """The current batch is sent completely from the old log, followed by error 1105."""
 
     async def main() -> None:

@@ -115,7 +115,9 @@ async def events(client: RawClient, count: int) -> None:
         assert (await client.payload())[:1] == b"\0"
 
 
-async def test_a_dump_ends_with_the_next_number(listener: Listener) -> None:
+async def test_a_dump_ends_with_an_eof_or_error_packet_with_the_next_sequence_id(
+    listener: Listener,
+) -> None:
     """EOF for a non-blocking one, an error before the first event for one that is refused."""
     async with listener.client() as client:
         await dump(client, flags=DumpFlag.NON_BLOCK)
@@ -138,7 +140,9 @@ async def test_the_same_replica_replaces_its_older_dump(listener: Listener) -> N
         assert len(listener.server.replicas()) == 1
 
 
-async def test_kill_a_dropped_user_and_the_stop_of_the_listener(listener: Listener) -> None:
+async def test_kill_drop_user_and_stopping_the_listener_each_end_a_waiting_dump(
+    listener: Listener,
+) -> None:
     """All end a dump that waits, and what comes afterwards is for the others."""
     async with (
         listener.client(user="root", uuid=UUID) as root,
@@ -160,7 +164,7 @@ async def test_kill_a_dropped_user_and_the_stop_of_the_listener(listener: Listen
     assert not listener.sender._waiting
 
 
-async def test_what_is_shown_of_a_replica(listener: Listener) -> None:
+async def test_replica_status_shows_position_last_gtid_and_bytes_sent(listener: Listener) -> None:
     """Its position, its last transaction, and the bytes that it was sent."""
     before = metrics.value("kingbus_dump_bytes_total")
     async with listener.replica():

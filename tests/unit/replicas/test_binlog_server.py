@@ -98,7 +98,7 @@ async def test_a_second_login_takes_the_fast_path() -> None:
         assert digest_of(server) is None
 
 
-def test_a_digest_goes_with_its_password() -> None:
+def test_a_cached_password_digest_is_ignored_after_the_password_changes() -> None:
     """A member that knows no digests changes the rest of a user and keeps it."""
     user, other = new_user("repl", PASSWORD), new_user("repl", "other")
     user.sha2_verifier, user.native_verifier = other.sha2_verifier, other.native_verifier
@@ -124,7 +124,9 @@ async def test_a_first_login_needs_neither_tls_nor_the_servers_key() -> None:
         ({"database": "shop"}, 1044),
     ],
 )
-async def test_logins_that_are_refused(arguments: dict, code: int) -> None:
+async def test_a_login_with_a_wrong_password_user_or_database_is_refused(
+    arguments: dict, code: int
+) -> None:
     """A wrong password, none, an unknown user, a database that is not there."""
     async with serving() as server:
         with pytest.raises(pymysql.MySQLError) as caught:
@@ -198,7 +200,7 @@ async def test_a_failed_handshake_is_logged(tmp_path: Path) -> None:
         assert ("a client's TLS handshake failed", "HTTP_REQUEST") in told
 
 
-async def test_a_client_that_says_nothing_is_dropped(autojump_clock) -> None:
+async def test_a_silent_client_is_disconnected(autojump_clock) -> None:
     """After ten seconds without a login the connection is closed."""
     async with serving() as server, await connect(server) as client:
         await client.payload()
@@ -239,7 +241,7 @@ async def test_garbage_gets_one_error_and_harms_nobody() -> None:
         assert await other.execute("SET @a = 1") == OK
 
 
-async def test_login_through_tls(tmp_path: Path) -> None:
+async def test_a_client_can_log_in_over_tls(tmp_path: Path) -> None:
     """Where a certificate is configured TLS is offered, and the password travels inside."""
     certificate_file, key_file = certificate(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -279,7 +281,7 @@ async def test_a_client_is_told_whether_it_came_through_tls(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("plugin", ["native", "switched to native", "full sha2", "fast sha2"])
-async def test_every_way_to_log_in_goes_through_tls(tmp_path: Path, plugin: str) -> None:
+async def test_every_login_method_works_over_tls(tmp_path: Path, plugin: str) -> None:
     """Then a dump comes the same way, packet for packet."""
     certificate_file, key_file = certificate(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -309,7 +311,7 @@ async def test_a_client_may_check_the_certificate_by_its_password(tmp_path: Path
             assert await client.login("repl", PASSWORD) == OK
 
 
-async def test_where_tls_is_required_nobody_comes_in_without(tmp_path: Path) -> None:
+async def test_logins_without_tls_are_refused_when_tls_is_required(tmp_path: Path) -> None:
     """Error 3159, before any password is spoken of, for known and unknown users alike."""
     certificate_file, key_file = certificate(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -321,7 +323,9 @@ async def test_where_tls_is_required_nobody_comes_in_without(tmp_path: Path) -> 
                 assert await client.packet() is None
 
 
-async def test_certificates_of_clients(tmp_path: Path) -> None:
+async def test_client_certificates_are_requested_and_verified_once_an_account_needs_them(
+    tmp_path: Path,
+) -> None:
     """Nobody is asked for one until an account requires it; then every one must be valid."""
     files = certificate(tmp_path)
     context, asking = (ssl.create_default_context(ssl.Purpose.CLIENT_AUTH) for _ in range(2))
@@ -439,7 +443,7 @@ async def test_a_slow_compressed_client_gets_whole_frames_before_the_error(
         assert (await first.error()).code == 1236
 
 
-async def test_a_compressed_client_that_takes_nothing_cannot_hold_up_the_end() -> None:
+async def test_a_compressed_client_that_stops_reading_cannot_delay_the_end_of_its_dump() -> None:
     """It is given a second, then cut off; others are not held up by it."""
     large = MemoryDumper(events=[random.Random(1).randbytes(8 << 20)] * 4)
     async with serving(dumper=large) as server, await connect(server) as client:
@@ -454,7 +458,7 @@ async def test_a_compressed_client_that_takes_nothing_cannot_hold_up_the_end() -
         assert not len(server.connections)
 
 
-async def test_bytes_that_are_no_frame_get_one_error() -> None:
+async def test_an_invalid_compressed_frame_gets_one_error() -> None:
     """The connection ends, the others do not."""
     async with serving() as server, await connect(server) as client, await replica(server) as other:
         assert await client.login("repl", PASSWORD, flags=FLAGS | ZSTD) == OK
@@ -541,7 +545,9 @@ async def test_a_prepared_statement_is_answered_in_binary() -> None:
         ("2026-11-21 16:05:09.000", b"\x07\xea\x07\x0b\x15\x10\x05\x09"),
     ],
 )
-def test_times_in_binary(text: str, binary: bytes) -> None:
+def test_a_binary_datetime_includes_microseconds_only_if_they_are_not_zero(
+    text: str, binary: bytes
+) -> None:
     """A part of a second is there only where it is not zero."""
     column = Column(name="t", type=ColumnType.DATETIME)
     payloads = ResultSet(columns=[column], rows=[[text]]).encode(deprecate_eof=True, binary=True)
@@ -549,7 +555,7 @@ def test_times_in_binary(text: str, binary: bytes) -> None:
     assert payloads[2] == b"\0\0" + binary
 
 
-async def test_one_connection_cannot_prepare_without_end() -> None:
+async def test_prepared_statements_per_connection_are_limited() -> None:
     """The number of statements is bounded, and the length of all of them together."""
     statements = PreparedStatements()
     for _ in range(256):
@@ -574,7 +580,7 @@ async def test_notes_are_counted_in_the_answer() -> None:
         assert await client.execute("SET @a = 1") == OK
 
 
-async def test_rights_for_replication() -> None:
+async def test_dump_and_register_commands_require_the_replication_privilege() -> None:
     """Without the right a dump is 1227 and registering is 1045, as a source answers."""
     register = encode_register(RegisterReplica(server_id=7, host="h", port=3306, source_id=0))
     async with serving() as server:
@@ -673,7 +679,9 @@ def test_old_replicas_can_read_the_version_in_the_greeting_of_mariadb() -> None:
     ("gtid_mode", "payload", "code"),
     [("ON", dump_gtid(b""), 1773), ("ON", dump_gtid(b"xyz"), 1773), ("OFF", dump_gtid(), 1236)],
 )
-async def test_dumps_refused_at_once(gtid_mode: str, payload: bytes, code: int) -> None:
+async def test_a_dump_with_an_invalid_or_unusable_gtid_set_is_refused_at_once(
+    gtid_mode: str, payload: bytes, code: int
+) -> None:
     """A broken GTID set, and any set where there are no GTIDs; then the close."""
     async with serving(properties=MemorySource(gtid_mode=gtid_mode)) as server:
         async with await replica(server) as client:
@@ -821,7 +829,7 @@ async def test_a_dump_that_is_stuck_in_a_purged_file_is_ended(
         assert await client.packet() is None
 
 
-async def test_kill() -> None:
+async def test_an_administrator_can_kill_a_dump_but_another_user_cannot() -> None:
     """A killed dump is closed without a word; strangers may not kill, administrators may."""
     async with (
         serving() as server,
@@ -846,7 +854,7 @@ async def test_a_reader_that_has_not_registered_has_no_port_to_dial() -> None:
         assert [found.port for found in server.replicas()] == [0]
 
 
-async def test_what_is_shown_of_a_replica() -> None:
+async def test_the_status_shows_the_details_of_an_attached_replica() -> None:
     """Everything the status route and SHOW PROCESSLIST need."""
     register = encode_register(
         RegisterReplica(server_id=71, host="rep-host", port=33071, source_id=0)
@@ -873,7 +881,7 @@ async def test_what_is_shown_of_a_replica() -> None:
     assert (process.command, process.user) == ("Binlog Dump GTID", "repl")
 
 
-async def test_semi_sync_is_served_where_it_is_asked_for_and_offered() -> None:
+async def test_semi_sync_is_used_when_the_replica_requests_it_and_the_relay_offers_it() -> None:
     """What a replica acknowledges is shown, in whatever pieces it comes; other words are not."""
     source = MemorySource(semi_sync=True)
     async with serving(properties=source) as server, await replica(server) as client:
@@ -973,7 +981,7 @@ async def test_a_slow_client_gets_whole_packets_before_the_error(
         assert (await first.error()).code == 1236
 
 
-async def test_a_client_that_takes_nothing_cannot_hold_up_the_end(autojump_clock) -> None:
+async def test_a_client_that_stops_reading_cannot_delay_the_end_of_its_dump(autojump_clock) -> None:
     """It is given a second, then cut off."""
     large = MemoryDumper(events=[b"x" * (8 << 20)] * 4)
     async with serving(dumper=large) as server, await replica(server) as client:
@@ -1002,7 +1010,7 @@ async def test_the_listener_stops_and_starts() -> None:
         assert await trio.to_thread.run_sync(login, server)
 
 
-async def test_another_address_leaves_connections_open() -> None:
+async def test_changing_the_listen_address_leaves_connections_open() -> None:
     """Who is connected stays; new clients come to the new place; the old one is closed."""
     async with serving() as server, await replica(server) as client:
         old = server.address
@@ -1029,7 +1037,7 @@ async def test_an_address_in_use_changes_nothing() -> None:
         await (await connect(server)).stream.aclose()
 
 
-async def test_a_new_password_is_for_new_logins() -> None:
+async def test_a_password_change_affects_only_new_logins() -> None:
     """A replica that is attached stays."""
     async with serving() as server, await replica(server) as client:
         await begin_dump(client)
@@ -1047,7 +1055,9 @@ def test_a_channel_of_any_number_has_thread_ids(channel: int) -> None:
     assert first_thread_id(1) <= first < first + (1 << THREAD_ID_BITS) <= 1 << 32
 
 
-async def test_what_does_not_run_yet_says_so(autojump_clock: object) -> None:
+async def test_starting_the_listener_fails_if_the_server_task_is_not_running(
+    autojump_clock: object,
+) -> None:
     """Its tasks begin a moment after a channel was added; that is waited for, but not for ever."""
     server = BinlogServer(properties=MemorySource(), dumper=MemoryDumper(), rsa_key=KEY)
     with pytest.raises(ListenError, match="not listening on"):
@@ -1090,7 +1100,7 @@ async def test_the_user_of_a_recovery_is_shown_the_log_as_it_was() -> None:
     assert [request.end for request in server.dumper.requests] == [END]
 
 
-async def test_a_restored_server_does_not_end_the_dump_of_the_one_it_is_a_copy_of() -> None:
+async def test_a_restored_server_does_not_end_the_dump_of_the_server_it_was_copied_from() -> None:
     """Its uuid may be the same, if its files were copied. Two of its own dumps are one too many."""
     async with serving() as server:
         server.set_users([*USERS, recovering()])
@@ -1105,7 +1115,7 @@ async def test_a_restored_server_does_not_end_the_dump_of_the_one_it_is_a_copy_o
                 await until(lambda: len(server.replicas()) == 2)
 
 
-async def test_a_recovery_is_of_one_channel() -> None:
+async def test_a_recovery_applies_to_one_channel_only() -> None:
     """Also of the default one: the port of another would show other files."""
     async with serving(channel=1) as server:
         server.set_users([recovering(), recovering("recovery-2", channel=1)])

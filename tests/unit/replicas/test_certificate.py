@@ -23,7 +23,7 @@ def made() -> MadeCertificate:
     return MadeCertificate.make(datetime.now(UTC))
 
 
-def test_it_is_as_mysql_makes_one() -> None:
+def test_the_generated_certificate_has_the_same_properties_as_mysqls() -> None:
     """RSA of 2048 bits, ten years, and a name that is no host's; valid by slow clocks, too."""
     made = MadeCertificate.make(NOW)
     key = made.x509.public_key()
@@ -35,7 +35,7 @@ def test_it_is_as_mysql_makes_one() -> None:
     assert made.x509.not_valid_after_utc - made.x509.not_valid_before_utc == timedelta(days=3650)
 
 
-def test_it_is_renewed_before_it_ends(made: MadeCertificate) -> None:
+def test_the_certificate_is_renewed_before_it_expires(made: MadeCertificate) -> None:
     """The next one has another key; the one that clients may have in a file stays."""
     end = made.x509.not_valid_after_utc
     assert not made.is_due(end - timedelta(days=31))
@@ -47,7 +47,7 @@ def test_it_is_renewed_before_it_ends(made: MadeCertificate) -> None:
     assert not renewed.is_due(end)
 
 
-def test_the_log_has_its_keys_sealed(made: MadeCertificate) -> None:
+def test_the_certificates_keys_are_stored_encrypted_in_the_log(made: MadeCertificate) -> None:
     """Whoever has the cluster key reads it back; nobody else, and nothing shows a key."""
     secret = ClusterSecret.generate()
     stored = made.sealed(secret)
@@ -59,7 +59,9 @@ def test_the_log_has_its_keys_sealed(made: MadeCertificate) -> None:
 
 
 @pytest.mark.parametrize("old_clients", [True, False])
-def test_a_client_can_check_it(made: MadeCertificate, tmp_path: Path, old_clients: bool) -> None:
+def test_a_client_can_verify_the_certificate_by_using_it_as_the_ca(
+    made: MadeCertificate, tmp_path: Path, old_clients: bool
+) -> None:
     """It is its own authority; TLS 1.0 is there for old clients only."""
     file = tmp_path / "ca.pem"
     file.write_text(made.certificate)
@@ -82,7 +84,7 @@ def test_a_client_can_check_it(made: MadeCertificate, tmp_path: Path, old_client
             server.join(10)
 
 
-def test_the_login_key_before_is_known_for_a_while(made: MadeCertificate) -> None:
+def test_the_previous_rsa_login_key_still_decrypts_passwords(made: MadeCertificate) -> None:
     """Who was told the old public key may answer with it."""
     key = LoginKey()
     key.replace(made.login_key)

@@ -24,7 +24,7 @@ def fill(limiter: ConnectionLimiter, host: str = "") -> list[Slot]:
 
 @pytest.mark.parametrize("open_files", [1024, 4096, 16384])
 @pytest.mark.parametrize("names", [("", "shop", "crm"), ("shop", "crm", "")])
-async def test_all_channels_together_leave_the_log_its_files(
+async def test_connections_of_all_channels_leave_enough_file_descriptors_for_the_log(
     open_files: int, names: tuple[str, ...]
 ) -> None:
     """And a channel that is the only one in use gets all that a port may have."""
@@ -38,14 +38,14 @@ async def test_all_channels_together_leave_the_log_its_files(
     assert admitted[0] == limits.replicas.total
 
 
-async def test_with_enough_files_named_channels_take_nothing_from_the_default_one() -> None:
+async def test_with_enough_descriptors_named_channels_do_not_limit_the_default_channel() -> None:
     """Each of the two limiters has its full number."""
     limiters = ChannelLimiters(PortLimits.within(65536))
     admitted = [len(fill(limiters.of(name))) for name in ("shop", "crm", "")]
     assert admitted == [REPLICAS_MAX, 0, REPLICAS_MAX]
 
 
-async def test_a_silent_client_of_another_channel_makes_room() -> None:
+async def test_a_silent_client_of_another_channel_is_evicted_for_a_new_connection() -> None:
     """Or silent clients at one port would lock replicas out of another."""
     limiters = ChannelLimiters(PortLimits.within(1024))
     named, default = limiters.of("shop"), limiters.of("")

@@ -61,7 +61,7 @@ class Estate:
 
 @pytest.mark.parametrize("asked", [1, 3])
 @pytest.mark.parametrize("count", [1, 2, 7, 20, 100])
-def test_replicas_spread_evenly_and_stay(count: int, asked: int) -> None:
+def test_replicas_are_spread_evenly_and_then_not_moved_again(count: int, asked: int) -> None:
     """All begin at the leader, as many as there are, whichever node they ask."""
     replicas = [f"r{each}" for each in range(count)]
     estate = Estate([node("n1", *replicas, leads=True), node("n2"), node("n3")], asked=asked)
@@ -76,7 +76,7 @@ def test_replicas_spread_evenly_and_stay(count: int, asked: int) -> None:
     assert max(others) - min(others) <= 1
 
 
-def test_a_node_that_leaves_or_leads_keeps_nobody() -> None:
+def test_replicas_are_moved_off_a_leaving_node_and_avoid_the_leader() -> None:
     """And one replica more than elsewhere is no reason to move."""
     nodes = [node("n1", leads=True), node("n2", "a", "b"), node("n3", "c")]
     assert moves(nodes) == {}

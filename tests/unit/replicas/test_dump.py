@@ -85,7 +85,7 @@ async def test_the_first_rotate_names_the_requested_position() -> None:
     assert len(description) == len(first.events[0].data)
 
 
-async def test_a_gtid_dump_by_position_keeps_log_pos_in_the_description() -> None:
+async def test_a_gtid_dump_by_position_keeps_log_pos_in_the_format_description() -> None:
     """As a source of today does it."""
     node, first, _ = two_files()
     start = first.events[6].start
@@ -97,7 +97,7 @@ async def test_a_gtid_dump_by_position_keeps_log_pos_in_the_description() -> Non
 
 
 @pytest.mark.parametrize("at", range(2, 14))
-async def test_every_event_is_a_place_to_start(at: int) -> None:
+async def test_a_dump_can_start_at_any_event(at: int) -> None:
     """Wherever the batches were cut."""
     node, first, second = two_files()
 
@@ -107,7 +107,7 @@ async def test_every_event_is_a_place_to_start(at: int) -> None:
     assert b"".join(replica.stored[1:]) == rest + second.bytes()
 
 
-async def test_the_end_of_a_closed_file_is_a_place_to_start() -> None:
+async def test_a_dump_can_start_at_the_end_of_a_closed_file() -> None:
     """ROTATE with that position, FORMAT_DESCRIPTION, then the next file."""
     node, first, second = two_files()
 
@@ -134,7 +134,7 @@ async def test_the_end_of_a_closed_file_is_a_place_to_start() -> None:
         (by_gtid("", file_name="nope"), "Could not find first log file name"),
     ],
 )
-async def test_what_cannot_be_served_is_refused_before_the_first_event(
+async def test_a_dump_that_cannot_be_served_is_refused_before_the_first_event(
     request_: DumpRequest, text: str
 ) -> None:
     """Error 1236 with MySQL's words, numbered 1."""
@@ -149,7 +149,7 @@ async def test_what_cannot_be_served_is_refused_before_the_first_event(
     assert replica.progress.next_sequence == 1
 
 
-async def test_a_position_inside_an_event_is_refused_behind_the_description() -> None:
+async def test_a_position_inside_an_event_is_refused_after_the_format_description() -> None:
     """As a source does, which finds out when it reads there."""
     node, first, _ = two_files()
 
@@ -175,7 +175,7 @@ async def test_a_replica_that_lacks_purged_transactions_is_told_which() -> None:
     assert (await node.dump(by_gtid("a:1-3"))).finished
 
 
-async def test_with_a_file_name_the_set_is_not_checked() -> None:
+async def test_a_gtid_dump_with_a_file_name_does_not_validate_the_gtid_set() -> None:
     """The set only skips; what is purged or ahead is the client's own business."""
     node, _, second = two_files()
 
@@ -185,7 +185,7 @@ async def test_with_a_file_name_the_set_is_not_checked() -> None:
     assert b"".join(replica.stored) == b"".join(event.data for event in second.events[:6])
 
 
-async def test_a_gtid_dump_starts_in_the_newest_file_that_can_hold_what_is_missing() -> None:
+async def test_a_gtid_dump_starts_in_the_newest_file_that_can_hold_the_missing_gtids() -> None:
     """The file before is not even named."""
     node, first, second = two_files()
 
@@ -248,7 +248,7 @@ async def test_a_heartbeat_covers_a_skipped_range_at_the_end_of_the_log() -> Non
     ]
 
 
-async def test_what_follows_a_known_transaction_is_skipped_with_it() -> None:
+async def test_events_that_follow_a_skipped_transaction_are_skipped_too() -> None:
     """A Stop event too, as a source does; the heartbeat comes before the next file's ROTATE."""
     node = RelayNode()
     first, second = binlog(1, range(1, 3)), binlog(2, range(3, 4), "a:1-2")
@@ -307,7 +307,7 @@ async def test_a_replica_ahead_for_a_foreign_uuid_is_served() -> None:
     assert b"".join(replica.stored) == second.bytes()
 
 
-async def test_sources_of_former_epochs_count_too() -> None:
+async def test_a_replica_ahead_for_the_uuid_of_a_former_source_is_refused() -> None:
     """After a failover the old source's transactions are still judged."""
     node, _, _ = two_files()
     node.session(epoch=2, uuid=UUID_B)
@@ -344,7 +344,7 @@ async def test_a_client_that_announced_none_gets_all_but_the_first_rotate_with_c
     assert replica.events[1:] == with_crc.events[1:]
 
 
-async def test_a_client_that_announced_nothing_is_refused_behind_the_rotate() -> None:
+async def test_a_client_that_announced_no_checksum_support_is_refused_after_the_rotate() -> None:
     """It would take the checksums for parts of events; the text names where."""
     node, first, _ = two_files()
 
@@ -357,7 +357,7 @@ async def test_a_client_that_announced_nothing_is_refused_behind_the_rotate() ->
     assert f"'./{first.name}' at {end}" in replica.refusal.message
 
 
-async def test_a_log_without_checksums_is_sent_without() -> None:
+async def test_a_log_without_checksums_is_sent_without_checksums() -> None:
     """Only the first ROTATE goes by what the client announced; it may announce nothing."""
     node = RelayNode()
     first = binlog(1, range(1, 3), crc=False)
@@ -421,7 +421,7 @@ class InterruptedNode(RelayNode):
         return found
 
 
-async def test_what_comes_between_reading_and_waiting_is_sent() -> None:
+async def test_events_that_arrive_between_reading_and_waiting_are_sent() -> None:
     """The wait is for what was not visible when the rows were read."""
     node = InterruptedNode()
     file = binlog(1, range(1, 4))
@@ -493,7 +493,7 @@ async def test_without_a_period_there_is_no_heartbeat(
 @pytest.mark.parametrize(
     ("types", "accepted", "kind"), [(42, False, 1), (35, True, 1), (42, True, 2)]
 )
-async def test_the_second_kind_of_heartbeat_needs_both_sides(
+async def test_heartbeat_v2_needs_support_from_both_client_and_source(
     types: int, accepted: bool, kind: int, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The client's flag, and a FORMAT_DESCRIPTION that knows the type."""
@@ -527,7 +527,7 @@ def far_file() -> tuple[RelayNode, BinlogFile, list[int]]:
 
 
 @pytest.mark.parametrize("at", range(12))
-async def test_positions_past_4_gib_are_places_to_start(at: int) -> None:
+async def test_a_dump_can_start_at_a_position_past_4_gib(at: int) -> None:
     """In the form that has room for them: what begins there is sent, and nothing before it."""
     node, file, starts = far_file()
     request = by_gtid(file_name=file.name, position=starts[at])
@@ -541,7 +541,7 @@ async def test_positions_past_4_gib_are_places_to_start(at: int) -> None:
 
 
 @pytest.mark.parametrize("accepted", [True, False])
-async def test_heartbeats_past_4_gib_are_whole_or_none(
+async def test_heartbeats_past_4_gib_carry_the_full_position_or_are_not_sent(
     accepted: bool, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Half a position would stop a replica for good, so a client of the first kind gets silence."""
@@ -582,7 +582,7 @@ async def test_behind_a_rotate_a_heartbeat_names_the_next_file(
     assert b"".join(replica.stored) == first.bytes() + second.bytes()
 
 
-async def test_an_empty_log_is_held_until_the_first_file(
+async def test_a_dump_of_an_empty_log_waits_for_the_first_file(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """No event, no heartbeat; a non-blocking dump just ends."""
@@ -625,7 +625,7 @@ async def test_a_format_description_signals_a_restart_once(
     assert later == ([second.events[0].data] if file is first else [])
 
 
-async def test_a_long_skipped_stretch_does_not_look_dead(
+async def test_skipping_many_transactions_does_not_make_the_connection_look_dead(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """While nothing is sent heartbeats keep coming, also when there is much to pass over."""
@@ -661,7 +661,7 @@ def behind() -> tuple[RelayNode, BinlogFile, bytes]:
     return node, file, encode(batch_command(meta), raw)
 
 
-async def test_what_catching_up_cannot_change_is_refused_at_once() -> None:
+async def test_a_position_past_a_closed_file_is_refused_without_waiting_to_catch_up() -> None:
     """A closed file does not grow."""
     node, first, _ = two_files()
     cluster = Cluster(node)
@@ -705,7 +705,9 @@ async def test_a_replica_that_is_really_ahead_is_refused_at_once(
     assert trio.current_time() - begun < 2
 
 
-async def test_catching_up_has_a_limit(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_wait_for_a_lagging_node_to_catch_up_is_limited(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     """Without a leader it is refused after the configured time, and nothing was sent."""
     node, _, _ = behind()
     begun = trio.current_time()
@@ -718,7 +720,9 @@ async def test_catching_up_has_a_limit(autojump_clock: trio.testing.MockClock) -
     assert 7 <= trio.current_time() - begun <= 8
 
 
-async def test_what_arrives_meanwhile_ends_the_wait(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_waiting_dump_starts_when_the_missing_entry_arrives(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     """Also without a leader, when the missing entry comes by itself."""
     node, file, entry = behind()
     request = by_gtid("a:1-3", non_blocking=False)
@@ -839,7 +843,7 @@ def with_gaps() -> tuple[RelayNode, BinlogFile]:
 
 
 @pytest.mark.parametrize("at", [0, 2, 10, 14, 18, 26, 28, 34])
-async def test_a_replica_that_counts_lengths_knows_where_it_is(at: int) -> None:
+async def test_a_replica_that_sums_event_lengths_has_the_right_position_after_gaps(at: int) -> None:
     """Behind every gap, wherever it began; the description there says nothing of a restart."""
     node, file = with_gaps()
     position = file.events[at].start
@@ -891,7 +895,7 @@ async def test_a_position_counted_under_an_earlier_version_is_served() -> None:
     assert reader.refusal is not None, "who reads positions is never at such a place"
 
 
-async def test_a_place_in_a_gap_may_be_the_sources_own() -> None:
+async def test_the_error_for_a_position_in_a_gap_suggests_the_corrected_position() -> None:
     """Under the source's own name of the file; there the error says where it would be else."""
     node, file = with_gap()
     gap = file.events[10].start - file.events[2].start
@@ -1220,7 +1224,7 @@ async def marked_dump(node: RelayNode, request: DumpRequest) -> bytes:
     return bytes(replica.raw)
 
 
-async def test_a_semi_sync_replica_gets_the_same_events_with_marks() -> None:
+async def test_a_semi_sync_replica_gets_the_same_events_with_semi_sync_headers() -> None:
     """Two bytes more before each; asked for is the end of the log; numbers begin again there."""
     node, *_ = two_files()
     plain = await node.dump(by_gtid("a:1"))
@@ -1265,7 +1269,7 @@ FULL = 0xFFFFFF
     "size",
     [FULL - 30, *range(FULL - 29, FULL - 20), FULL, *range(2 * FULL - 27, 2 * FULL - 22), 2 * FULL],
 )
-async def test_large_events_are_split_anew_for_the_marks(size: int) -> None:
+async def test_large_events_are_split_again_to_fit_the_semi_sync_header(size: int) -> None:
     """Around 16 MiB two bytes more are a packet more, wherever the batches were cut."""
     node, file = RelayNode(), BinlogFile("binlog.000001", UUID_A, gtids(""))
     file.transaction(1, sizes=(size, 10))
@@ -1276,7 +1280,7 @@ async def test_large_events_are_split_anew_for_the_marks(size: int) -> None:
     assert stream.asked == 1
 
 
-async def test_acknowledgements_are_asked_for_now_and_then_on_the_way(
+async def test_acknowledgements_are_requested_periodically_while_a_replica_catches_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Not for each transaction of a long way, but each time so much was sent, and at the end."""

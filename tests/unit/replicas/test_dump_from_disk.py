@@ -36,7 +36,7 @@ async def dumped(dumper, request: DumpRequest) -> Attached:
     return replica
 
 
-async def test_a_socket_is_sent_the_same_as_memory(tmp_path: Path) -> None:
+async def test_a_socket_receives_the_same_bytes_as_an_in_memory_sink(tmp_path: Path) -> None:
     """Byte for byte, wherever a dump begins, over segments, files and skipped stretches."""
     async with dumping(tmp_path) as (node, dumper):
         assert (await dumped(dumper, by_position())).finished, "nothing is held yet"
@@ -82,7 +82,7 @@ async def test_compressed_and_encrypted_entries_are_decoded_first(
             assert theirs.progress.file_bytes_sent == ours.progress.file_bytes_sent == 0
 
 
-async def test_what_is_committed_reaches_attached_replicas(tmp_path: Path) -> None:
+async def test_committed_events_reach_attached_replicas(tmp_path: Path) -> None:
     """Without being asked for, whole transactions only, also over many files."""
     async with dumping(tmp_path) as (node, dumper):
         replicas = [Attached(by_gtid(non_blocking=False)) for _ in range(4)]
@@ -155,7 +155,7 @@ async def test_an_abandoned_transaction_is_never_sent(tmp_path: Path) -> None:
         assert b"".join(again.stored) == file.bytes()
 
 
-async def test_a_purge_ends_a_dump_of_what_is_gone(tmp_path: Path) -> None:
+async def test_a_purge_ends_a_dump_of_the_purged_file(tmp_path: Path) -> None:
     """With error 1236; the node keeps no removed segment open, dumps or not."""
     async with dumping(tmp_path) as (node, dumper):
         hold(node, bytes_=20_000)
@@ -233,7 +233,7 @@ async def test_a_dump_that_is_ended_leaves_whole_packets(tmp_path: Path) -> None
         assert (await dumped(dumper, by_gtid())).finished
 
 
-async def test_a_client_that_takes_nothing_cannot_hold_up_the_end(tmp_path: Path) -> None:
+async def test_a_client_that_stops_reading_cannot_delay_the_end_of_its_dump(tmp_path: Path) -> None:
     """The packet under way is given up, which is said: nothing may follow."""
     async with dumping(tmp_path) as (node, dumper):
         hold(node, bytes_=60_000)

@@ -9,7 +9,7 @@ from tests.support.sql.sessions import ask, error
 @pytest.mark.parametrize(
     "name", ["mysqldump", "mariadb-dump", "/usr/bin/mysqldump", "mysqlpump.exe", "MyDumper"]
 )
-def test_a_program_that_names_itself_is_told_what_a_relay_is(name: str) -> None:
+def test_a_dump_tool_that_identifies_itself_is_told_that_this_is_a_relay(name: str) -> None:
     """In one sentence, with where to go instead."""
     told = refusal({"_client_name": "libmysql", "program_name": name})
 
@@ -49,6 +49,6 @@ async def test_an_unnamed_dump_tool_is_recognized_by_its_statements(sql: str) ->
 
 
 @pytest.mark.parametrize("sql", ["START TRANSACTION", "UNLOCK TABLES", "UNLOCK INSTANCE", "COMMIT"])
-async def test_statements_that_connectors_share_with_dump_tools(sql: str) -> None:
+async def test_statements_that_connectors_share_with_dump_tools_are_accepted(sql: str) -> None:
     """Connectors that clear up behind themselves."""
     assert await ask(sql) is None

@@ -72,7 +72,7 @@ def code_of(replica: Replica) -> int | None:
 
 
 @pytest.mark.parametrize("kind", ["gtid", "position"])
-async def test_it_waits_with_heartbeats_for_what_the_source_has(
+async def test_a_replica_ahead_of_the_relay_gets_heartbeats_until_the_relay_catches_up(
     kind: str, autojump_clock: object
 ) -> None:
     """For any time, also when the source falls silent, and then gets only what it lacks."""
@@ -111,7 +111,7 @@ async def test_it_waits_with_heartbeats_for_what_the_source_has(
         ("position", SourceReport(), 1105),
     ],
 )
-async def test_only_evidence_stops_a_replica_for_good(
+async def test_a_replica_ahead_is_refused_only_on_proof_that_the_source_lacks_its_data(
     kind: str, told: SourceReport, code: int | None, autojump_clock: object
 ) -> None:
     """The source's set; or a receiver that has got past the moment when the replica came."""
@@ -121,14 +121,16 @@ async def test_only_evidence_stops_a_replica_for_good(
         assert code_of(replica) == code and not replica.raw
 
 
-async def test_a_client_that_reads_to_the_end_is_not_kept(autojump_clock: object) -> None:
+async def test_a_non_blocking_client_is_not_kept_waiting(autojump_clock: object) -> None:
     scene = Scene(having("a:3"))
     async with scene.attached(scene.request("gtid")) as replica:
         await trio.sleep(2 * PATIENCE)
         assert code_of(replica) == 1105
 
 
-async def test_it_stays_at_an_end_that_the_log_does_not_have_yet(autojump_clock: object) -> None:
+async def test_a_replica_may_wait_at_a_position_that_the_log_has_not_stored_yet(
+    autojump_clock: object,
+) -> None:
     """The source has left out its last transaction, and a member is too old to store that."""
     scene = Scene(having(""))
     scene.told = having("", skipped=(1, scene.file.events[-4].start, scene.file.end))
@@ -138,7 +140,9 @@ async def test_it_stays_at_an_end_that_the_log_does_not_have_yet(autojump_clock:
         assert set(replica.kinds) == {f"rotate* {place}", "15", f"beat1 {place}"}
 
 
-async def test_an_earlier_report_refuses_nobody(autojump_clock: object) -> None:
+async def test_a_source_report_older_than_the_dump_does_not_refuse_a_replica(
+    autojump_clock: object,
+) -> None:
     """The source may have written the replica's transactions since."""
     scene = Scene(having(""))
     async with scene.attached(scene.request("gtid")):
@@ -149,7 +153,9 @@ async def test_an_earlier_report_refuses_nobody(autojump_clock: object) -> None:
         assert replica.refusal is None
 
 
-async def test_a_failover_to_a_source_without_them_ends_the_wait(autojump_clock: object) -> None:
+async def test_a_failover_to_a_source_without_the_replicas_gtids_ends_the_wait(
+    autojump_clock: object,
+) -> None:
     scene = Scene(having("a:3"))
     async with scene.attached(scene.request("gtid", **WAITS)) as replica:
         await trio.sleep(60)
@@ -165,7 +171,7 @@ async def test_a_failover_to_a_source_without_them_ends_the_wait(autojump_clock:
 
 @pytest.mark.parametrize("is_clock_known", [True, False])
 @pytest.mark.parametrize(("age", "code"), [(5, None), (-5, 1236)])
-async def test_what_was_written_after_it_came_is_not_what_it_has(
+async def test_a_gtid_written_after_the_replica_connected_is_not_taken_as_the_replicas(
     age: int, code: int | None, is_clock_known: bool, autojump_clock: object
 ) -> None:
     """The source crashes, and may lose the transaction and use its GTID again."""
@@ -188,7 +194,7 @@ async def test_what_was_written_after_it_came_is_not_what_it_has(
 @pytest.mark.parametrize(
     ("epoch", "created", "code"), [(1, NOW, None), (2, NOW, 1236), (1, NOW + 5, 1236)]
 )
-async def test_a_file_of_that_name_may_be_another_file(
+async def test_a_waiting_replica_is_refused_if_the_awaited_file_name_is_another_file(
     epoch: int, created: int, code: int | None, autojump_clock: object
 ) -> None:
     """That of the next source, or of a source that was put back."""
@@ -201,7 +207,7 @@ async def test_a_file_of_that_name_may_be_another_file(
         assert code_of(replica) == code
 
 
-async def test_many_replicas_share_the_questions(autojump_clock: object) -> None:
+async def test_waiting_replicas_share_their_queries_to_the_source(autojump_clock: object) -> None:
     scene = Scene(having("a:3"))
     async with scene.attached(scene.request("gtid", **WAITS), count=20):
         await trio.sleep(60)

@@ -58,7 +58,7 @@ class Feeding:
             self.node.commit(encode(Command(event_batch=batch.meta), batch.packets))
 
 
-async def test_by_position_the_file_comes_as_it_is() -> None:
+async def test_a_dump_by_position_sends_the_file_unchanged() -> None:
     """Byte for byte, ANNOTATE_ROWS, checkpoints and the GTID_LIST with it."""
     file = some_of_everything()
     replica = await holding(file).dump(by_position(FILE, **KNOWS_ALL))
@@ -70,7 +70,7 @@ async def test_by_position_the_file_comes_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("number", range(8))
-async def test_by_gtid_what_the_replica_has_is_left_out(number: int) -> None:
+async def test_a_dump_by_gtid_skips_transactions_that_the_replica_has(number: int) -> None:
     """What begins the file comes all the same, then a GTID_LIST with the end of the stretch."""
     file = some_of_everything()
     replica = await holding(file).dump(at(f"0-1-{number}" if number else ""))
@@ -110,7 +110,7 @@ async def test_each_domain_is_left_out_up_to_its_own_end() -> None:
 
 @pytest.mark.parametrize("until", [{}, {"until": Position.parse("0-1-7")}])
 @pytest.mark.parametrize("last", range(1, 8))
-async def test_the_log_as_it_was_is_that_of_a_source_with_nothing_more(
+async def test_a_frozen_log_is_served_like_a_source_that_ends_at_that_point(
     last: int, until: dict[str, Position]
 ) -> None:
     """A replica is told the same; a position that comes later is not reached."""
@@ -143,9 +143,7 @@ async def test_a_transaction_after_the_end_is_not_counted_in_its_row() -> None:
 
 
 @pytest.mark.parametrize(("had", "until"), [(0, 3), (2, 3), (2, 7), (3, 3), (5, 2)])
-async def test_a_replica_that_wants_to_get_to_a_position_gets_no_further(
-    had: int, until: int
-) -> None:
+async def test_a_dump_stops_at_the_replicas_until_position(had: int, until: int) -> None:
     """The last it is sent is a GTID_LIST that says so, and then the dump ends."""
     file = some_of_everything()
     wanted = Position.parse(f"0-1-{until}")
@@ -175,7 +173,7 @@ async def test_the_last_transaction_before_until_is_sent_whole(more: int) -> Non
     assert replica.stored[-1][4] == EventType.GTID_LIST
 
 
-async def test_a_position_in_a_hole_of_the_log_is_one_for_who_is_not_strict() -> None:
+async def test_a_gtid_missing_from_the_log_is_accepted_unless_the_replica_is_strict() -> None:
     """Numbers before and behind it are there."""
     file = MariaDBFile().begin().insert(1).insert(5).insert(6)
     node = holding(file)
@@ -186,7 +184,7 @@ async def test_a_position_in_a_hole_of_the_log_is_one_for_who_is_not_strict() ->
     assert refusal is not None and "missing the GTID 0-1-3 requested" in refusal.message
 
 
-async def test_positions_that_do_not_fit_are_refused_in_mariadbs_words() -> None:
+async def test_invalid_positions_are_refused_with_mariadbs_error_messages() -> None:
     """Purged, ahead, diverged; a domain that the log does not know is another source's."""
     first = some_of_everything().rotate("mdb-bin.000002")
     second = some_of_everything("mdb-bin.000002", first=8, gtids=GtidSet.parse("0-1-7"))
@@ -259,7 +257,7 @@ async def test_the_gtids_before_each_position_are_known(
     ],
 )
 @pytest.mark.parametrize("batch_bytes", [300, 16 << 20])
-async def test_a_domain_that_comes_later_is_looked_at_then(
+async def test_the_position_in_a_domain_is_validated_when_the_domain_first_appears(
     had: str, server: int, first: int, text: str, batch_bytes: int
 ) -> None:
     """An earlier master's position in it must not leave out this one's transactions."""
@@ -333,7 +331,9 @@ async def test_a_replica_that_ignores_duplicates_may_be_ahead() -> None:
 
 
 @pytest.mark.parametrize("until", ["0-1-2", "3-1-1"])
-async def test_an_end_before_the_beginning_is_reached(until: str) -> None:
+async def test_an_until_position_before_the_start_position_ends_the_dump_at_once(
+    until: str,
+) -> None:
     """However far the replica is in that domain."""
     file = MariaDBFile().begin().insert(1).insert(2).insert(1, domain=3)
     request = at("0-1-9,3-1-1", until=Position.parse(until), non_blocking=False)
@@ -341,7 +341,7 @@ async def test_an_end_before_the_beginning_is_reached(until: str) -> None:
 
 
 @pytest.mark.parametrize("listed", ["0-1-7", "0-1-7,7-1-3"])
-async def test_a_domain_that_the_source_deleted_is_asked_of_nobody(listed: str) -> None:
+async def test_replicas_need_no_position_in_a_domain_that_the_source_deleted(listed: str) -> None:
     """Its GTID_LIST does not have it any more; until then a replica without it is too old."""
     first = some_of_everything()
     for number in range(1, 4):
@@ -362,7 +362,7 @@ async def test_a_domain_that_the_source_deleted_is_asked_of_nobody(listed: str) 
     assert (await sent_numbers(node, at("0-1-7,7-1-3")))[0] == list(range(8, 15))
 
 
-async def test_the_newest_file_that_fits_is_the_one_begun_with() -> None:
+async def test_a_dump_starts_in_the_newest_file_that_fits_the_position() -> None:
     """As for MySQL's replicas; file and position of a replica that comes back do not count."""
     first = some_of_everything().rotate("mdb-bin.000002")
     second = some_of_everything("mdb-bin.000002", first=8, gtids=GtidSet.parse("0-1-7"))
@@ -373,7 +373,9 @@ async def test_the_newest_file_that_fits_is_the_one_begun_with() -> None:
 
 @pytest.mark.parametrize("capability", range(5))
 @pytest.mark.parametrize("annotate", [True, False])
-async def test_older_replicas_get_what_they_know(capability: int, annotate: bool) -> None:
+async def test_older_replicas_get_only_event_types_they_support(
+    capability: int, annotate: bool
+) -> None:
     """Nothing of MariaDB's own that they do not know; positions go on without a hole that they
     could not stand, and every other event is untouched."""
     file = some_of_everything()
@@ -397,7 +399,7 @@ async def test_older_replicas_get_what_they_know(capability: int, annotate: bool
 
 
 @pytest.mark.parametrize("step", [1, 1000])
-async def test_replicas_of_all_ages_are_served_together(step: int) -> None:
+async def test_replicas_of_all_versions_are_served_together(step: int) -> None:
     """Each gets what it would get alone, also one that has a domain of its own."""
     file = some_of_everything()
     feed = Feeding(file, 3)
@@ -455,7 +457,7 @@ async def test_a_client_of_mysql_gets_begin_for_a_gtid() -> None:
     assert len(replica.stored) == len(file.events)
 
 
-def test_a_batch_goes_out_unread_only_to_who_knows_all_of_it() -> None:
+def test_a_batch_is_sent_from_the_file_only_if_the_client_supports_all_its_events() -> None:
     """Else it is looked at, whatever its size."""
     file = MariaDBFile().begin()
     for number in range(1, 1500):

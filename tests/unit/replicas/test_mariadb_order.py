@@ -149,7 +149,9 @@ def test_nothing_is_left_out_with_what_was_given_up(
 
 
 @pytest.mark.parametrize(("after", "is_served"), [([], True), ([(0, 2, 11)], False)])
-async def test_only_what_was_given_up_may_be_purged(after: list[Gtid], *, is_served: bool) -> None:
+async def test_a_dump_starts_after_a_purge_only_if_the_purged_gtids_were_given_up(
+    after: list[Gtid], *, is_served: bool
+) -> None:
     node = holding(*files_of((0, 1, 10), (0, 1, 11), *after, ROTATE, (0, 2, 12), ROTATE))
     choice = SourceChoice(number=1, address="b:3306", given_up=GtidSet.parse("0-1-11..11").encode())
     node.command(Command(source_choice=choice))
@@ -161,7 +163,7 @@ async def test_only_what_was_given_up_may_be_purged(after: list[Gtid], *, is_ser
 TWO_MASTERS = [(0, 1, 1), (0, 2, 2), (0, 2, 3), (0, 1, 2), ROTATE, (0, 1, 3), (0, 1, 4), ROTATE]
 
 
-async def test_a_restored_log_has_the_order_of_its_start() -> None:
+async def test_a_log_restored_from_the_archive_keeps_the_gtid_order_at_its_start() -> None:
     archive = ArchivedNode(holding(*files_of(*TWO_MASTERS)))
     await archive.archive_all()
     with TemporaryDirectory() as directory:
@@ -173,7 +175,7 @@ async def test_a_restored_log_has_the_order_of_its_start() -> None:
         restored.close()
 
 
-async def test_a_backup_with_a_higher_number_may_need_a_file() -> None:
+async def test_an_archived_file_is_kept_for_a_backup_even_if_its_gtid_number_is_higher() -> None:
     archive = ArchivedNode(holding(*files_of(*TWO_MASTERS, (0, 1, 5), ROTATE)))
     await archive.archive_all()
     for backup, free in (("0-2-3", 0), ("0-1-3", 1), ("0-1-4", 2)):
@@ -185,7 +187,9 @@ async def test_a_backup_with_a_higher_number_may_need_a_file() -> None:
 
 
 @pytest.mark.parametrize("batch_bytes", [300, 1 << 20])
-async def test_a_recovery_ends_only_where_a_server_can_tell(batch_bytes: int) -> None:
+async def test_a_recovery_cannot_end_at_a_gtid_below_an_earlier_sequence_number(
+    batch_bytes: int,
+) -> None:
     """MASTER_GTID_WAIT compares numbers. A backup from after the end is not taken for older."""
     log = holding(*files_of(*TWO_MASTERS), batch_bytes=batch_bytes).relay
     for gtid in ("0-1-2", "0-1-3"):
@@ -197,7 +201,7 @@ async def test_a_recovery_ends_only_where_a_server_can_tell(batch_bytes: int) ->
         plan_recovery(log.state, GtidSet.parse("0-1-2"), end)
 
 
-def test_only_what_falls_needs_new_members() -> None:
+def test_only_falling_sequence_numbers_require_the_newer_command_version() -> None:
     """A log whose numbers rise is stored as ever, also with several servers."""
     rising, fallen = (holding(*files_of((0, 1, 1), (0, 2, 2), (0, 1, last))) for last in (3, 2))
     for node, is_new in ((rising, False), (fallen, True)):
@@ -209,7 +213,7 @@ def test_only_what_falls_needs_new_members() -> None:
     assert not rising.relay.state.resume_point().may_fall
 
 
-async def test_what_was_given_up_is_not_asked_of_the_source() -> None:
+async def test_gtids_given_up_in_a_failover_are_not_in_the_position_sent_to_the_source() -> None:
     """A replica that has it goes on with the next source's transaction of the same number."""
     node = holding(*files_of((0, 1, 10), (0, 1, 11)))
     stray = GtidSet.parse("0-1-11..11")

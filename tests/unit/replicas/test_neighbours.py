@@ -194,7 +194,7 @@ async def test_a_member_is_drained_before_it_is_removed(autojump_clock: trio.abc
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}", b'{"replicas": {"x": []}, "leaving": []}'])
-async def test_what_is_not_understood_changes_nothing(body: bytes) -> None:
+async def test_an_unrecognized_report_changes_nothing(body: bytes) -> None:
     """Whoever sends it is told that the call failed."""
     member = Members(2).running[1]
     with pytest.raises((ValueError, KeyError, TypeError, AttributeError)):

@@ -44,7 +44,9 @@ async def attempt(
 
 @pytest.mark.parametrize("plugin", [MYSQL_NATIVE_PASSWORD, CACHING_SHA2_PASSWORD])
 @pytest.mark.parametrize("user", ["repl", "nobody"])
-async def test_a_tools_repetitions_delay_nobody(autojump_clock, user: str, plugin: str) -> None:
+async def test_repeated_logins_of_a_tool_delay_no_other_client(
+    autojump_clock, user: str, plugin: str
+) -> None:
     """The answers are the same whether or not the user exists."""
     async with serving() as server:
         await attempt(server, "wrong", user=user, plugin=plugin)

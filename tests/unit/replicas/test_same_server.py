@@ -76,7 +76,7 @@ async def test_programs_and_other_servers_are_served(more: dict[str, Any]) -> No
     assert b"".join(replica.stored) == file.bytes()
 
 
-async def test_a_source_that_is_taken_over_to_may_have_a_replicas_server_id() -> None:
+async def test_a_replica_is_refused_when_a_new_source_has_the_same_server_id() -> None:
     """The replica stays attached and is told before it skips the first transaction."""
     node, _ = held()
     request = by_gtid("a:1-3", **a_server(server_id=12), non_blocking=False)
@@ -104,7 +104,7 @@ async def test_a_promoted_replica_may_stay_attached() -> None:
 
 
 @pytest.mark.parametrize(("has", "is_served"), [("a:1-3", True), ("a:1-2", False)])
-async def test_a_former_source_gets_what_it_lost_only_with_another_server_id(
+async def test_a_former_source_gets_its_lost_transactions_only_with_another_server_id(
     has: str, *, is_served: bool
 ) -> None:
     """It would skip its own transactions, although it no longer has them."""

@@ -69,7 +69,7 @@ async def test_a_small_buffer_leaves_at_once(
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_what_a_full_socket_does_not_take_follows_in_order(
+async def test_bytes_that_do_not_fit_a_full_socket_are_sent_later_in_order(
     version: ssl.TLSVersion, connected: Callable[..., object]
 ) -> None:
     """A record that has left in part is finished before the next one, small or large."""

@@ -65,7 +65,7 @@ async def test_replicas_are_told_a_gtid_mode_that_fits(mode: str, said: str, ans
     assert properties.gtid_mode == answered
 
 
-def test_a_source_is_told_of_this_nodes_listener_first() -> None:
+def test_the_address_reported_to_the_source_prefers_this_nodes_listener() -> None:
     """And of another's where this one has none."""
     node = RelayNode()
     config = ServerConfig(member_id=3, started=True, address="10.0.0.3:3307")
@@ -76,7 +76,7 @@ def test_a_source_is_told_of_this_nodes_listener_first() -> None:
     assert properties.reported("10.0.0.9:3306") == ("relay-1", 3390)
 
 
-async def test_gtids_in_the_newest_file_tell_of_a_switch_before_the_source_is_asked() -> None:
+async def test_gtids_in_the_newest_file_update_gtid_mode_before_the_source_is_queried() -> None:
     """GTIDs are switched on online, and a replica that restarts at once is not refused."""
     node = RelayNode()
     properties = properties_of(node)
@@ -119,7 +119,7 @@ async def test_a_frozen_view_of_the_log_has_one_end() -> None:
     assert properties.gtid_purged() == properties.gtid_executed()
 
 
-def test_tools_are_told_the_address_that_the_source_is_told() -> None:
+def test_tools_and_the_source_are_given_the_same_relay_address() -> None:
     """Otherwise they would draw two servers."""
     properties = properties_of(RelayNode())
     properties._listening = lambda: Address(host="0.0.0.0", port=3390)

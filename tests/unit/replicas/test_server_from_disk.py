@@ -95,7 +95,7 @@ async def test_the_same_replica_replaces_its_older_dump(tmp_path: Path) -> None:
             assert len(server.replicas()) == 1
 
 
-async def test_kill_and_the_stop_of_the_listener(tmp_path: Path) -> None:
+async def test_kill_and_stopping_the_listener_each_end_a_dump(tmp_path: Path) -> None:
     """Both close the connection."""
     async with (
         serving(tmp_path) as (server, _),
@@ -113,7 +113,7 @@ async def test_kill_and_the_stop_of_the_listener(tmp_path: Path) -> None:
             assert await another.packet() is None
 
 
-async def test_what_is_shown_of_a_replica(tmp_path: Path) -> None:
+async def test_the_status_shows_the_details_of_an_attached_replica(tmp_path: Path) -> None:
     """The status routes' facts and the counter of bytes."""
     before = metrics.value("kingbus_dump_bytes_total")
     async with serving(tmp_path) as (server, node), client_of(server) as client:

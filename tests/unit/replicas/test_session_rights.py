@@ -40,7 +40,7 @@ async def opened(server: BinlogServer, user: str) -> RawClient:
     return client
 
 
-async def test_rights_count_from_the_next_statement_on() -> None:
+async def test_privilege_changes_apply_from_the_next_statement() -> None:
     """Given and taken, without another login."""
     async with serving() as server, await opened(server, "reader") as client:
         ask = "FLUSH LOGS"
@@ -73,7 +73,7 @@ async def test_the_same_password_stored_again_interrupts_nobody() -> None:
             assert await client.execute("SET @a = 1") == OK
 
 
-async def test_a_dump_ends_with_the_right_to_it_and_not_with_the_password() -> None:
+async def test_revoking_replication_ends_a_dump_but_a_password_change_does_not() -> None:
     """Replicas stay attached while their password is changed."""
     async with serving() as server:
         for users, code in (([], 1045), ([replace(REPL, rights=frozenset({"monitor"}))], 1227)):
@@ -87,7 +87,7 @@ async def test_a_dump_ends_with_the_right_to_it_and_not_with_the_password() -> N
                 assert await is_closed(client)
 
 
-async def test_what_was_begun_with_a_certificate_ends_when_it_is_revoked(tmp_path: Path) -> None:
+async def test_revoking_a_certificate_ends_the_sessions_that_used_it(tmp_path: Path) -> None:
     """A dump at once, a session at its next statement; and nobody logs in with it any more."""
     authorities = authority_file(tmp_path)
     asking = read_pair(*issue(tmp_path)).server_context()
@@ -120,7 +120,7 @@ async def test_what_was_begun_with_a_certificate_ends_when_it_is_revoked(tmp_pat
                 assert await is_closed(client)
 
 
-async def test_the_most_specific_host_counts(tmp_path: Path) -> None:
+async def test_the_account_with_the_most_specific_host_applies(tmp_path: Path) -> None:
     """Its password and rights, and what it requires; another host's are no second chance."""
     certificate_file, key_file = certificate(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)

@@ -164,7 +164,7 @@ async def test_a_slow_replica_delays_nobody_and_rejoins() -> None:
         assert (slow.at_once, slow.raw) == (had + 1, quick.raw)
 
 
-async def test_a_replica_joins_although_the_log_never_rests() -> None:
+async def test_a_replica_joins_the_shared_sender_under_continuous_writes() -> None:
     """The log grows while each buffer is sent, so the dump is always a little behind."""
     feed = one_transaction()
 
@@ -219,7 +219,7 @@ async def test_a_dump_that_is_ended_gets_nothing_more() -> None:
         half.check()
 
 
-async def test_others_run_between_the_turns_of_a_round() -> None:
+async def test_other_tasks_run_while_the_sender_serves_many_replicas() -> None:
     """However many replicas there are."""
     feed, turns = one_transaction(), 0
     many = [Together(waiting()) for _ in range(10 * shared_sender.TURN_DUMPS)]
@@ -246,7 +246,7 @@ async def test_others_run_between_the_turns_of_a_round() -> None:
     assert max(map(came.count, set(came))) <= 2 * shared_sender.TURN_DUMPS
 
 
-async def test_heartbeats_come_only_when_nothing_else_does(autojump_clock: object) -> None:
+async def test_heartbeats_are_sent_only_when_there_are_no_events(autojump_clock: object) -> None:
     """The period begins with the last packet, whoever sent it."""
     del autojump_clock
     feed, replica = one_transaction(), Together(waiting(heartbeat_period_s=10.0))
@@ -269,7 +269,9 @@ async def test_heartbeats_come_only_when_nothing_else_does(autojump_clock: objec
         assert replica.kinds[-1] == "16"
 
 
-async def test_a_short_period_is_that_of_one_replica(autojump_clock: object) -> None:
+async def test_one_replicas_short_heartbeat_period_does_not_apply_to_other_replicas(
+    autojump_clock: object,
+) -> None:
     """Another one gets its heartbeats together with that one's, but at most twice as often."""
     del autojump_clock
     feed, calm = one_transaction(), Together(waiting(heartbeat_period_s=1.0))
@@ -345,7 +347,7 @@ async def test_a_transaction_that_a_replica_has_is_not_sent_to_it() -> None:
         has.check()
 
 
-async def test_what_ends_a_file_after_a_skipped_transaction_is_skipped_too() -> None:
+async def test_the_event_that_ends_a_file_after_a_skipped_transaction_is_skipped_too() -> None:
     """As in a dump that is served alone, and in MySQL's."""
     feed = one_transaction()
     alone, together = Replica(waiting("a:1,b:3")), Together(waiting("a:1,b:3"))
@@ -361,7 +363,7 @@ async def test_what_ends_a_file_after_a_skipped_transaction_is_skipped_too() -> 
         assert together.stored == alone.stored
 
 
-async def test_a_dump_that_fails_fails_alone() -> None:
+async def test_a_failing_dump_does_not_affect_other_dumps() -> None:
     """What is raised while it is served ends this dump as if it had been alone."""
     feed, bad, good = one_transaction(), Together(waiting()), Together(waiting())
 

@@ -70,7 +70,7 @@ class NoCalls:
         raise AssertionError
 
 
-def test_an_advertised_address_counts() -> None:
+def test_an_advertised_address_takes_precedence_over_the_listen_address() -> None:
     """Then the one that is listened on, and for all addresses that of the node."""
     state = state_with(n1="0.0.0.0:3390", n2="0.0.0.0:3391", n3="10.9.0.3:3392")
     attributes = {
@@ -87,7 +87,7 @@ def test_an_advertised_address_counts() -> None:
     assert told() == ["relay1:3390", "[2001:db8::3]:13390"]
 
 
-async def test_a_node_says_of_itself_whether_it_reaches_a_majority() -> None:
+async def test_each_node_reports_whether_it_reaches_a_majority() -> None:
     """Of the voters, whether they serve replicas or not. After a while without one it serves what
     it has: a replica that still asks has found no better node."""
     state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:1")
@@ -121,7 +121,7 @@ async def test_a_node_says_of_itself_whether_it_reaches_a_majority() -> None:
     assert not nodes()["n2"].takes_replicas
 
 
-async def test_replicas_leave_a_stuck_node_only_for_a_sound_one(
+async def test_replicas_leave_a_stuck_node_only_for_a_healthy_node(
     autojump_clock: trio.abc.Clock,
 ) -> None:
     """And they do not come back at once."""

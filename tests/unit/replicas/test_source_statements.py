@@ -27,7 +27,7 @@ def words(sql: bytes) -> bytes:
         ),
     ],
 )
-def test_rewritten(sql: bytes, wanted: bytes) -> None:
+def test_matching_statements_for_the_source_are_rewritten(sql: bytes, wanted: bytes) -> None:
     assert words(sql) == wanted
 
 
@@ -42,5 +42,5 @@ def test_rewritten(sql: bytes, wanted: bytes) -> None:
         b"SELECT * FROM shop.user_privileges",
     ],
 )
-def test_left_alone(sql: bytes) -> None:
+def test_other_statements_for_the_source_are_not_rewritten(sql: bytes) -> None:
     assert words(sql) == sql

@@ -38,7 +38,7 @@ async def test_a_cancelled_send_is_finished_first(autojump_clock) -> None:
     assert not sink.is_broken
 
 
-async def test_a_send_that_is_not_taken_breaks_the_sink(autojump_clock) -> None:
+async def test_a_send_that_the_client_does_not_read_breaks_the_sink(autojump_clock) -> None:
     """The send ends after its limit. Half a packet may have been sent, and the sink says so."""
     ours, _theirs = trio.testing.lockstep_stream_pair()
     sink = SendingSink(ours)
@@ -50,7 +50,7 @@ async def test_a_send_that_is_not_taken_breaks_the_sink(autojump_clock) -> None:
     assert sink.is_broken
 
 
-async def test_both_parts_of_a_packet_are_hurried(autojump_clock) -> None:
+async def test_both_parts_of_a_packet_share_one_shutdown_deadline(autojump_clock) -> None:
     """Together, both parts of a packet get no more time than the limit."""
     ours, theirs = trio.testing.lockstep_stream_pair()
     sink = SendingSink(ours)
@@ -240,7 +240,7 @@ async def test_a_cancelled_send_from_a_file_is_finished_first(tmp_path: Path, pa
     assert not packets.open_now
 
 
-async def test_a_send_from_a_file_that_is_not_taken_breaks_the_sink(
+async def test_a_file_send_that_the_client_does_not_read_breaks_the_sink(
     tmp_path: Path, pairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the time limit for a buffer, or earlier if the dump is being ended."""
@@ -280,7 +280,7 @@ async def test_a_client_that_is_gone_ends_a_send_from_a_file(tmp_path: Path, pai
         assert not packets.open_now
 
 
-async def test_a_file_that_is_not_there_breaks_nothing(tmp_path: Path, pairs) -> None:
+async def test_a_missing_file_does_not_break_the_sink(tmp_path: Path, pairs) -> None:
     """Nothing was sent, so the client can still be told."""
     pair, packets = pairs(), PacketsIn(tmp_path / "file", b"packets")
     (tmp_path / "file").unlink()

@@ -86,7 +86,7 @@ class SharedLog(Rig):
         return min(self.row.first_index, self.node.state.files[0].first_index)
 
 
-async def test_a_quiet_channel_does_not_hold_the_log(autojump_clock) -> None:
+async def test_an_idle_channel_does_not_block_purging_the_log(autojump_clock) -> None:
     """Its file is cut, and what it has executed and where it goes on is as before."""
     rig = SharedLog(goes_on=False)
     executed = rig.named.relay.state.executed.copy()
@@ -105,7 +105,7 @@ async def test_a_quiet_channel_does_not_hold_the_log(autojump_clock) -> None:
     assert state.resume_point().by_position
 
 
-async def test_a_channel_that_goes_on_slowly_does_not_hold_it_either(autojump_clock) -> None:
+async def test_a_slow_channel_does_not_block_purging_the_log(autojump_clock) -> None:
     """It holds little of what may stay; a batch that comes later is held."""
     rig = SharedLog(goes_on=True)
     rig.reserve_for(60)
@@ -120,7 +120,7 @@ async def test_a_channel_that_goes_on_slowly_does_not_hold_it_either(autojump_cl
 
 
 @pytest.mark.parametrize("named", [True, False])
-async def test_the_one_that_fills_the_reserve_is_not_cut(autojump_clock, named: bool) -> None:
+async def test_the_channel_that_fills_the_reserve_is_not_cut(autojump_clock, named: bool) -> None:
     """Neither the named one nor the default one: the receiver stops for it, as it always did."""
     rig = SharedLog(goes_on=True, size=5000 if named else 10)
     rig.reserve_for(3 if not named else 12)
@@ -134,7 +134,9 @@ async def test_the_one_that_fills_the_reserve_is_not_cut(autojump_clock, named: 
         assert rig.purger.has_purged_all
 
 
-async def test_files_of_a_channel_go_by_its_own_replicas(autojump_clock) -> None:
+async def test_a_channels_files_are_purged_according_to_its_own_replicas_only(
+    autojump_clock,
+) -> None:
     """Age purges a channel's files once its own replicas have read them, whoever reads others."""
     rig = SharedLog(goes_on=True, policy=Policy(keep_seconds=10))
     rig.named.hold(binlog(2, range(5, 7)))
@@ -160,7 +162,7 @@ async def test_files_of_a_channel_are_purged_by_hand(autojump_clock) -> None:
         assert rig.files == rig.all
 
 
-async def test_a_slow_channel_keeps_what_it_got_lately(autojump_clock) -> None:
+async def test_a_slow_channel_keeps_its_recent_events(autojump_clock) -> None:
     """It is marked now and then, and cut at the last mark: its newest batches stay."""
     rig = SharedLog(goes_on=False)
     rig.reserve_for(len(rig.node.held.log.entries) + 40)
@@ -185,7 +187,9 @@ async def test_a_slow_channel_keeps_what_it_got_lately(autojump_clock) -> None:
         assert state.purged != state.executed
 
 
-async def test_a_channel_that_stays_quiet_gives_way_again(autojump_clock) -> None:
+async def test_a_channel_that_stays_idle_is_cut_again_whenever_space_is_needed(
+    autojump_clock,
+) -> None:
     """Nothing of it is held since it was cut, and yet the log cannot begin behind it: as the log
     goes on it is cut anew, at the same position, each time that the reserve needs the room."""
     rig = SharedLog(goes_on=False)
@@ -209,7 +213,7 @@ async def test_a_channel_that_stays_quiet_gives_way_again(autojump_clock) -> Non
 
 
 @pytest.mark.parametrize("goes_on", [True, False])
-async def test_a_transaction_that_does_not_end_does_not_hold_the_log(
+async def test_an_unfinished_transaction_does_not_block_purging_the_log(
     autojump_clock, goes_on: bool
 ) -> None:
     """Its source died in the middle, or all receivers wait for room, this channel's among them: it
@@ -241,7 +245,9 @@ async def test_a_transaction_that_does_not_end_does_not_hold_the_log(
     assert [row.index for row in await rig.named.relay.read_rows(0, 9)] == [index]
 
 
-async def test_files_behind_one_that_fills_the_reserve_make_no_room(autojump_clock) -> None:
+async def test_purging_files_after_an_open_file_that_fills_the_reserve_frees_no_space(
+    autojump_clock,
+) -> None:
     """Where the log begins with an open file that is not to be cut, the reserve is exceeded, if it
     may be at all, whatever files others hold behind it; not where a cut makes room."""
     rig = SharedLog(goes_on=True, size=5000)
@@ -270,7 +276,7 @@ async def test_growth_of_a_named_channel_triggers_checks_too(autojump_clock) -> 
             assert rig.disk.measured > measured
 
 
-async def test_replicas_of_one_channel_are_none_of_another(autojump_clock) -> None:
+async def test_replicas_of_one_channel_do_not_count_for_another_channel(autojump_clock) -> None:
     """So that what replicates from one channel may be a source of another."""
     rig = SharedLog(goes_on=True)
     rig.attached = [("x", rig.files[0])]

@@ -22,5 +22,7 @@ from kingbus.retention.departures import refusal_of
         (errors.installing_snapshot(), ""),
     ],
 )
-def test_the_reason_of_a_refusal(error: errors.MySQLError, refusal: str) -> None:
+def test_a_dump_error_is_mapped_to_its_refusal_reason(
+    error: errors.MySQLError, refusal: str
+) -> None:
     assert refusal_of(error) == refusal_of(refused(error)) == refusal

@@ -6,7 +6,7 @@ from kingbus.retention.growth import Growth
 from kingbus.state.retention import Usage
 
 
-def test_time_for_a_size() -> None:
+def test_the_time_to_write_a_given_size_is_estimated_from_recent_growth() -> None:
     """By what was written lately, through new segments and purges; unknown at first and idle."""
     usage = Usage(
         starts=(1,), sizes=(500,), segment_bytes=1000, reserve_bytes=1 << 20, index_bytes=0

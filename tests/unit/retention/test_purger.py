@@ -26,7 +26,7 @@ SECOND = 2  # the other member's id
 LATER = 4e9
 
 
-async def test_the_leader_purges_what_does_not_fit(autojump_clock) -> None:
+async def test_the_leader_purges_files_that_exceed_the_reserve(autojump_clock) -> None:
     """Whole files, as few as will do; the same again changes nothing."""
     rig = Rig()
     rig.reserve_for(len(rig.node.held.log.entries) - rig.index_of(2) + 4)
@@ -87,7 +87,7 @@ async def test_the_smaller_reserve_of_a_member_that_catches_up_counts(autojump_c
         await rig.until(lambda: rig.files == rig.all[1:])
 
 
-async def test_a_member_with_less_room_counts(autojump_clock) -> None:
+async def test_purging_respects_the_member_with_the_least_space(autojump_clock) -> None:
     """By what it says of its own disk, and where it does not answer by the reserve it announced."""
     rig = Rig(others=(SECOND,))
     rig.members.says(SECOND, first_needed=rig.index_of(2))
@@ -107,7 +107,7 @@ async def test_a_member_with_less_room_counts(autojump_clock) -> None:
         await rig.until(lambda: rig.files == rig.all[2:])
 
 
-async def test_a_member_that_answers_nonsense_is_passed_over(autojump_clock) -> None:
+async def test_a_member_with_an_invalid_answer_is_ignored(autojump_clock) -> None:
     """An older version, or a broken answer, neither stops purging nor ends the node."""
     rig = Rig(others=(SECOND, 3, 4))
     rig.members.answers = {
@@ -120,7 +120,7 @@ async def test_a_member_that_answers_nonsense_is_passed_over(autojump_clock) -> 
         await rig.until(lambda: rig.files == rig.all[-1:])
 
 
-async def test_age_waits_for_replicas_of_all_members(autojump_clock) -> None:
+async def test_purging_by_age_waits_for_the_replicas_of_all_members(autojump_clock) -> None:
     """One attached here, one seen on another member a while ago; each as long as it counts."""
     rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
     rig.now = LATER
@@ -209,7 +209,7 @@ async def test_a_manual_purge_names_the_replicas_it_would_cut_off(autojump_clock
     assert rig.files == rig.all
 
 
-async def test_a_recovery_holds_the_files_up_to_its_end(autojump_clock) -> None:
+async def test_a_recovery_protects_the_files_up_to_its_end_from_purging(autojump_clock) -> None:
     """By age and by hand, until it is gone; but room is made all the same."""
     rig = Rig(policy=Policy(keep_seconds=60))
     rig.now = LATER
@@ -226,7 +226,7 @@ async def test_a_recovery_holds_the_files_up_to_its_end(autojump_clock) -> None:
         await rig.until(lambda: rig.files == rig.all[3:])
 
 
-async def test_without_an_age_nothing_goes_while_there_is_room(autojump_clock) -> None:
+async def test_without_an_age_limit_nothing_is_purged_while_there_is_space(autojump_clock) -> None:
     """However old it is."""
     rig = Rig()
     rig.now = LATER
@@ -235,7 +235,7 @@ async def test_without_an_age_nothing_goes_while_there_is_room(autojump_clock) -
         assert rig.files == rig.all
 
 
-async def test_the_leader_hands_round_what_it_knows(autojump_clock) -> None:
+async def test_the_leader_shares_known_replica_positions_with_all_members(autojump_clock) -> None:
     """So that whoever leads next waits for the same replicas."""
     rig = Rig(others=(SECOND,))
     rig.attached = [("here", rig.all[1])]
@@ -273,7 +273,9 @@ async def test_a_metric_warns_before_a_replica_is_cut_off(autojump_clock) -> Non
         assert metrics.value("kingbus_binlog_first_file", file=rig.files[0]) == 1
 
 
-async def test_by_hand(autojump_clock) -> None:
+async def test_a_manual_purge_by_file_or_time_keeps_files_that_are_being_read(
+    autojump_clock,
+) -> None:
     """To a file or before a time; what is being read stays; an unknown file is an error."""
     rig = Rig(others=(SECOND,))
     rig.members.says(SECOND)
@@ -309,7 +311,7 @@ async def test_every_member_is_asked_for_its_attached_replicas(autojump_clock) -
     assert await rig.purger.replicas.replicas_now(0) == []
 
 
-async def test_a_slow_member_is_waited_for_before_a_channel_goes(autojump_clock) -> None:
+async def test_a_slow_member_is_waited_for_before_a_channel_is_removed(autojump_clock) -> None:
     rig = Rig(others=(2,))
     rig.members.says(2, replicas=[["there", rig.index_of(1), 0.0]])
     rig.members.answer_seconds = 3
@@ -338,7 +340,7 @@ async def test_refused_replicas_are_remembered() -> None:
     assert len(rig.purger.seen()) == 2
 
 
-async def test_a_source_that_was_refused_as_a_replica_shows_once_it_is_replaced() -> None:
+async def test_a_source_refused_as_a_replica_is_listed_only_after_it_is_replaced() -> None:
     """In a switchover the old source may be attached before the relay has left it."""
     rig = Rig()
     old = rig.node.state.source.source_uuid

@@ -22,7 +22,7 @@ def indexes(table: ReplicaNeeds) -> dict[str, int]:
     return {need.replica: need.index for need in table.all()}
 
 
-def test_the_newest_sight_counts() -> None:
+def test_the_most_recent_report_of_a_replica_wins() -> None:
     """It does not matter which node it is from, nor in which order they arrive."""
     clock = Clock()
     here = ReplicaNeeds(clock)
@@ -47,7 +47,7 @@ def test_entries_from_other_nodes_keep_their_age() -> None:
     assert here.all() == there.all() == [Need(replica="a", index=10, seen_seconds_ago=50)]
 
 
-def test_what_an_operator_forgets_is_forgotten_everywhere() -> None:
+def test_a_replica_that_an_operator_forgets_is_forgotten_on_all_nodes() -> None:
     """Until it comes back. The other node still had it."""
     clock = Clock()
     here, there = ReplicaNeeds(clock), ReplicaNeeds(clock)
@@ -102,7 +102,7 @@ def test_absent_replicas_are_forgotten() -> None:
     assert "new" not in indexes(table)
 
 
-def test_a_crowd_does_not_hide_who_is_behind() -> None:
+def test_a_full_replica_table_still_keeps_the_replica_that_is_furthest_behind() -> None:
     """With more replicas than the table has room for, each file keeps one that reads it."""
     clock = Clock()
     table = ReplicaNeeds(clock)
@@ -116,7 +116,7 @@ def test_a_crowd_does_not_hide_who_is_behind() -> None:
 
 
 @pytest.mark.parametrize("told", [None, 3, {"a": 1}, "abc"])
-def test_nonsense_is_refused(told: object) -> None:
+def test_invalid_replica_entries_are_refused(told: object) -> None:
     """There is one error for all of it."""
     with pytest.raises(ValueError, match="not a table of replicas"):
         decode_needs(told)
@@ -125,7 +125,9 @@ def test_nonsense_is_refused(told: object) -> None:
 @pytest.mark.parametrize(
     "wrong", [3, None, [], ["a", 1], ["a", "x", 1.0], ["a", 1, "nan"], ["a", 1e999, 1.0]]
 )
-def test_one_bad_entry_leaves_the_others(wrong: object, caplog: pytest.LogCaptureFixture) -> None:
+def test_one_invalid_entry_does_not_discard_the_other_entries(
+    wrong: object, caplog: pytest.LogCaptureFixture
+) -> None:
     """Otherwise members would forget all replicas because of one. It is logged."""
     table = encode_needs([Need(replica="fine", index=7, seen_seconds_ago=1.0)])
     assert [each.replica for each in decode_needs([wrong, *table])] == ["fine"]

@@ -82,7 +82,9 @@ class Log:
 
 @pytest.mark.parametrize("caught_up", [False, True])
 @pytest.mark.parametrize(("exact", "took"), [(True, None), (False, 0), (False, None)])
-async def test_an_ordinary_end_has_no_doubt(exact: bool, took: int | None, caught_up: bool) -> None:
+async def test_an_end_time_among_ordered_commits_causes_no_warning(
+    exact: bool, took: int | None, caught_up: bool
+) -> None:
     log = Log()
     for second in (10, 12, 15):
         log.add(second + 0.5, exact=exact, took=took, received=second + 0.6, caught_up=caught_up)
@@ -100,7 +102,7 @@ async def test_a_source_that_lags_is_dated_by_its_own_commits() -> None:
     assert await log.end(70) == (4, ["after 4"]), "more of that time may be on its way"
 
 
-async def test_a_backlog_hides_nothing() -> None:
+async def test_a_delayed_transaction_with_an_old_commit_time_is_reported_and_found() -> None:
     log = Log()
     log.add(10)
     log.add(20)
@@ -119,7 +121,7 @@ async def test_a_backlog_hides_nothing() -> None:
         (0, 100, False, (2, [])),
     ],
 )
-async def test_a_statement_that_began_before_the_end(
+async def test_a_statement_that_began_before_the_end_time_is_excluded_if_it_ended_later(
     took: int | None, received: int | None, caught_up: bool, end: tuple[int, list[str]]
 ) -> None:
     """It is left out if its duration or its receipt shows that it ended later."""
@@ -141,7 +143,7 @@ async def test_the_second_of_the_end_is_left_out_if_only_seconds_are_known() -> 
 @pytest.mark.parametrize(
     ("took", "received", "caught_up"), [(-9980, None, False), (None, 20, False), (None, 20, True)]
 )
-async def test_a_timestamp_in_the_future_ends_nothing(
+async def test_a_timestamp_in_the_future_does_not_end_the_search(
     took: int | None, received: int | None, caught_up: bool
 ) -> None:
     log = Log()
@@ -156,7 +158,7 @@ async def test_a_timestamp_in_the_future_ends_nothing(
     ("ahead", "until", "end"),
     [(-3600, 105, (2, ["after 3", "before 3"])), (300, 399, (3, ["before 2", "after 3"]))],
 )
-async def test_a_new_source_with_another_clock(
+async def test_a_new_source_with_a_different_clock_applies_nothing_later_without_a_warning(
     ahead: int, until: int, end: tuple[int, list[str]]
 ) -> None:
     """By whichever clock the time is meant, nothing later is applied in silence."""

@@ -14,7 +14,7 @@ from tests.support.relay_node import RelayNode
 
 
 @pytest.mark.parametrize("size", [1, 200])
-async def test_the_forms_of_a_gtid_event(size: int) -> None:
+async def test_every_form_of_a_mariadb_gtid_event_is_parsed(size: int) -> None:
     node, file = RelayNode(), new_file(1, 0)
     commit_ids = (0, b""), (0x02, b"\x10" * 8)
     xids = (0, b""), (0x40, bytes(4) + b"\x02\x01abc")

@@ -114,7 +114,7 @@ def test_every_end_is_right_after_a_transaction(
         trio.run(check)
 
 
-async def test_what_the_log_does_not_have_is_refused() -> None:
+async def test_an_end_that_is_not_in_the_log_is_refused() -> None:
     """Each with a reason of its own."""
     node = RelayNode()
     with pytest.raises(EndError, match="no transactions yet"):
@@ -141,7 +141,7 @@ async def test_what_the_log_does_not_have_is_refused() -> None:
         await find_end(node.relay, until=START - 100)
 
 
-async def test_an_older_source_tells_only_seconds() -> None:
+async def test_an_older_source_provides_commit_times_only_in_seconds() -> None:
     """Its transactions are dated by their statements. A later one ends the search, even if one that
     began earlier comes behind it."""
     node = RelayNode()
@@ -176,7 +176,7 @@ async def _found(node: RelayNode, text: str) -> Sequence[Found]:
     return await Search(node.relay, question.criteria, limit=10).step() or ()
 
 
-async def test_an_open_transaction_is_not_part_of_it() -> None:
+async def test_an_open_transaction_is_not_included_in_the_end() -> None:
     """The end is the visible one, and its set has nothing of what is still coming."""
     node = RelayNode()
     file = BinlogFile("binlog.000001", UUID_A, gtids(""), time=START)
@@ -200,7 +200,7 @@ async def test_an_open_transaction_is_not_part_of_it() -> None:
         (26, 25, 25),
     ],
 )
-async def test_an_end_is_certain_if_nothing_before_it_can_still_come(
+async def test_an_end_time_is_certain_once_no_earlier_transaction_can_still_arrive(
     until: int, quiet: int | None, received_until: int | None
 ) -> None:
     """With transactions in the seconds 10 and 20. Otherwise it says up to when it would be."""

@@ -32,7 +32,9 @@ def test_memory_does_not_grow_with_the_transaction() -> None:
 
 
 @pytest.mark.parametrize("step", [1, 3, 50, 1000])
-def test_parts_and_frames_end_anywhere(step: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_compressed_payload_is_decoded_wherever_packets_and_frames_are_split(
+    step: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Of an event above the limit only the beginning is kept."""
     monkeypatch.setattr(payload, "EVENT_BYTES_MAX", 100)
     events = [event(WRITE_ROWS, bytes(range(size)), crc=False) for size in (5, 250, 81, 200, 0)]
@@ -54,7 +56,7 @@ def test_a_transaction_is_no_larger_than_it_states() -> None:
         list(PayloadReader().take(compressed_transaction(packed, 50)))
 
 
-def test_a_search_does_not_hide_what_it_cannot_read() -> None:
+def test_a_search_reports_transactions_that_it_cannot_read() -> None:
     description = Description(Tables(), Criteria(kind="delete"))
     description.take(compressed_transaction(b"no zstd frame", 50))
     assert description.matches

@@ -35,7 +35,7 @@ def places_of(files: Sequence[BinlogFile]) -> dict[int, tuple[int, int]]:
     return found
 
 
-async def test_who_dropped_the_table() -> None:
+async def test_a_search_finds_a_drop_table_with_its_thread_id_and_server_id() -> None:
     """One question, with everything that the log tells about it."""
     node, file = RelayNode(), new_file(1, 0)
     run(file, 1, "CREATE TABLE orders (id INT)")
@@ -111,7 +111,7 @@ async def test_a_damaged_later_file_does_not_fail_a_search(renamed: str, warns: 
     assert (numbers(every), bool(search.unread)) == ([1], warns)
 
 
-async def test_rows_that_were_loaded_by_a_statement() -> None:
+async def test_load_data_is_found_as_an_insert() -> None:
     """Whatever the schema is called."""
     node, file = RelayNode(), new_file(1, 0)
     load(file, 1, "LOAD DATA INFILE 'x' INTO TABLE orders", "updates_shop")
@@ -227,7 +227,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> RelayNode:
     return node
 
 
-async def test_a_window_and_a_set(node: RelayNode) -> None:
+async def test_a_search_filters_by_an_inclusive_time_range_or_a_gtid_set(node: RelayNode) -> None:
     """Both ends count, and files without wanted transactions are not read."""
     since, until = ((START + second) * 1_000_000 + 5 for second in (7, 13))
     assert numbers(await found(node.relay, since=since, until=until)) == list(range(7, 14))
@@ -256,7 +256,9 @@ async def test_text_is_found_in_statements_and_comments() -> None:
     assert numbers(await found(node.relay, text="paid", kind="ddl")) == []
 
 
-async def test_what_lies_on_both_sides_of_a_moment(node: RelayNode) -> None:
+async def test_the_transactions_just_before_and_after_a_given_time_are_found(
+    node: RelayNode,
+) -> None:
     """The last one up to it, and the first one after it, in whichever file."""
     for second in range(1, 22):
         before, after = await find_beside(node.relay, (START + second) * 1_000_000 + 5)
@@ -267,7 +269,7 @@ async def test_what_lies_on_both_sides_of_a_moment(node: RelayNode) -> None:
         await find_beside(node.relay, START * 1_000_000)
 
 
-async def test_what_arrives_during_a_search_is_not_part_of_it(node: RelayNode) -> None:
+async def test_transactions_that_arrive_during_a_search_are_not_included(node: RelayNode) -> None:
     looking = Search(node.relay, Criteria(), limit=1000)
     file = new_file(6, 20)
     change(file, 21, [("insert", "shop.orders", 1)])

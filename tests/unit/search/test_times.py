@@ -48,7 +48,7 @@ def moment(text: str, zone=BERLIN) -> str:
         "@1798032599",
     ],
 )
-def test_one_moment_in_many_spellings(text: str) -> None:
+def test_different_spellings_of_a_time_parse_to_the_same_instant(text: str) -> None:
     assert moment(text) == "2026-12-23T13:29:59"
 
 
@@ -70,7 +70,7 @@ def test_one_moment_in_many_spellings(text: str) -> None:
         ("2026-10-25 02:30+01:00", "2026-10-25T01:30:00"),
     ],
 )
-def test_other_times(text: str, found: str) -> None:
+def test_other_time_formats_are_parsed(text: str, found: str) -> None:
     assert moment(text) == found
 
 
@@ -102,7 +102,7 @@ def test_invalid_times_are_refused(text: str, why: str) -> None:
     assert caught.value.hint
 
 
-def test_an_hour_that_came_twice_is_refused_with_both_times() -> None:
+def test_an_ambiguous_daylight_saving_time_is_refused_and_both_times_are_named() -> None:
     with pytest.raises(TimeError) as caught:
         moment("2026-10-25 02:30")
     told = re.findall(r"2026-\S+", caught.value.hint)

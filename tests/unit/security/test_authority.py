@@ -55,7 +55,7 @@ def identities(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[Identity
     return seen[0], seen[1]
 
 
-def test_members_know_each_other(tmp_path: Path) -> None:
+def test_both_members_see_the_peers_id_cluster_and_role(tmp_path: Path) -> None:
     """Both ends see the other's id, cluster and role."""
     seen = identities(context(tmp_path, OURS, server=False), context(tmp_path, OURS, server=True))
     assert [each.member_id for each in seen] == [0xA, 0xB]
@@ -69,7 +69,7 @@ def test_another_cluster_is_refused(tmp_path: Path) -> None:
         identities(stranger, context(tmp_path, OURS, server=True))
 
 
-def test_coming_generations_are_trusted_and_past_ones_are_not(tmp_path: Path) -> None:
+def test_future_ca_generations_are_trusted_and_past_generations_are_not(tmp_path: Path) -> None:
     """So a change needs no moment at which all members do the same."""
     ahead = context(tmp_path, OURS, server=False, generation=1 + GENERATIONS_AHEAD, trusts_from=1)
     identities(ahead, context(tmp_path, OURS, server=True))
@@ -78,14 +78,14 @@ def test_coming_generations_are_trusted_and_past_ones_are_not(tmp_path: Path) ->
         identities(behind, context(tmp_path, OURS, server=True, generation=2))
 
 
-def test_a_certificate_ends(tmp_path: Path) -> None:
+def test_a_certificate_expires(tmp_path: Path) -> None:
     """One that was not renewed is refused."""
     old = context(tmp_path, OURS, server=False, now=NOW - timedelta(days=91))
     with pytest.raises(ssl.SSLError, match="expired"):
         identities(old, context(tmp_path, OURS, server=True))
 
 
-def test_every_member_makes_the_same_authority() -> None:
+def test_every_member_derives_the_same_ca() -> None:
     """Its fingerprint stands for all of them, and differs by key and by generation."""
     prints = {
         Authority.of(secret, generation).fingerprint

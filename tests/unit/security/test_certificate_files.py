@@ -47,14 +47,14 @@ def cut_off(file: Path) -> None:
     file.write_text(text[: len(text) // 2])
 
 
-def test_a_path_that_cannot_exist() -> None:
+def test_a_path_with_a_null_byte_is_a_certificate_error() -> None:
     """The log may name one for a source, and then every member looks for it."""
     path = Path("a\0b")
     with pytest.raises(CertificateError, match="embedded null"):
         KeptFiles("tls.source", [path], lambda: read_authorities(path), Authorities.outdated)
 
 
-def test_a_certificate_that_only_openssl_can_read(tmp_path: Path) -> None:
+def test_a_certificate_that_only_openssl_can_parse_is_still_used(tmp_path: Path) -> None:
     """It is used, because OpenSSL decides, but nothing is known about it."""
     cert, key = issue(tmp_path)
     cert.write_text(only_for_openssl(cert.read_text()))
@@ -75,7 +75,7 @@ def test_a_certificate_that_only_openssl_can_read(tmp_path: Path) -> None:
         (cut_off, "is not complete: it ends in the middle of a"),
     ],
 )
-def test_an_unusable_file(
+def test_the_error_for_an_unusable_file_names_the_file_and_the_cause(
     tmp_path: Path, part: str, spoil: Callable[[Path], object], cause: str
 ) -> None:
     """The message has its name and the cause, the error the part."""
@@ -87,7 +87,9 @@ def test_an_unusable_file(
     assert caught.value.part in {part, ""}
 
 
-def test_files_that_hold_something_else(tmp_path: Path) -> None:
+def test_swapped_mismatched_or_encrypted_certificate_files_get_specific_errors(
+    tmp_path: Path,
+) -> None:
     """Swapped, of two pairs, DER, sealed, in the wrong order."""
     cert, key = issue(tmp_path)
     other_cert, other_key = issue(tmp_path, name="other")
@@ -115,7 +117,7 @@ def test_files_that_hold_something_else(tmp_path: Path) -> None:
         read_authorities(other_cert)
 
 
-def test_authorities_from_a_pipe() -> None:
+def test_ca_certificates_can_be_read_from_a_pipe() -> None:
     """As with `--ca <(kingbus ca show)`."""
     reading, writing = os.pipe()
     os.write(writing, OTHER_AUTHORITY.certificate().encode())
@@ -126,7 +128,7 @@ def test_authorities_from_a_pipe() -> None:
         os.close(reading)
 
 
-def test_dates_and_hosts(tmp_path: Path) -> None:
+def test_invalid_dates_and_mismatched_hosts_of_a_certificate_are_reported(tmp_path: Path) -> None:
     """They are told, with the file; an expired authority too."""
     now = datetime.now(UTC)
     old, coming = issue(tmp_path, shift=EXPIRED), issue(tmp_path, shift=NOT_YET_VALID, name="new")
@@ -143,7 +145,9 @@ def test_dates_and_hosts(tmp_path: Path) -> None:
             pair.check_host(host)
 
 
-def test_lists_of_what_authorities_revoked(tmp_path: Path) -> None:
+def test_revocation_lists_are_read_and_expired_or_damaged_lists_are_reported(
+    tmp_path: Path,
+) -> None:
     """Read where clients are verified; one that is old or damaged is named. Elsewhere a file may
     have any, as ever."""
     (cert, _), file = issue(tmp_path), authority_file(tmp_path)
@@ -162,7 +166,7 @@ def test_lists_of_what_authorities_revoked(tmp_path: Path) -> None:
     assert not read_authorities(file).lists
 
 
-def test_new_files_are_taken_and_broken_ones_are_not(tmp_path: Path) -> None:
+def test_replaced_certificate_files_are_reloaded_unless_they_are_broken(tmp_path: Path) -> None:
     """The old certificate stays until there is a whole new pair that is valid."""
     cert, key = issue(tmp_path)
     kept = KeptFiles("tls.server", (cert, key), lambda: read_pair(cert, key), _outdated)

@@ -59,7 +59,7 @@ def admin_api() -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("authority", STEPS)
-def test_clients_of_before_go_on(authority: Authority) -> None:
+def test_clients_that_trust_an_earlier_ca_can_still_connect(authority: Authority) -> None:
     """Whichever authority they have in a file, even where every extension is looked at."""
     client = ssl.create_default_context(cadata=authority.certificate())
     client.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -71,7 +71,7 @@ def test_another_cluster_is_still_refused() -> None:
     assert not shakes_hands(ssl.create_default_context(cadata=other), admin_api())
 
 
-def test_a_change_locks_no_replica_out(tmp_path: Path) -> None:
+def test_a_ca_change_locks_no_replica_out(tmp_path: Path) -> None:
     """A certificate of the authority before the present one counts, and none that is older."""
     server = admin_api()
     server.load_verify_locations(cadata=NOW.of_clients())
@@ -84,7 +84,7 @@ def test_a_change_locks_no_replica_out(tmp_path: Path) -> None:
     assert found == [False, False, True, True]
 
 
-def test_a_fingerprint_of_before() -> None:
+def test_the_fingerprint_of_an_earlier_ca_matches_only_its_successors() -> None:
     """It stands for what has followed it, and only for that."""
     present = x509.load_pem_x509_certificate(NOW.trust.authority.certificate().encode())
     for authority in STEPS:
@@ -96,7 +96,7 @@ def test_a_fingerprint_of_before() -> None:
     assert not is_or_follows(present, (Former(certificate=b"", successor=b""),), first)
 
 
-def test_a_members_certificate_makes_no_authority() -> None:
+def test_a_members_certificate_cannot_act_as_a_ca() -> None:
     """Who has been a member has a certificate of the authority, and could sign with its key."""
     thief = Authority.of(ClusterSecret.of(b"4" * 32))
     now, known = datetime.now(UTC), STEPS[0]

@@ -30,7 +30,9 @@ KNOWN = secured("TLSv1.3", "c", CERTIFICATE)
         (Requirement(kind="of a later version"), []),
     ],
 )
-def test_who_may_log_in(requirement: Requirement, met_by: list[Secured]) -> None:
+def test_each_tls_requirement_admits_only_matching_connections(
+    requirement: Requirement, met_by: list[Secured]
+) -> None:
     assert [each for each in (PLAIN, TLS, KNOWN) if requirement.is_met(each)] == met_by
     assert not (requirement.needs_certificate and {PLAIN, TLS} & set(met_by))
     assert Requirement.stored(requirement.to_record() or NONE_STORED) == requirement
@@ -46,14 +48,14 @@ def test_an_unmet_requirement_is_named() -> None:
     assert str(KNOWN).endswith(r"SUBJECT '/C=SE/O=Bj\\xC3\\xB6rk/CN=a' ISSUER '/CN=ca'")
 
 
-def test_as_it_is_shown() -> None:
+def test_a_requirement_prints_as_in_show_create_user() -> None:
     """In the order of SHOW CREATE USER."""
     told = Requirement(kind="SPECIFIED", cipher="c", issuer="/CN=b", subject="/CN=it's")
     assert str(told) == r"SUBJECT '/CN=it\'s' ISSUER '/CN=b' CIPHER 'c'"
     assert [str(Requirement(kind=kind)) for kind in ("", "ANY", "X509")] == ["NONE", "SSL", "X509"]
 
 
-def test_separators_in_a_name() -> None:
+def test_separators_in_a_certificate_subject_are_escaped_as_openssl_does() -> None:
     """The text is that of `openssl x509 -subject -nameopt compat`, version 3.0."""
     units = (("organizationalUnitName", "a"), ("organizationalUnitName", "b"))
     subject = ((("organizationName", "Foo A/S"),), units, (("commonName", "x+y"),))

@@ -25,6 +25,8 @@ def shown(issued: int, name: str = "app", issuer: str = "/CN=kingbus cluster CA 
         (PLAIN, False),
     ],
 )
-def test_all_that_the_cluster_had_issued_to_a_name(client: Secured, is_revoked: bool) -> None:
+def test_revoking_a_name_covers_earlier_certificates_but_not_later_certificates(
+    client: Secured, is_revoked: bool
+) -> None:
     """Also by a leader whose clock was ahead, and none that is issued later."""
     assert REVOKED.include(client) == is_revoked

@@ -118,7 +118,7 @@ def test_a_password_file_is_its_first_line(tmp_path: Path) -> None:
         read_secret_file(tmp_path / "none")
 
 
-def test_root_may_hand_a_key_to_a_service() -> None:
+def test_root_may_give_a_service_access_to_a_key_file() -> None:
     """As Kubernetes does with `fsGroup`, whatever mode the manifest asks for."""
     assert is_private(mode=0o440, owner=0, reader=999)
     for mode, owner in ((0o444, 0), (0o660, 0), (0o440, 999), (0o440, 1000)):

@@ -46,7 +46,7 @@ def test_earlier_generations_are_not_accepted() -> None:
         assert (issuer.rfc4514_string() in names) == is_accepted
 
 
-def test_the_former_key_counts_until_everybody_has_the_next() -> None:
+def test_the_former_key_is_accepted_until_every_member_has_the_next_key() -> None:
     """Whatever this member has already: one that is away has only the former."""
     both = PRESENT.followed_by(NEXT)
     during = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
@@ -61,7 +61,7 @@ def test_the_former_key_counts_until_everybody_has_the_next() -> None:
     assert Trust.of(PRESENT, None) == Trust(secret=PRESENT)
 
 
-def test_what_was_seen_counts_until_the_log_is_there() -> None:
+def test_trust_seen_from_peers_takes_precedence_until_the_log_catches_up() -> None:
     """A member that catches up applies each change by itself."""
     seen = Trust(secret=PRESENT, generation=6, next_secret=NEXT)
     for generation, precedes in ((1, True), (5, True), (6, False), (7, False)):

@@ -75,7 +75,7 @@ async def test_a_login_ends_when_it_is_cancelled_though_tls_has_begun() -> None:
         await stream.aclose()
 
 
-async def test_silent_sources_leave_threads_to_others() -> None:
+async def test_unresponsive_sources_do_not_use_up_all_threads() -> None:
     """Each channel's source accepts and says nothing, as when a storage hangs below all of them."""
     [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1", backlog=TRIOS_OWN + 9)
     port = listener.socket.getsockname()[1]
@@ -96,7 +96,7 @@ async def test_silent_sources_leave_threads_to_others() -> None:
         await stream.aclose()
 
 
-async def test_a_source_whose_host_cannot_exist() -> None:
+async def test_an_invalid_source_host_name_is_reported_as_an_error() -> None:
     """It is one more source that cannot be reached."""
     with pytest.raises(SourceUnreachableError, match=r"^a\.\.b:3306: no host can have this name"):
         await SourceConnection.open(
@@ -149,7 +149,7 @@ def test_a_verified_certificate_is_enough(demand: Demand) -> None:
     check_demand(demand, is_trusted=False, tls_mode="verify-ca", is_encrypted=True)
 
 
-async def test_nothing_follows_half_a_packet() -> None:
+async def test_nothing_is_sent_after_a_partly_sent_packet() -> None:
     """The source would read the next acknowledgement as the rest of it, with a wrong position."""
     ours, theirs = socket.socketpair()
     with ours, theirs:

@@ -16,7 +16,9 @@ from kingbus.servers.dialect import Dialect
         (MARIADB, "11.8.3", "CHANGE MASTER 'it''s' TO MASTER_HOST=", "START SLAVE 'it''s'"),
     ],
 )
-def test_one_of_several_sources(flavor: str, version: str, attach: str, start: str) -> None:
+def test_replication_statements_name_the_channel_in_each_flavors_syntax(
+    flavor: str, version: str, attach: str, start: str
+) -> None:
     """MySQL names the channel at the end, MariaDB the connection after the verb."""
     dialect = Dialect.of(flavor, version)
     assert dialect.has_channels

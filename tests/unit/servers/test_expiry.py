@@ -28,7 +28,7 @@ DENIED = "denied"
         ("8.0.39", MONTH | {"aurora_version": "3.08.0"}, None, 86400),
     ],
 )
-def test_providers_have_their_own_rules(
+def test_binlog_retention_is_read_by_each_cloud_providers_own_rules(
     version: str, variables: dict[str, str], hours: str | None, seconds: int
 ) -> None:
     def execute(statement: str) -> None:

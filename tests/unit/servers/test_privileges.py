@@ -68,13 +68,13 @@ def table(always: Needs, sometimes: Needs) -> str:
 
 
 @pytest.mark.parametrize("page", LISTS)
-def test_the_manual_lists_what_is_declared(page: str) -> None:
+def test_the_manual_lists_the_declared_privileges(page: str) -> None:
     wanted = table(*LISTS[page])
     if wanted not in text_of(page):
         pytest.fail(f"{page} must have this table:\n{wanted}")
 
 
-def test_the_manual_lists_what_promotion_and_rejoin_declare() -> None:
+def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
     shown = {need for needs in FAILOVER.values() for need in needs}
     assert shown >= {*promotion.SOMETIMES, *rejoin.SOMETIMES}
     dialects = SERVERS["MySQL 8 and 9"], SERVERS["MariaDB"]
@@ -91,7 +91,7 @@ def test_the_manual_lists_what_promotion_and_rejoin_declare() -> None:
 
 
 @pytest.mark.parametrize("server", ["MySQL 8 and 9", "MariaDB"])
-def test_the_guard_is_granted_what_its_procedures_declare(server: str) -> None:
+def test_the_guard_is_granted_the_privileges_that_its_procedures_declare(server: str) -> None:
     needs = promotion.ALWAYS + promotion.SOMETIMES + rejoin.ALWAYS + rejoin.SOMETIMES
     needs += seed.ALWAYS + seed.SOMETIMES
     (granted,) = grantable(tuple(each for each in needs if each.on == EVERYWHERE), SERVERS[server])
@@ -158,12 +158,14 @@ def test_a_refusal_names_each_purpose_of_a_privilege() -> None:
         ("10.5.9", "SLAVE MONITOR"),
     ],
 )
-def test_what_shows_the_replica_status_of_mariadb(version: str, name: str) -> None:
+def test_the_privilege_for_replica_status_depends_on_the_mariadb_version(
+    version: str, name: str
+) -> None:
     dialect = Dialect.of_server(f"{version}-MariaDB")
     assert grantable(SEE_REPLICATION, dialect) == [f"{name} ON *.*"]
 
 
-def test_a_refusal_grants_only_what_is_lacking() -> None:
+def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
     lines = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
     lines.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
     grants, dialect = Grants(lines=lines, account="a@%"), SERVERS["MySQL 8 and 9"]

@@ -21,7 +21,7 @@ SWITCH_ON = "kingbus source semi-sync on --as USER"
         ("OFF", "OFF", 1, 0, "semi-sync-off"),
     ],
 )
-def test_it_is_if_the_source_waits_for_the_relay_itself(
+def test_semi_sync_is_safe_only_if_the_source_must_wait_for_the_relay(
     word: str, enabled: str, status: str, needed: int, others: int, code: str | None
 ) -> None:
     prefix, replica = f"rpl_semi_sync_{word}_", "replica" if word == "source" else "slave"
@@ -38,7 +38,9 @@ def test_it_is_if_the_source_waits_for_the_relay_itself(
     ("version", "word"),
     [("8.0.26", "source"), ("5.7.44-log", "master"), ("10.2.4-MariaDB", "master")],
 )
-def test_a_server_without_the_plugin_gets_its_own(version: str, word: str) -> None:
+def test_a_server_without_the_semi_sync_plugin_is_told_which_plugin_to_install(
+    version: str, word: str
+) -> None:
     found = breach("db:1", semi_sync_of({}, {}), others=0)
     assert (found.code, found.action) == ("semi-sync-off", SWITCH_ON)
     assert f"semisync_{word}.so" in plugin_for(Dialect.of(flavor_of(version), version)).installing
@@ -55,7 +57,7 @@ def test_a_server_without_the_plugin_gets_its_own(version: str, word: str) -> No
         ("wait_no_replica", "OFF", True, None),
     ],
 )
-def test_a_weak_setting_is_no_breach_yet(
+def test_a_weak_semi_sync_setting_is_reported_but_is_not_a_violation(
     name: str, value: str, is_in_group: bool, remedy: str | None
 ) -> None:
     variable = f"rpl_semi_sync_source_{name}"

@@ -117,7 +117,7 @@ def test_a_source_before_5_7_reads_a_huge_file_again_from_its_beginning():
     assert reachable(first, "5.6.24-log") is first
 
 
-def test_an_unknown_file_is_asked_for_by_set():
+def test_an_unknown_file_is_requested_by_gtid_set():
     """The same point by GTID set names no file and the whole set."""
     command, body = dump_command(by_gtid(point()), server_id=71)
 
@@ -126,7 +126,7 @@ def test_an_unknown_file_is_asked_for_by_set():
     assert body.endswith(gtids(f"{UUID}:1-15").encode())
 
 
-def test_behind_an_accepted_gap_a_new_epoch_begins_at_the_same_source():
+def test_after_an_accepted_gap_a_new_epoch_begins_at_the_same_source():
     """So that it is asked by set, and nothing joins the file before the gap."""
     state = RelayState()
     known = ReceiverSession(epoch=1, source_uuid=UUID)
@@ -173,7 +173,7 @@ def test_registration_is_that_of_a_real_replica():
         ({"start_from": f"{UUID}:1-5", "flavor": "mariadb"}, "no GTID set of a mariadb source"),
     ],
 )
-def test_what_is_not_possible_yet_is_refused_by_name(changed, words):
+def test_unsupported_features_are_refused_by_name(changed, words):
     """Each setting that would do nothing is refused in one sentence."""
     reason = unfit_config(config(**changed))
     assert words in reason and bool(reason) == bool(words), reason
@@ -198,7 +198,7 @@ def test_an_unfit_source_is_told_what_it_lacks(changed, words):
 
 
 @pytest.mark.parametrize("gtid_mode", ["OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON", ""])
-def test_by_position_any_gtid_mode_will_do(gtid_mode):
+def test_position_mode_accepts_any_gtid_mode(gtid_mode):
     """Sources go from one to the other while they run; what else must be fit still must."""
     known = source_info(gtid_mode=gtid_mode)
     assert unfit_source(known, own_id=99, own_uuid=OTHER, mode="position") == ""
@@ -231,7 +231,7 @@ def begun(mode):
     return state
 
 
-def test_by_position_only_the_same_server_is_resumed():
+def test_position_mode_resumes_only_from_the_same_server():
     """Sets are not compared; another server is refused, and so is another mode than the first."""
     wanted = config(mode="position")
     strange = source_info(gtid_executed=gtids(f"{OTHER}:1"), gtid_purged=gtids(f"{OTHER}:1"))
@@ -249,7 +249,7 @@ def test_by_position_only_the_same_server_is_resumed():
     assert "started in mode position and cannot continue in mode g" in refusal
 
 
-def test_the_mode_changes_to_gtids_only_after_one():
+def test_switching_to_gtid_mode_requires_a_stored_transaction_with_a_gtid():
     state, wanted = begun("position"), config(mode="")
     assert "has a transaction with a GTID" in other_mode(state, wanted)
     state.executed = gtids(f"{UUID}:5")
@@ -262,7 +262,7 @@ def test_the_mode_changes_to_gtids_only_after_one():
     assert "wrote GTIDs before the relay's first file" in other_mode(state, wanted)
 
 
-def test_by_position_no_dump_is_asked_for_by_set():
+def test_position_mode_never_requests_a_dump_by_gtid_set():
     """An empty relay names a file or none; past 4 GiB the file is read again from its beginning."""
     empty = point(by_position=False, file_name="", gtid_mode=False)
     for first_file in ("", "bin.000004"):
@@ -287,7 +287,7 @@ class Files:
         return self.is_empty
 
 
-async def test_where_an_empty_relay_begins_without_gtids():
+async def test_without_gtids_an_empty_relay_starts_at_the_oldest_current_or_named_file():
     """At the oldest file, at the one that is written now, or at one that is named."""
 
     def by_position(**settings):
@@ -299,7 +299,7 @@ async def test_where_an_empty_relay_begins_without_gtids():
     assert await by_position(start_from="bin.000004") == "bin.000004"
 
 
-async def test_where_an_empty_relay_begins_with_gtids():
+async def test_with_gtids_an_empty_relay_starts_by_set_unless_that_skips_the_first_file():
     """By set; at the oldest file only if a dump by set would leave that out."""
     new = Files(begins_empty=True)
     assert await start_file(config(), Files()) is None
@@ -310,7 +310,7 @@ async def test_where_an_empty_relay_begins_with_gtids():
     assert dump_command(empty, server_id=71, first_file="")[0] == constants.Command.BINLOG_DUMP
 
 
-def test_the_flavor_of_a_source_is_the_one_configured_and_the_log_s():
+def test_the_sources_flavor_must_match_the_configuration_and_the_log():
     """One error names both, in either direction."""
     reason = unfit_source(source_info(), own_id=99, own_uuid=OTHER, flavor="mariadb")
     assert reason == "the source is a mysql server (9.7.4), and a mariadb source is configured"
@@ -337,7 +337,7 @@ def test_the_flavor_of_a_source_is_the_one_configured_and_the_log_s():
         ("0-3-60", "in place of some that the relay has: 0-3-60"),
     ],
 )
-def test_positions_of_mariadb_fit_by_domains(has, words):
+def test_mariadb_positions_are_compared_per_domain(has, words):
     """Behind what was purged, and at a GTID that the source knows."""
     error = misfit(mariadb_info(), gtids(has), known=None)
     assert words in str(error) and (error is not None) == bool(words), error
@@ -351,7 +351,7 @@ def test_a_mariadb_that_knows_none_of_the_relays_domains_is_not_its_source():
         assert "the source lacks: 0-1-50,7-1-1" in str(error)
 
 
-def test_mariadb_is_asked_by_the_one_command_that_it_knows():
+def test_mariadb_is_always_sent_com_binlog_dump():
     """By position as MySQL; by GTID without a file, the position being told before."""
     by_file = point(position=2500, dump_position=2305)
     assert mariadb_position(by_file) is None
@@ -400,7 +400,7 @@ def test_a_source_is_told_where_replicas_connect(members, source, told):
         assert reported_address(servers, 1, hostname="here", source=source) == ("here", 0)
 
 
-def test_a_source_that_leaves_out_what_it_applies_is_warned_of():
+def test_a_source_that_does_not_log_replicated_changes_causes_a_warning():
     """By the option's name, as the server has it."""
     assert warnings_of(source_info()) == ()
     (warning,) = warnings_of(source_info(unlogged="log_slave_updates"))
@@ -409,7 +409,7 @@ def test_a_source_that_leaves_out_what_it_applies_is_warned_of():
     assert "log_slave_updates=OFF" in str(misfit(lost, gtids(f"{UUID}:1-5"), known=None))
 
 
-def test_sets_that_do_not_fit_are_named():
+def test_incompatible_gtid_sets_are_named_in_the_error():
     """What the source purged and the relay lacks; what the relay has and the source lacks."""
     assert misfit(source_info(), gtids(f"{UUID}:1-5"), known=None) is None
     assert misfit(source_info(), gtids(f"{UUID}:1-9"), known=None) is None
@@ -451,7 +451,7 @@ def test_a_set_of_owned_transactions_is_read_without_their_threads(text, expecte
     assert owned_set(text) == gtids(expected)
 
 
-def test_an_empty_relay_begins_where_it_is_told_to():
+def test_an_empty_relay_begins_at_the_configured_start():
     """earliest: behind what is purged; now: behind everything; or behind a set."""
     assert start_set(config(), source_info()) == gtids(f"{UUID}:1-2")
     assert start_set(config(start_from="earliest"), source_info()) == gtids(f"{UUID}:1-2")
@@ -460,7 +460,7 @@ def test_an_empty_relay_begins_where_it_is_told_to():
     assert as_source(source_info(), start_from=f"{UUID}:1").code == "gap"
 
 
-def test_the_epoch_rises_with_the_source():
+def test_the_epoch_increases_when_the_source_changes():
     """The same uuid keeps it; another uuid, or another file under a held name, raises it."""
     state = RelayState()
     plan = plan_session(state, config(), source_info(), new_epoch=False)
@@ -488,6 +488,6 @@ def test_the_epoch_rises_with_the_source():
         ({}, 0),
     ],
 )
-def test_how_long_a_source_keeps_its_files(told, seconds):
+def test_binlog_retention_is_read_from_the_variables_of_every_server_version(told, seconds):
     """As servers of all versions tell it."""
     assert kept_seconds(told) == seconds

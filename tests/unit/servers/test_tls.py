@@ -36,7 +36,7 @@ def test_a_new_client_certificate_is_used_for_the_next_connection(tmp_path: Path
     assert contexts.states() == []
 
 
-def test_a_file_that_can_be_read_only_once(tmp_path: Path) -> None:
+def test_a_ca_file_can_be_a_pipe_that_is_readable_only_once(tmp_path: Path) -> None:
     """Such as a pipe; and one that is replaced meanwhile is not half of one and half of another."""
     text = authority_file(tmp_path).read_bytes()
     end, other = os.pipe()
@@ -49,7 +49,7 @@ def test_a_file_that_can_be_read_only_once(tmp_path: Path) -> None:
     assert len(context.get_ca_certs()) == 1
 
 
-def test_files_that_a_member_does_not_have(tmp_path: Path) -> None:
+def test_a_missing_tls_file_is_shown_in_the_status_and_fails_the_connection(tmp_path: Path) -> None:
     """Its status says so before it leads; a connection is refused with the file's name."""
     tls = TlsOptions(mode="verify-ca", ca=str(tmp_path / "missing.pem"))
     contexts = SourceContexts()

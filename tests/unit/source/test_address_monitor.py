@@ -43,7 +43,7 @@ async def test_only_a_poll_tries_a_refused_login_again(error, autojump_clock):
     assert await server.connects_within(5)
 
 
-async def test_a_refusal_of_a_poll_holds_until_a_password_is_stored(autojump_clock):
+async def test_a_refused_login_is_not_retried_until_a_password_is_stored(autojump_clock):
     server = Server(None)
     server.monitor.login.refused(SourceLoginError("denied"), trio.current_time())
     assert not await server.connects_within(300)
@@ -52,7 +52,7 @@ async def test_a_refusal_of_a_poll_holds_until_a_password_is_stored(autojump_clo
     assert await server.connects_within(5)
 
 
-async def test_a_revoked_privilege_stays_reported_and_stops_no_pulse(autojump_clock):
+async def test_a_revoked_privilege_stays_reported_and_does_not_stop_polling(autojump_clock):
     server = Server(None)
     server.monitor.login.refused(SourcePrivilegeError("revoked"), trio.current_time())
     assert await server.connects_within(5)

@@ -107,7 +107,7 @@ def test_a_bad_setting_is_reported_with_its_remedy(
     )
 
 
-def test_what_the_receiver_would_refuse_is_an_error() -> None:
+def test_a_setting_that_the_receiver_would_refuse_is_an_error() -> None:
     """In the receiver's own words, and with the way out."""
     no_gtids = checks(gtid_mode="OFF")["gtid_mode"]
     assert (no_gtids.verdict, no_gtids.value) == ("error", "OFF")
@@ -164,7 +164,7 @@ def test_unlogged_and_filtered_changes_are_reported() -> None:
     assert checks(replace(SURVEY, variables=variables))["log_replica_updates"].verdict == "ok"
 
 
-def test_clock_and_encryption() -> None:
+def test_clock_skew_and_an_unencrypted_remote_connection_cause_warnings() -> None:
     plain = replace(SURVEY, encryption="")
     assert checks(plain, address="db:3306")["tls"].verdict == "warning"
     assert checks(plain, address="127.0.0.1:3306")["tls"].verdict == "ok"
@@ -188,7 +188,7 @@ def test_mariadb_has_settings_of_its_own() -> None:
     assert "gtid_mode" not in found and "server_uuid" not in found
 
 
-def test_azure_keeps_nothing_by_default() -> None:
+def test_azure_retains_no_binlogs_by_default() -> None:
     """There 0 seconds are not "for ever"."""
     for seconds, verdict in (("0", "error"), ("600", "warning"), ("604800", "ok")):
         variables = RIGHT | {"aad_auth_only": "OFF", "binlog_expire_logs_seconds": seconds}
@@ -205,7 +205,7 @@ def test_azure_keeps_nothing_by_default() -> None:
         ("8.0.31-google", False, {}, "database flags", "--enable-bin-log"),
     ],
 )
-def test_hints_can_be_followed_at_a_provider(
+def test_hints_are_adapted_to_the_cloud_provider(
     version: str, is_rds: bool, more: dict[str, str], place: str, binlog: str
 ) -> None:
     """There is neither SET GLOBAL nor a configuration file."""

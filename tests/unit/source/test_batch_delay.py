@@ -73,7 +73,7 @@ def test_nothing_waits_if_nothing_was_received():
     assert pause_after(Gathering(), 0, 1.0, in_flight=IN_FLIGHT_MAX) is None
 
 
-def test_a_stream_is_gathered_until_it_ends():
+def test_a_burst_of_events_is_batched_until_it_ends():
     gathering = Gathering()
     gathering.received(STREAM_BYTES, 1.0)
     assert pause_after(gathering, 10, 1.0).is_for_stream
@@ -87,7 +87,7 @@ def test_a_slow_stream_does_not_hold_its_first_transaction_back():
     assert pause_after(gathering, STREAM_BYTES, STREAM_SECONDS_MAX) is None
 
 
-def test_a_source_that_waits_for_an_acknowledgement_is_not_waited_for():
+def test_batching_does_not_delay_a_source_that_waits_for_an_acknowledgement():
     assert pause_after(Gathering(), 10 * STREAM_BYTES, 1.0, is_awaited=True) is None
 
 
@@ -98,14 +98,14 @@ def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
     return gathering.rests_until
 
 
-def test_a_rest_follows_a_batch_unless_the_interval_is_0():
+def test_a_pause_follows_a_batch_unless_the_interval_is_0():
     assert rest_after(Gathering(0.01), PAGE_BYTES) == 0.01
     assert rest_after(Gathering(0.01), TRANSACTION) == 0.01 * PAGE_STRETCH
     assert rest_after(Gathering(0.01)) is None
     assert rest_after(Gathering(0), TRANSACTION) is None
 
 
-def test_no_rest_delays_a_commit_a_large_transaction_or_catching_up():
+def test_no_pause_delays_a_commit_a_large_transaction_or_catching_up():
     gathering = Gathering(0.01)
     assert rest_after(gathering, TRANSACTION, is_awaited=True) is None
     assert rest_after(gathering, TRANSACTION, is_midway=True) is None

@@ -59,7 +59,7 @@ def candidate(executed: str, *, purged: str = "", **changed: Any) -> Any:
         (f"{UUID}:1-12", f"{UUID}:1-11", "unfit", "", f"{UUID}:10-12"),
     ],
 )
-def test_a_candidate_is_judged_by_what_it_has(
+def test_a_candidate_is_judged_by_its_executed_gtids(
     has: str, purged: str, verdict: str, missing: str, extra: str
 ) -> None:
     found = judge(candidate(has, purged=purged), relay(f"{UUID}:1-9"), is_replica=False)
@@ -71,7 +71,7 @@ def test_a_candidate_is_judged_by_what_it_has(
     assert bool(found.reason) == (verdict != "ready")
 
 
-def test_how_a_candidate_gets_the_rest() -> None:
+def test_a_lagging_candidate_is_told_to_attach_unless_it_is_already_a_replica() -> None:
     """A replica of the relay by itself, and any other server once it is one."""
     behind, state = candidate(f"{UUID}:1-4"), relay(f"{UUID}:1-9")
     assert judge(behind, state, is_replica=True).hint == ""
@@ -94,7 +94,7 @@ def test_a_busy_source_has_lost_nothing() -> None:
     assert (found.verdict, str(found.missing_set), str(found.extra_set)) == ("ready", "", "")
 
 
-def test_what_the_receiver_refuses_is_unfit() -> None:
+def test_a_candidate_that_the_receiver_would_refuse_is_unfit() -> None:
     found = judge(candidate(f"{UUID}:1-9", has_binlog=False), relay(f"{UUID}:1-9"), is_replica=True)
     assert (found.verdict, "log_bin" in found.reason) == ("unfit", True)
 
@@ -106,7 +106,7 @@ def test_of_mariadb_a_domain_counts_only_if_its_last_transaction_is_missing() ->
     assert not sets_of(told).lacking(GtidSet.parse("0-1-6,0-2-7"), None)
 
 
-def test_the_best_come_first() -> None:
+def test_the_best_candidates_are_listed_first() -> None:
     state = relay(f"{UUID}:1-9")
     sets = {"a:1": f"{UUID}:1-2", "b:1": f"{UUID}:1-8", "c:1": f"{UUID}:1-9"}
     found = [

@@ -89,7 +89,7 @@ def test_only_the_beginning_of_a_large_transaction_is_read() -> None:
     assert is_another(many, read([BEGIN, *rows(b"x" + data), XID]), is_origin=False)
 
 
-def test_what_may_be_replaced_by_an_empty_transaction_without_a_word() -> None:
+def test_empty_and_housekeeping_transactions_are_recognized() -> None:
     assert read([BEGIN, *statement(b"COMMIT")]).is_empty
     for parts in (
         statement(b"FLUSH PRIVILEGES"),

@@ -136,12 +136,12 @@ def test_a_filtered_client_with_the_uuid_of_the_source_does_not_stop_it() -> Non
     assert asked(server(A), choice=FILTERED).pulls
 
 
-def test_each_code_has_one_row() -> None:
+def test_the_decision_table_has_one_row_for_each_code() -> None:
     assert [row.code for row in ROWS] == list(Code)
 
 
 @pytest.mark.parametrize(("code", "action"), [(row.code.value, row.action) for row in ROWS])
-def test_each_row_has_a_case(code: str, action: str) -> None:
+def test_each_row_of_the_decision_table_has_a_matching_example(code: str, action: str) -> None:
     decision = EXAMPLES[code]()
     assert (decision.code, decision.action) == (code, action)
     assert bool(decision.text) != decision.pulls
@@ -193,7 +193,7 @@ def test_a_server_is_trusted_without_a_comparison_only_until_it_has_sent_somethi
     assert asked(server(A, f"{A}:1-6"), has=f"{A}:1-6", **trusted).code == "uncompared"
 
 
-def test_a_mariadb_server_that_has_missed_a_whole_domain_is_not_taken() -> None:
+def test_a_mariadb_server_that_has_missed_a_whole_domain_is_not_accepted() -> None:
     """Unless it was seeded with it, or the domain was deleted."""
     one, two = "mariadb-server-1", "mariadb-server-2"
     old = server(one, "1-1-100", version="10.11.18-MariaDB")
@@ -232,7 +232,7 @@ def test_a_mariadb_server_that_has_gone_on_is_not_told_to_replicate(
     assert hint.endswith("give-up 0-1-6..9")
 
 
-def test_what_was_given_up_hides_no_gap_of_mariadb() -> None:
+def test_given_up_gtids_do_not_hide_a_gap_on_mariadb() -> None:
     told = mariadb(3, "0-1-13,0-3-30", purged="0-3-14")
     relay = {"source": "mariadb-server-1", "config": {"flavor": "mariadb"}}
     decision = asked(told, **relay, has="0-1-40", had="0-1-13", **NAMED)
@@ -241,7 +241,7 @@ def test_what_was_given_up_hides_no_gap_of_mariadb() -> None:
 
 @pytest.mark.parametrize("read_only", [False, True])
 @pytest.mark.parametrize(("purged", "is_served"), [(f"{A}:1-2", True), (f"{A}:1-3", False)])
-def test_a_candidate_is_sent_to_the_relay_only_for_what_that_has(
+def test_a_candidate_is_told_to_attach_only_if_the_relay_has_its_missing_gtids(
     purged: str, *, is_served: bool, read_only: bool
 ) -> None:
     told = server(B, f"{A}:1-2", read_only=read_only, replication="none")
@@ -268,7 +268,7 @@ def test_a_write_at_a_mariadb_replica_is_missed_even_if_more_came_after_it(
     ("applied", "state", "code"),
     [(5, "", "failover"), (5, "0-2-7", "failover"), (8, "0-2-9", "gap"), (4, "", "lagging")],
 )
-def test_what_mariadb_has_replicated_and_not_logged_counts_as_purged(
+def test_transactions_that_mariadb_replicated_but_did_not_log_count_as_purged(
     applied: int, state: str, code: str
 ) -> None:
     told = mariadb(2, state, applied=Position.parse(f"0-1-{applied}"))
@@ -523,7 +523,7 @@ def test_a_source_keeps_its_role_at_another_address(reason: str, *, was_replica:
     assert not is_on_purpose(replace(known, choice=moved))
 
 
-def test_a_source_with_two_names_keeps_one_while_that_leads_there() -> None:
+def test_a_source_with_two_addresses_keeps_the_current_address_while_it_is_valid() -> None:
     """A read-only one is doubtful under both, and a change would call its promotion off."""
     twin = server(A, address="b:1", read_only=True)
     assert asked(twin, health="doubtful").code == "peer"

@@ -54,7 +54,9 @@ def linked(**changes: Any) -> dict[str, Facts]:
         (linked(address="elsewhere:1"), "stopped"),
     ],
 )
-def test_the_judgement(changes: dict[str, Any], wanted: str) -> None:
+def test_each_server_state_gets_the_expected_promotion_verdict(
+    changes: dict[str, Any], wanted: str
+) -> None:
     given: dict[str, Any] = {"entry": ENTRY, "facts": FACTS, "decision": READY} | changes
     found = judge(**given, ours=frozenset({"relay:1"}))
     assert (found.code or found.verdict) == wanted

@@ -67,7 +67,7 @@ def test_a_group_is_remembered_for_the_source_through_which_it_was_found() -> No
     assert members_of(CONFIG, now) == ["db1:3306", "db2:3306"]
 
 
-def test_a_member_outside_of_its_group_is_left_while_there_are_others() -> None:
+def test_the_relay_leaves_a_member_outside_its_group_if_other_members_exist() -> None:
     for group in (STOPPED, OUTSIDE):
         assert reason_to_leave(group, ["db1:3306", "db2:3306"])
         # The last member may be used alone; another one is not the last.

@@ -73,7 +73,7 @@ async def test_another_member_is_pulled_from_when_the_first_is_lost() -> None:
         assert pull.receiver.status().address == other.address
 
 
-async def test_a_member_that_is_cut_off_is_left_though_it_answers() -> None:
+async def test_the_relay_leaves_a_partitioned_member_even_though_it_answers() -> None:
     """It would look like a source on which nothing happens. It is not returned to by itself."""
     async with pulling_from_a_group() as (pull, first, other):
         see(other, [other, first])

@@ -31,7 +31,7 @@ def seen_at(member: str, primaries: str = "b") -> Group:
         (None, "primary", []),
     ],
 )
-def test_better_members_are_online_and_have_the_role(
+def test_preferred_members_are_online_and_have_the_followed_role(
     group: Group | None, role: str, better: list[str]
 ) -> None:
     assert better_members(group, role, SourceConfig(addresses=["c:1"])) == better
@@ -52,7 +52,7 @@ def test_better_members_are_online_and_have_the_role(
         ("primary a:1", Group(members=()), "a:1", None),
     ],
 )
-def test_the_role_is_the_one_that_the_first_candidate_had_when_it_was_named(
+def test_the_followed_role_is_that_of_the_first_candidate_when_it_was_configured(
     known: str, group: Group | None, address: str, stored: str | None
 ) -> None:
     variables = {CHOICE: known} if known else {}
@@ -68,6 +68,6 @@ def test_the_role_is_the_one_that_the_first_candidate_had_when_it_was_named(
         (SourceConfig(follow="any"), "any"),
     ],
 )
-def test_the_settings_come_before_that_role(config: SourceConfig, role: str) -> None:
+def test_a_configured_role_overrides_the_recorded_role(config: SourceConfig, role: str) -> None:
     assert followed_role(config, ReceiverSession(variables={CHOICE: "secondary a:1"})) == role
     assert followed_role(config, ReceiverSession()) == ""

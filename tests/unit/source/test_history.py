@@ -45,7 +45,7 @@ def test_a_server_cannot_lag_behind_what_it_wrote_itself(
     assert sets_of(now).lost_by(gtids(executed), KNOWN) == (gtids(lost) if lost else GtidSet())
 
 
-def test_a_reset_source_may_still_get_its_gtid_purged() -> None:
+def test_an_empty_gtid_set_after_a_reset_is_not_yet_treated_as_a_loss() -> None:
     """Between RESET BINARY LOGS AND GTIDS and SET GLOBAL gtid_purged."""
     assert not sets_of(source_info(gtid_executed=GtidSet())).lost_by(gtids(f"{SOURCE}:1-12"), KNOWN)
     assert sets_of(source_info(gtid_executed=gtids(f"{SOURCE}:1"))).lost_by(
@@ -53,7 +53,7 @@ def test_a_reset_source_may_still_get_its_gtid_purged() -> None:
     )
 
 
-def test_another_server_may_yet_get_back_what_it_wrote() -> None:
+def test_another_server_may_still_recover_its_own_transactions() -> None:
     """One that was a source before, and is built anew as a replica."""
     present = ReceiverSession(source_uuid=OTHER)
     assert not sets_of(source_info()).lost_by(gtids(f"{SOURCE}:1-12"), present)
@@ -97,7 +97,7 @@ def test_a_mariadb_that_took_over_too_early_never_gets_the_rest(has: str, lost: 
     assert told is None or "in place of some that the relay has" in told.reason
 
 
-def test_the_last_of_a_server_s_own_is_known_for_each_tag_and_domain() -> None:
+def test_a_servers_last_own_gtid_is_found_for_each_tag_and_domain() -> None:
     """What others wrote behind it does not matter."""
     had = gtids(f"{SOURCE}:1-5:7-9:x:1-2,{OTHER}:1-50")
     assert sets_of(source_info()).own_ends(had) == [(OWN, "", 9), (OWN, "x", 2)]
@@ -116,7 +116,7 @@ def test_nodes_of_a_galera_cluster_write_under_one_server_id() -> None:
     )
 
 
-def test_a_sample_says_whose_transaction_it_is() -> None:
+def test_a_sample_identifies_the_server_that_wrote_the_transaction() -> None:
     """Of MySQL and of MariaDB."""
     assert sample().gtid == (OWN, "", 3)
     assert str(sample()) == f"{SOURCE}:3"
@@ -157,14 +157,14 @@ def test_the_original_commit_s_time_is_the_same_everywhere() -> None:
         ),  # only its content can tell
     ],
 )
-def test_one_transaction_shows_whether_the_history_is_another(
+def test_one_sampled_transaction_shows_whether_the_history_has_diverged(
     stored: TransactionSample, found: TransactionSample, is_origin: bool, other: bool
 ) -> None:
     """The server it came from has it byte for byte, others have the time of the commit."""
     assert is_another(stored, found, is_origin=is_origin) is other
 
 
-def test_only_what_a_source_has_in_its_files_is_asked_for() -> None:
+def test_only_transactions_still_in_the_sources_binlogs_are_requested() -> None:
     """Not what it purged or lacks, but what it is committing."""
     now = source_info(gtid_owned=gtids(f"{SOURCE}:10"), has_semi_sync=True)
     assert [number for number in range(1, 13) if sets_of(now).has_in_files((OWN, "", number))] == [
@@ -182,7 +182,7 @@ def test_a_source_is_asked_for_exactly_one_transaction() -> None:
     assert body.endswith(gtids(f"{SOURCE}:1-2:4-9").encode())
 
 
-def test_mariadb_is_told_the_position_before_it() -> None:
+def test_a_mariadb_sample_is_requested_with_the_preceding_gtid_position() -> None:
     """The last GTID of the domain before it, whoever wrote it, and the end of the others."""
     events = [each.event for each in some_of_everything().events if each.event[4] == 162]
     stored = TransactionSample(event=events[-1][:-4])
@@ -239,7 +239,7 @@ def test_the_message_names_the_loss_and_each_remedy() -> None:
         assert way in text
 
 
-def test_a_mariadb_relay_is_where_its_log_ends_and_not_at_its_highest_number() -> None:
+def test_a_mariadb_relays_position_is_its_last_gtid_and_not_its_highest_number() -> None:
     """Its source, a replica, wrote 4 to 9 itself; then the primary's 4 and 5 came."""
     had, position = GtidSet.parse("0-1-5,0-2-4..9"), Position.parse("0-1-5")
     primary = mariadb_info(gtid_executed=GtidSet.parse("0-1-12"))

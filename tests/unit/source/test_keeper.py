@@ -19,7 +19,9 @@ USED = Acknowledged(is_used=True, file="bin.1", position=4)
 
 
 @pytest.mark.parametrize("version", [12, 13])
-async def test_the_log_follows_the_source_once_every_member_understands_it(version, autojump_clock):
+async def test_commit_safety_changes_are_logged_once_every_member_supports_them(
+    version, autojump_clock
+):
     """Each entry is a change of the answer, and an older member gets none."""
     pair = Pair()
     state, receiver = pair.shared.state, pair.n1.receiver

@@ -170,7 +170,7 @@ async def test_the_metrics_catch_up(autojump_clock, ending):
 
 
 @pytest.mark.parametrize("is_mixed", [False, True])
-async def test_what_a_quiet_source_has_left_out_is_stored(autojump_clock, is_mixed):
+async def test_transactions_that_an_idle_source_skipped_are_recorded(autojump_clock, is_mixed):
     """Once a second heartbeat shows that it is the end, and if all members understand that."""
     async with caught_up() as session:
         state, file, start = session.node.state, session.file, session.file.position
@@ -186,7 +186,7 @@ async def test_what_a_quiet_source_has_left_out_is_stored(autojump_clock, is_mix
         assert [(gap.start, gap.end) for gap in state.files[0].gaps] == [(start, end)]
 
 
-async def test_what_comes_meanwhile_shares_the_next_batch(autojump_clock):
+async def test_events_that_arrive_during_a_commit_share_the_next_batch(autojump_clock):
     """Also with 64 clients. The task that applies a batch acknowledges it."""
     async with caught_up() as session:
         before, session.node.is_holding = counts(), True
@@ -218,7 +218,7 @@ async def test_steady_load_shares_a_batch_if_no_commit_waits(autojump_clock, has
 
 
 @pytest.mark.parametrize("cut", range(31, 38))
-async def test_the_first_commit_that_waits_ends_a_rest(autojump_clock, cut):
+async def test_the_first_waiting_commit_ends_the_pause_between_batches(autojump_clock, cut):
     """Before the relay has seen that semi-sync is on, and wherever the request is split."""
     async with caught_up() as session:
         session.asks = session.pump.acknowledger.is_on = False
@@ -232,7 +232,7 @@ async def test_the_first_commit_that_waits_ends_a_rest(autojump_clock, cut):
 
 
 @pytest.mark.parametrize("count", [3, 150])
-async def test_what_came_before_a_reset_is_stored(autojump_clock, count):
+async def test_events_received_before_a_connection_reset_are_stored(autojump_clock, count):
     async with caught_up(has_headers=False) as session:
         await session.send(b"".join(session.transaction() for _ in range(count)))
         session.pump._connection.send_steady(b"unread, so that closing resets")
@@ -271,7 +271,7 @@ async def test_a_short_send_is_completed_before_the_next(autojump_clock, limits)
 
 
 @pytest.mark.parametrize("fate", ["lost", "another session"])
-async def test_what_the_log_did_not_take_is_not_acknowledged(autojump_clock, fate):
+async def test_events_that_the_log_rejected_are_not_acknowledged(autojump_clock, fate):
     async with caught_up() as session:
         session.node.is_holding = True
         await session.send(session.transaction())
@@ -306,7 +306,7 @@ async def test_a_full_reserve_stops_the_steady_path(autojump_clock):
 
 
 @pytest.mark.parametrize("cut", [None, 150])
-async def test_silence_is_noticed(autojump_clock, cut):
+async def test_a_silent_source_is_detected(autojump_clock, cut):
     """After a transaction, or in the middle of one."""
     async with caught_up() as session:
         await session.send(session.transaction()[:cut])

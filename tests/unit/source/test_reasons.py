@@ -26,7 +26,9 @@ OTHER = replace(BEST, address="b:1")
         ),
     ],
 )
-def test_the_reason_against_a_server_is_what_ranks_it_lower(other: Judgement, reason: str) -> None:
+def test_the_reason_given_against_a_server_is_the_criterion_that_ranks_it_lower(
+    other: Judgement, reason: str
+) -> None:
     chosen, passed_over = reasons_for("a:1", [BEST, other], {})
     rank = "the best of 2 fit candidates" if other.is_promotable else "the only fit candidate"
     assert chosen == f"a:1 is chosen as {rank}: it has caught up, and its priority is 50"

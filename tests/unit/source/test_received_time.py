@@ -7,7 +7,7 @@ from tests.support.source.scripted_source import A_TEXT, one_file, pulling, sour
 
 
 @pytest.mark.parametrize(("version", "is_told"), [(3, False), (4, True)])
-async def test_a_batch_says_when_it_was_received(version: int, is_told: bool) -> None:
+async def test_a_batch_records_when_it_was_received(version: int, is_told: bool) -> None:
     """Once every member knows of it: until then all have the state that the oldest makes."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")

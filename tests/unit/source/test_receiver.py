@@ -95,7 +95,7 @@ async def test_other_servers_are_watched_while_the_source_refuses_the_password()
             await pull.until(is_seen)
 
 
-async def test_a_session_stores_what_comes():
+async def test_a_session_stores_received_events():
     """First by GTID set; then each transaction as it comes; the metrics follow."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-3")
@@ -123,7 +123,9 @@ async def test_a_session_stores_what_comes():
 
 
 @pytest.mark.parametrize(("version", "is_told"), [(1, False), (2, True)])
-async def test_a_session_says_what_every_member_understands(version: int, is_told: bool) -> None:
+async def test_a_session_record_uses_only_fields_that_every_member_supports(
+    version: int, is_told: bool
+) -> None:
     """A cluster that is upgraded member by member goes on to pull; the rest is told afterwards."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
@@ -212,7 +214,7 @@ async def test_a_listener_started_during_the_login_is_registered_with_the_source
 
 
 @pytest.mark.parametrize("compression", ["zlib", "zstd"])
-async def test_a_compressed_connection_carries_the_same(compression: str) -> None:
+async def test_a_compressed_connection_delivers_the_same_events(compression: str) -> None:
     """Byte for byte, whatever numbers the source's packets have: on a compressed connection real
     ones leave some out, and nobody looks."""
     file = one_file(300)
@@ -290,7 +292,7 @@ async def test_a_stop_persists_and_a_start_resumes():
         assert pull.node.sessions() == 2
 
 
-async def test_a_source_that_has_nothing_more_says_up_to_when_all_is_received():
+async def test_a_heartbeat_sets_the_time_up_to_which_everything_is_received():
     """With a heartbeat; that is not known before, nor of a receiver that was stopped."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
@@ -333,7 +335,7 @@ async def test_a_new_leader_resumes_by_itself():
         assert pull.node.sessions() == 2 and pull.node.state.source.term == 2
 
 
-async def test_another_session_in_the_log_ends_this_one():
+async def test_a_newer_session_in_the_log_ends_the_current_session():
     """When the log refuses a batch the session ends, and a new one takes over."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-3")
@@ -497,7 +499,7 @@ async def test_partial_writes_of_a_crashed_source_are_skipped(*, is_torn: bool) 
     assert [request.kind for request in source.requests] == ["gtid", "gtid"]
 
 
-async def test_between_two_sessions_it_is_not_running() -> None:
+async def test_the_receiver_is_not_shown_as_running_between_two_sessions() -> None:
     """Although the next one begins at once, the source may take long to answer it."""
     crashed, _, half = crashed_file()
     follow = MariaDBFile("mdb-bin.000002").begin(GtidSet.parse("0-1-2")).insert(3)
@@ -556,7 +558,7 @@ def crashed_source(*scripts: list[bytes], **options: Any) -> ScriptedSource:
         (DumpRefusedError(1227, "42000", "Access denied; you need"), "Access denied"),
     ],
 )
-async def test_what_needs_an_operator_is_an_error_until_it_goes_away(refusal, words):
+async def test_a_problem_that_needs_an_operator_is_shown_as_an_error_until_resolved(refusal, words):
     """The source's own words are shown; when the cause is gone it runs again by itself."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2", refusals=[refusal, refusal])
     good = source.scripts[0]
@@ -586,7 +588,7 @@ async def test_a_start_by_the_operator_tries_at_once():
             nursery.cancel_scope.cancel()
 
 
-async def test_a_replaced_dump_makes_it_ask_whether_it_still_leads():
+async def test_a_replaced_dump_makes_the_receiver_confirm_leadership_and_retry():
     """Another dump with the cluster's uuid: read-index, then another try; never a stop."""
     replaced = DumpRefusedError(
         1236, "HY000", "A replica with the same server_uuid/server_id as this replica has connected"
@@ -635,7 +637,7 @@ async def test_a_reserve_that_is_full_for_a_moment_ends_no_session(monkeypatch):
         assert pull.node.sessions() == 1
 
 
-async def test_the_next_candidate_has_its_turn_when_the_first_is_unreachable():
+async def test_the_next_candidate_is_tried_when_the_first_is_unreachable():
     """Three failures in a row, then the other address."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     with trio.socket.socket() as closed:
@@ -647,7 +649,7 @@ async def test_the_next_candidate_has_its_turn_when_the_first_is_unreachable():
             assert pull.receiver.status().address == source.address
 
 
-async def test_a_candidate_that_does_not_fit_is_passed_over():
+async def test_an_unsuitable_candidate_is_skipped():
     """gtid_mode OFF at the first: the second is pulled from; alone it is an error."""
     unfit = source_of(one_file(), executed="")
     unfit.properties.gtid_mode = "OFF"
@@ -681,7 +683,7 @@ async def test_sets_that_do_not_fit_are_an_error_that_names_them():
         assert pull.node.sessions() == sessions
 
 
-async def test_a_source_that_only_lagged_is_not_waited_for_as_for_an_operator():
+async def test_a_source_that_only_lagged_is_retried_without_the_long_operator_delay():
     """A node of another relay cluster, restarted, has less for a moment than was pulled from it."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with serving(source):
@@ -701,7 +703,7 @@ async def test_a_source_that_only_lagged_is_not_waited_for_as_for_an_operator():
             nursery.cancel_scope.cancel()
 
 
-async def test_a_mariadb_source_is_asked_as_its_own_replicas_ask():
+async def test_a_mariadb_source_gets_the_same_requests_as_from_its_own_replicas():
     """By position told before the first dump, with ANNOTATE_ROWS; by file and position again."""
     first = some_of_everything(gtids=GtidSet.parse("0-1-5"), first=6)
     properties = MemorySource(
@@ -730,7 +732,7 @@ async def test_a_mariadb_source_is_asked_as_its_own_replicas_ask():
 
 
 @pytest.mark.parametrize("had", ["0-1-5", "0-1-8"])
-async def test_the_head_of_a_file_that_begins_inside_is_asked_for_by_position(had: str) -> None:
+async def test_the_header_of_a_partly_received_file_is_requested_by_position(had: str) -> None:
     """A source with a GTID index leaves it out; then the dump goes on, by GTID where something of
     the file is had already, without a wait between and without an error."""
     first = some_of_everything(gtids=GtidSet.parse("0-1-5"), first=6, gathered=True)
@@ -856,7 +858,7 @@ async def test_events_are_batched_while_proposals_wait():
         assert len(pull.node.batches()) < 20
 
 
-async def test_a_check_says_no_in_the_sources_own_words():
+async def test_a_failed_source_check_reports_the_sources_own_error():
     """Wrong password, unreachable, no MySQL server: one sentence, no password, nothing changed."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with serving(source):
@@ -884,7 +886,9 @@ async def test_a_check_says_no_in_the_sources_own_words():
 @pytest.mark.parametrize(
     ("value", "is_read_only"), [("OFF", False), ("ON", True), ("NO_LOCK_NO_ADMIN", True)]
 )
-async def test_whether_a_source_takes_writes(monkeypatch, value, is_read_only):
+async def test_every_mariadb_read_only_value_is_interpreted_correctly(
+    monkeypatch, value, is_read_only
+):
     """MariaDB 12 has more values than ON and OFF; who fails over is told to promote it."""
     monkeypatch.setitem(TABLE, "read_only", replace(TABLE["read_only"], value=value))
     properties = MemorySource(
@@ -896,7 +900,9 @@ async def test_whether_a_source_takes_writes(monkeypatch, value, is_read_only):
         assert (await pull.receiver.ask_info(config, PASSWORD)).read_only == is_read_only
 
 
-async def test_a_source_that_is_slow_to_log_in_is_waited_for_where_it_is_stored(monkeypatch):
+async def test_a_slow_login_fails_the_check_only_for_a_source_that_is_not_yet_configured(
+    monkeypatch,
+):
     """One that has not answered when the time for a check is up looks like one that hangs."""
     monkeypatch.setattr(candidates, "CHECK_SECONDS_MAX", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -909,7 +915,7 @@ async def test_a_source_that_is_slow_to_log_in_is_waited_for_where_it_is_stored(
         assert (await pull.receiver.candidates.check_source(config, PASSWORD)).version == ""
 
 
-async def test_a_source_that_says_nothing_is_named_before_the_time_is_up():
+async def test_a_silent_source_is_shown_in_the_status_before_the_login_times_out():
     """It takes connections, as one that hangs does; the login may take a minute."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
@@ -934,7 +940,7 @@ async def test_a_password_sealed_with_another_key_is_an_error():
         await pull.until_status("error", "the stored password cannot be read")
 
 
-async def test_another_password_is_for_the_next_session():
+async def test_a_new_password_applies_to_the_next_session():
     """Any other change, and the same configuration again, begins one at once."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with pulling(source) as pull:
@@ -991,7 +997,7 @@ async def test_a_source_without_gtids_is_pulled_by_position(old: bool):
         )
 
 
-async def test_now_is_the_file_that_a_source_without_gtids_is_writing():
+async def test_without_gtids_start_from_now_begins_at_the_sources_current_file():
     """It is asked for by name, from its beginning."""
     file = anonymous_file("binlog.000003")
     source = source_of(anonymous_file("binlog.000002"), file)
@@ -1002,7 +1008,7 @@ async def test_now_is_the_file_that_a_source_without_gtids_is_writing():
         assert source.requests[0].file_name == file.name
 
 
-async def test_without_gtids_a_lost_file_is_an_operators_matter():
+async def test_without_gtids_a_lost_file_needs_an_operator():
     """A source that purged the file of the relay cannot be gone on with, and no set can be asked
     for instead."""
     file = anonymous_file()
@@ -1061,7 +1067,7 @@ async def test_a_source_that_came_back_as_a_replica_of_the_relay_is_not_pulled_f
 
 
 @pytest.mark.usefixtures("_hides_its_status")
-async def test_a_replica_that_was_just_promoted_is_no_loop(monkeypatch):
+async def test_a_just_promoted_replica_is_not_mistaken_for_a_replication_loop(monkeypatch):
     """It stays in the list of replicas for some seconds, so the members are asked."""
 
     async def nobody():
@@ -1099,7 +1105,7 @@ async def test_a_new_leader_goes_on_with_the_present_source():
         await pull.until(lambda: first.requests)
 
 
-async def test_a_held_receiver_pulls_nothing_until_released():
+async def test_a_paused_receiver_pulls_nothing_until_released():
     """What was under way may yet come; nothing is proposed any more, whatever the source sends.
     Nothing of it is in the log: a start in between does not end it, and another leader is free."""
     file = one_file()
@@ -1235,7 +1241,7 @@ async def test_each_channel_counts_its_own_acknowledgements(name: str, other: st
     assert counted(other) == others
 
 
-async def test_what_the_relay_has_already_is_acknowledged_when_it_is_sent_again():
+async def test_an_already_stored_transaction_is_acknowledged_when_it_is_sent_again():
     """A source may wait for the transaction that a dead leader committed and did not tell of."""
     file = one_file()
     source = semi_sync_source(file, executed=f"{A_TEXT}:1-2")
@@ -1251,7 +1257,7 @@ async def test_what_the_relay_has_already_is_acknowledged_when_it_is_sent_again(
         assert pull.node.state.executed == GtidSet.parse(f"{A_TEXT}:1-2")
 
 
-async def test_what_the_relay_has_is_acknowledged_though_it_is_not_sent_again():
+async def test_a_stored_transaction_is_acknowledged_even_if_it_is_not_sent_again():
     """By set it is left out of the dump, and nothing asks: each session tells once by itself."""
     file = one_file()
     source = semi_sync_source(file, executed=f"{A_TEXT}:1-2")
@@ -1267,7 +1273,7 @@ async def test_what_the_relay_has_is_acknowledged_though_it_is_not_sent_again():
         )
 
 
-async def test_what_the_source_leaves_out_is_acknowledged():
+async def test_transactions_that_the_source_skips_are_acknowledged():
     """It may wait for these transactions, which the relay got elsewhere; but what came before them
     has to be applied first."""
     file = one_file()
@@ -1306,7 +1312,7 @@ async def test_a_lost_proposal_is_not_acknowledged():
         await pull.until_whole(file)
 
 
-async def test_semi_sync_that_the_source_does_not_have_is_done_without():
+async def test_the_receiver_runs_without_semi_sync_if_the_source_lacks_it():
     """It answers 1193, as a source without the plugin: the stream is a plain one, and is taken."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")

@@ -22,7 +22,7 @@ def choice(record, settings=FOR_GOOD, **more):
     return SourceChoice(is_safe=record.is_safe, unsafe=record.unsafe, semi_sync=settings, **more)
 
 
-def test_commits_become_safe_only_once_the_relay_has_those_from_before():
+def test_commits_become_safe_only_once_the_relay_has_all_earlier_commits():
     for before, holds, broken, has_caught_up in itertools.product(
         RECORDS, (True, False, None), (None, breach("a:1", None, others=0)), (True, False)
     ):
@@ -43,7 +43,7 @@ def test_without_semi_sync_nothing_is_safe_and_a_lag_is_a_loss_until_it_is_gone(
     assert lost == [0, 0, 0, 0, 1, 1, 1, 1, 1, 0, 0]
 
 
-def test_a_source_that_the_relay_has_left_stays_safe_only_while_it_holds_its_commits():
+def test_a_former_source_stays_safe_only_while_it_blocks_its_commits():
     stopped = SourceConfig(semi_sync=True)
     for record, settings in itertools.product(RECORDS, SETTINGS):
         now, holds = choice(record, settings), record == SAFE and settings == FOR_GOOD
@@ -60,7 +60,9 @@ def test_a_source_that_the_relay_has_left_stays_safe_only_while_it_holds_its_com
     ("settings", "seconds", "is_lost"),
     [(TEN_SECONDS, 9, False), (TEN_SECONDS, 11, True), (NOT_ALONE, 1, False), (NOT_ALONE, 9, True)],
 )
-def test_a_source_that_is_cut_off_goes_on_once_it_stops_waiting(settings, seconds, is_lost):
+def test_a_disconnected_source_counts_as_a_loss_after_its_semi_sync_timeout(
+    settings, seconds, is_lost
+):
     started = SourceConfig(started=True, semi_sync=True)
     loss = safety.known_loss(choice(SAFE, settings), started, unseen_seconds=seconds)
     assert bool(loss) == is_lost

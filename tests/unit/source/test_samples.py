@@ -50,7 +50,9 @@ def refusal(code: int, text: str = "no") -> bytes:
         (refusal(1227), SourceRefusedError),
     ],
 )
-async def test_a_dump_that_breaks_off_is_no_answer(data: bytes, error: type[Exception]) -> None:
+async def test_an_interrupted_dump_does_not_count_as_a_sample(
+    data: bytes, error: type[Exception]
+) -> None:
     with pytest.raises(error, match=f"db:3306: .*{SOURCE_UUID}:3"):
         await read_shown(Sent(data), sample(), Shown())
 
@@ -64,7 +66,7 @@ async def test_a_dump_that_breaks_off_is_no_answer(data: bytes, error: type[Exce
         refusal(1235),
     ],
 )
-async def test_a_source_may_not_show_the_transaction(data: bytes) -> None:
+async def test_a_dump_without_the_requested_transaction_gives_no_sample(data: bytes) -> None:
     shown = Shown()
     await read_shown(Sent(data), sample(), shown)
     assert shown.sample is None and shown.refusal
@@ -92,7 +94,7 @@ def put_back(source: ScriptedSource) -> None:
 
 
 @pytest.mark.parametrize("ends", [[KILLED] * 3, [None]], ids=["error", "eof"])
-async def test_a_source_that_was_put_back_is_found_out_after_a_killed_comparison(ends) -> None:
+async def test_a_rolled_back_source_is_detected_after_an_interrupted_comparison(ends) -> None:
     """Once one more transaction is stored, that one would be compared, and is the same."""
     file, left = file_of(ALL), list(ends)
 

@@ -43,7 +43,7 @@ async def test_the_wait_for_server_info_is_configurable(
 
 
 @pytest.mark.parametrize(("stored", "seconds"), [(0, 8), (13, 13), (120, 15)])
-async def test_so_are_candidates(
+async def test_the_timeout_for_comparing_candidates_is_configurable(
     pull: Pull, autojump_clock: object, stored: int, seconds: int
 ) -> None:
     began, config = trio.current_time(), pull.config(ADDRESS, connect_timeout=stored)
@@ -54,11 +54,11 @@ async def test_so_are_candidates(
     assert found.reason.endswith(f"within {seconds} s") and found.hint
 
 
-def test_another_member_still_gets_the_answer() -> None:
+def test_the_longest_candidate_check_fits_within_the_forwarding_timeout() -> None:
     assert candidates.SLOW_SECONDS_MAX + candidates.SEARCH_SECONDS_MAX < forwarding.CALL_SECONDS_MAX
 
 
-async def test_a_failover_that_cannot_wait_names_the_other_way(
+async def test_a_failover_that_times_out_suggests_source_set(
     pull: Pull, autojump_clock: object
 ) -> None:
     operations = failover.SourceFailover(
@@ -69,7 +69,7 @@ async def test_a_failover_that_cannot_wait_names_the_other_way(
     assert f"kingbus source set --addr {ADDRESS}" in caught.value.hint
 
 
-def test_a_frozen_server_holds_up_no_question_to_another() -> None:
+def test_a_frozen_server_does_not_delay_queries_to_another_server() -> None:
     asked, woken = threading.Event(), threading.Event()
 
     class Server(Questions):

@@ -80,6 +80,6 @@ def tls(kind, reason=""):
         ),
     ],
 )
-def test_an_encrypted_connection_that_fails_names_the_way_out(error, kind, words):
+def test_a_failed_tls_connection_is_reported_with_a_remedy(error, kind, words):
     """What to set where the source's TLS is too old; another try where a connection was lost."""
     assert type(error) is kind and words in error.explain()

@@ -17,7 +17,7 @@ from tests.support.source.scripted_source import (
 )
 
 
-async def test_what_a_source_lost_stops_the_relay_for_good() -> None:
+async def test_a_source_that_lost_transactions_stops_the_relay_permanently() -> None:
     """Not until its numbers have passed those held, nor for the next leader."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -44,7 +44,7 @@ async def test_what_a_source_lost_stops_the_relay_for_good() -> None:
         assert pull.node.files()[file.name] == b"\xfebin" + b"".join(e.event for e in file.events)
 
 
-async def test_what_a_source_has_replaced_is_lost_like_what_it_lacks() -> None:
+async def test_transactions_that_a_source_replaced_count_as_lost() -> None:
     """It was put back to its second transaction, and has written two others before it is asked."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -75,7 +75,7 @@ async def test_a_binary_log_that_is_reset_under_a_dump_is_noticed(
         await pull.until_status("error", f"relay received from it: {SOURCE_UUID}:1-5 (")
 
 
-async def test_while_a_member_is_too_old_the_leader_alone_remembers() -> None:
+async def test_while_a_member_is_too_old_only_the_leader_remembers_the_divergence() -> None:
     """The log cannot have it: that member would stop."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -92,7 +92,7 @@ async def test_while_a_member_is_too_old_the_leader_alone_remembers() -> None:
         assert not pull.node.state.differing and pull.node.sessions() == sessions
 
 
-async def test_a_source_that_has_passed_the_old_numbers_is_found_out() -> None:
+async def test_a_restored_source_that_reused_old_gtids_is_detected() -> None:
     """By its file of a held name, begun at another time, and then by the transactions."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -105,7 +105,7 @@ async def test_a_source_that_has_passed_the_old_numbers_is_found_out() -> None:
         assert pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-5")
 
 
-async def test_what_other_servers_gave_back_hides_nothing() -> None:
+async def test_transactions_returned_by_other_servers_do_not_hide_a_divergence() -> None:
     """In a ring the last stored transaction is the same there, and the source's own are others."""
     file = file_of(ALL).transaction(UUID(OTHER).bytes, 1, DDL)
     source = source_with(file, f"1-5,{OTHER}:1")
@@ -120,7 +120,7 @@ async def test_what_other_servers_gave_back_hides_nothing() -> None:
         assert pull.node.state.differing.against(SOURCE_UUID)
 
 
-async def test_the_remedies_are_those_of_the_channel() -> None:
+async def test_the_suggested_remedies_name_the_channel() -> None:
     """Without its name the commands would be about the default channel's source."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -151,7 +151,7 @@ async def test_a_replica_that_refetched_its_lost_tail_is_resumed() -> None:
         assert pull.node.state.epoch == 2 and not pull.node.state.differing
 
 
-async def test_binary_logs_that_were_begun_anew_lost_nothing() -> None:
+async def test_restarted_binary_log_numbering_is_not_treated_as_a_loss() -> None:
     """RESET BINARY LOGS AND GTIDS, and then gtid_purged set to what there was."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -186,7 +186,7 @@ async def test_a_restored_source_is_resumed_on_request(monkeypatch) -> None:
 
 
 @pytest.mark.parametrize("is_same", [True, False])
-async def test_a_file_that_is_shorter_shows_whether_the_transactions_are_others(
+async def test_a_shorter_source_file_triggers_a_comparison_of_the_last_transaction(
     is_same: bool,
 ) -> None:
     """The source refuses the position: it is asked for the last transaction, and that decides."""

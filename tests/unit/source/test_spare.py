@@ -10,13 +10,13 @@ from tests.support.source.scripted_source import A_TEXT, SHORT, one_file, pullin
 
 
 @pytest.mark.parametrize("voters", [1, 3, 5])
-def test_spares_never_lock_the_leader_out(voters):
+def test_spare_connections_never_lock_the_leader_out(voters):
     assert allowed_spares(0, voters) == allowed_spares(100, voters) == SPARES
     for limit in range(1, 20):
         assert limit - voters * allowed_spares(limit, voters) >= min(limit, LEADER_CONNECTIONS)
 
 
-async def test_each_spare_carries_one_dump_while_logins_fail():
+async def test_each_spare_connection_carries_one_dump_while_logins_fail():
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
     async with pulling(source, semi_sync=True) as pull, trio.open_nursery() as nursery:
@@ -37,7 +37,7 @@ async def test_each_spare_carries_one_dump_while_logins_fail():
         nursery.cancel_scope.cancel()
 
 
-async def test_a_dump_that_alone_falls_silent_is_replaced():
+async def test_a_silent_dump_is_replaced_if_the_source_still_answers():
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2", asks=lambda _event: True)
     async with pulling(source, semi_sync=True) as pull, trio.open_nursery() as nursery:

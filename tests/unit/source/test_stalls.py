@@ -41,7 +41,9 @@ ALONE, HELD, LOGGING = pulse(clients=0), pulse(waiting=3), replace(PLAIN, loggin
         ([LOGGING] * PULSES_KEPT, False, SEVEN, "free space"),
     ],
 )
-def test_commits_wait(pulses, acknowledges, unsent, action):
+def test_waiting_commits_are_reported_without_advice_that_would_release_them(
+    pulses, acknowledges, unsent, action
+):
     """No advice releases them: that would confirm what the relay lacks."""
     found = stall("a:1", pulses, acknowledges=acknowledges, unsent=unsent)
     assert (found.code, found.subject) == ("commits-wait", "a:1") and action in found.action
@@ -69,7 +71,7 @@ CALM = {
 
 
 @pytest.mark.parametrize("acknowledges", [True, False])
-def test_commits_go_on(acknowledges):
+def test_no_stall_is_reported_while_commits_proceed(acknowledges):
     for name, pulses in CALM.items():
         unsent = pulses[-1].logging if pulses else NONE
         assert stall("a:1", pulses, acknowledges=acknowledges, unsent=unsent) is None, name

@@ -135,13 +135,13 @@ def user(
         ),
     ],
 )
-def test_statements(sql: str, statement: object) -> None:
+def test_admin_statements_are_parsed_in_old_and_new_syntax(sql: str, statement: object) -> None:
     """Each form, the old words and the new."""
     assert parse(sql) == statement
 
 
 @pytest.mark.parametrize("first", ["CHANGE REPLICATION SOURCE", "change master"])
-def test_source_options(first: str) -> None:
+def test_change_source_options_are_parsed_under_their_new_names(first: str) -> None:
     """Options by their new names, with text, number, word, list or NULL, in their order."""
     old = "source" not in first.lower()
     word = "MASTER" if old else "SOURCE"
@@ -224,7 +224,7 @@ def test_invalid_and_unsupported_statements_are_refused(sql: str, code: int) -> 
     assert outcome(sql) == code
 
 
-def test_every_privilege_has_its_right() -> None:
+def test_every_privilege_maps_to_a_relay_right() -> None:
     """What the grammar takes and what is mapped are the same names."""
     assert set(RIGHTS_OF_PRIVILEGE) == PRIVILEGES
 

@@ -50,7 +50,7 @@ CHANGES = [
 
 @pytest.mark.parametrize("sql", CHANGES)
 @pytest.mark.parametrize("rights", ["", "replication", "replication monitor process"])
-async def test_only_administrators_administer(sql: str, rights: str) -> None:
+async def test_admin_statements_require_an_administrator(sql: str, rights: str) -> None:
     """Everybody else is told which privilege is missing, and nothing happens."""
     source = MemorySource()
 
@@ -61,7 +61,7 @@ async def test_only_administrators_administer(sql: str, rights: str) -> None:
 
 
 @pytest.mark.parametrize("sql", CHANGES)
-async def test_rights_of_an_operator(sql: str) -> None:
+async def test_an_operator_may_run_only_the_statements_its_rights_allow(sql: str) -> None:
     """The receiver and the files, but neither users nor what would end the log."""
     on = session(MemorySource(), rights="operate")
     source = {"CHANGE", "START", "STOP", "FLUSH", "PURGE"}
@@ -73,7 +73,7 @@ async def test_rights_of_an_operator(sql: str) -> None:
     assert await ask("SHOW BINARY LOGS", on) is not None
 
 
-async def test_how_many_users_one_statement_changes() -> None:
+async def test_the_number_of_users_changed_by_one_statement_is_limited() -> None:
     """Each password is work: one's own is changed once, and an administrator changes a hundred."""
     on, source = administrator()
     users = [f"u{number} IDENTIFIED BY 'x'" for number in range(101)]
@@ -114,7 +114,7 @@ async def test_a_source_is_set() -> None:
     assert "q" not in repr(source.administration.asked[1])
 
 
-async def test_what_has_no_effect_is_noted() -> None:
+async def test_an_option_without_effect_produces_a_note() -> None:
     """SHOW WARNINGS tells it once, and another statement ends it."""
     on, _ = administrator()
     await ask("CHANGE MASTER TO MASTER_HOST='h', MASTER_CONNECT_RETRY=10", on)
@@ -148,7 +148,7 @@ async def test_what_has_no_effect_is_noted() -> None:
         ("SOURCE_SSL_CRL='x'", 1235),
     ],
 )
-async def test_options_that_a_relay_cannot_follow(option: str, code: int) -> None:
+async def test_options_that_a_relay_cannot_support_are_refused(option: str, code: int) -> None:
     """One clear error, and nothing is set."""
     on, source = administrator()
 
@@ -202,7 +202,7 @@ async def test_users_are_changed() -> None:
     assert "'a'@'%'" in str(await ask("SHOW WARNINGS", on))
 
 
-async def test_a_revoke_that_changes_nothing_says_so() -> None:
+async def test_a_revoke_that_changes_nothing_reports_that() -> None:
     """And one after which the user can do the same, because another privilege includes it."""
     on, source = administrator()
     source.administration.others = [listed("a", {ADMIN}, "10.%"), listed("a", {ADMIN})]
@@ -243,7 +243,7 @@ async def test_a_user_changes_its_own_password_only() -> None:
         assert await error(f"ALTER USER CURRENT_USER {alone}", on) == 1227
 
 
-async def test_a_member_that_lags_changes_nothing_for_former_users() -> None:
+async def test_a_lagging_member_rechecks_the_login_before_any_change() -> None:
     """The login is checked again once the member knows the present ones."""
     on, source = administrator()
 
@@ -257,7 +257,7 @@ async def test_a_member_that_lags_changes_nothing_for_former_users() -> None:
     assert (source.administration.asked, source.purges) == ([], [])
 
 
-async def test_grants_of_others() -> None:
+async def test_only_administrators_see_the_grants_of_other_users() -> None:
     """For administrators; 1141 for nobody; a backtick in a name cannot end it."""
     on, source = administrator()
     source.administration.known = {"a`b": {MONITOR}, "c": set()}
@@ -273,7 +273,7 @@ async def test_grants_of_others() -> None:
     assert await ask("SHOW GRANTS FOR repl", session(source)) == own
 
 
-async def test_list_of_users() -> None:
+async def test_administrators_see_all_users_and_other_users_see_only_themselves() -> None:
     """For administrators; others see themselves."""
     on, source = administrator()
     source.administration.known = {"a": {MONITOR}, "c": set()}
@@ -283,7 +283,7 @@ async def test_list_of_users() -> None:
     assert await ask(users, session(source, MONITOR)) == [["'repl'@'%'", "REPLICATION CLIENT"]]
 
 
-async def test_read_only_rights() -> None:
+async def test_replication_client_shows_the_log_and_process_shows_all_connections() -> None:
     """REPLICATION CLIENT shows the log and the receiver, PROCESS everybody's connections."""
     connections = MemoryConnections(open=[process(1, "repl"), process(2, "other")])
     monitor, watcher = session(rights=MONITOR), session(rights=PROCESS)
@@ -296,7 +296,7 @@ async def test_read_only_rights() -> None:
     assert await error("KILL 2", watcher, connections) == 1095
 
 
-def test_what_is_shown_as_granted_gives_the_same_rights() -> None:
+def test_replaying_show_grants_output_gives_the_same_rights() -> None:
     """SHOW GRANTS of any rights, granted again, gives these rights and what they imply."""
     for rights in (
         {ADMIN},
@@ -320,7 +320,7 @@ def test_what_is_shown_as_granted_gives_the_same_rights() -> None:
         "PROCESS, REPLICATION CLIENT, SELECT",
     ],
 )
-def test_what_programs_ask_to_be_granted_makes_no_administrator(manual: str) -> None:
+def test_privileges_that_tools_usually_request_do_not_make_an_administrator(manual: str) -> None:
     """The grants in the manuals of CDC clients and exporters are taken, and give no more."""
     rights = rights_of(manual.split(", "))
     assert ADMIN not in rights
@@ -346,7 +346,7 @@ async def test_no_error_reveals_a_password() -> None:
         assert "hunter2" not in str(caught.value)
 
 
-async def test_a_statement_for_a_channel_is_for_no_other() -> None:
+async def test_a_statement_for_one_channel_affects_no_other_channel() -> None:
     """Whatever the case of the name; START, STOP, RESET and CHANGE leave the default one alone."""
     on, source = administrator()
     named = source.administration.named["orders"] = MemoryAdministration()

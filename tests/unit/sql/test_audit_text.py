@@ -27,7 +27,7 @@ LINES = {
 
 
 @pytest.mark.parametrize("sql", LINES)
-async def test_a_change_leaves_a_line_without_secrets(sql: str) -> None:
+async def test_a_changing_statement_writes_an_audit_line_without_secrets(sql: str) -> None:
     """Also one that is refused, with the reason."""
     source = MemorySource()
     await ask(sql, session(source, rights="admin"))
@@ -38,7 +38,7 @@ async def test_a_change_leaves_a_line_without_secrets(sql: str) -> None:
         assert (line, refusal[:5]) == (LINES[sql], "1227:")
 
 
-async def test_other_statements_leave_none() -> None:
+async def test_statements_that_change_nothing_write_no_audit_line() -> None:
     """They change nothing in the cluster."""
     source = MemorySource()
     for sql in ("SELECT 1", "SHOW BINARY LOGS", "SET @a = 1", "FLUSH BINARY LOGS", "KILL 1"):

@@ -79,7 +79,7 @@ async def test_a_statement_is_in_the_character_set_of_its_client() -> None:
     assert (await read_binlog_events(log.relay, file.name, 4, 0, 9))[-1].info == "DROP TABLE süß"
 
 
-async def test_info_column_of_each_event() -> None:
+async def test_the_info_column_describes_each_event_type() -> None:
     """In the words of the server."""
     log = MemoryLog()
     first, second = two_files()
@@ -113,7 +113,9 @@ async def test_info_column_of_each_event() -> None:
         ("10.11.18-MariaDB-log", " flags: STMT_END_F"),
     ],
 )
-async def test_info_column_of_statements_and_table_maps(version: str, flags: str) -> None:
+async def test_the_info_column_describes_statements_and_table_maps(
+    version: str, flags: str
+) -> None:
     """The schema, unless it does not matter, and the number of a data definition; names; the text
     behind rows, and the flags of rows that the source's version shows."""
     log = MemoryLog()
@@ -144,7 +146,7 @@ async def test_info_column_of_statements_and_table_maps(version: str, flags: str
     ]
 
 
-async def test_places_that_are_not_there() -> None:
+async def test_an_unknown_file_a_mid_event_position_and_the_end_give_different_results() -> None:
     """An unknown file is told apart from a position inside an event, and from the end."""
     log = MemoryLog()
     assert await read_binlog_events(log.relay, "", 4, 0, 10) == []

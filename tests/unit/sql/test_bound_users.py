@@ -58,7 +58,7 @@ async def test_a_bound_user_reads_its_channel_by_the_common_port() -> None:
         assert len(default.connections) == 1
 
 
-async def test_a_bound_user_is_at_home_at_its_channel_s_port_and_nowhere_else() -> None:
+async def test_a_bound_user_can_use_its_own_channels_port_but_no_other_channels_port() -> None:
     """At its own port as anybody; where its channel is not served it is refused with 1045."""
     async with two_channels() as (default, other):
         async with await replica(other, "bound") as client:
@@ -72,7 +72,9 @@ async def test_a_bound_user_is_at_home_at_its_channel_s_port_and_nowhere_else() 
 
 
 @pytest.mark.parametrize("stopped", [0, 1], ids=["the port's", "the channel's"])
-async def test_what_was_handed_over_ends_with_either_server(stopped: int) -> None:
+async def test_a_connection_handed_to_another_channel_ends_when_either_server_stops(
+    stopped: int,
+) -> None:
     """Whoever stops: nobody is left who cannot be stopped."""
     async with two_channels() as servers, await replica(servers[0], "bound") as client:
         await begin_dump(client)

@@ -76,7 +76,7 @@ async def turns_during(sql: str, on) -> tuple[int, object]:
         *("largest", "case", "order", "group", "tables"),
     ],
 )
-async def test_others_have_their_turn(sql: str, outcome: object) -> None:
+async def test_a_long_statement_lets_other_tasks_run(sql: str, outcome: object) -> None:
     """A long statement is answered, a boundless one refused; neither keeps the loop to itself."""
     on = session()
     on.user_variables.set("many", MANY[: 1 << 20].rpartition(":")[0])
@@ -86,7 +86,7 @@ async def test_others_have_their_turn(sql: str, outcome: object) -> None:
     assert turns > 2
 
 
-async def test_queries_without_rows_are_work_too() -> None:
+async def test_queries_without_rows_count_against_the_budget() -> None:
     """Others have their turn every few of them, and not once for the whole statement."""
     turns, found = await turns_during(f"SELECT 1{' UNION SELECT 1' * 900}", session())
 
@@ -102,7 +102,7 @@ async def test_a_short_statement_is_answered_at_once() -> None:
     assert turns == 0
 
 
-async def test_the_error_says_what_was_too_much() -> None:
+async def test_the_error_names_the_work_that_exceeded_the_budget() -> None:
     """By the name of the operation that drew on the account last."""
     on = session()
     on.user_variables.set("long", "a" * (1 << 20))
@@ -113,7 +113,7 @@ async def test_the_error_says_what_was_too_much() -> None:
 
 
 @pytest.mark.parametrize("length", [511, 1023, 1024, 1 << 20])
-async def test_a_text_of_all_rows_takes_no_more_than_its_answer(length: int) -> None:
+async def test_group_concat_uses_memory_in_proportion_to_its_truncated_result(length: int) -> None:
     """Each of the rows has the same long variable."""
     on = session()
     on.user_variables.set("long", "a" * length)
@@ -148,7 +148,7 @@ def test_a_text_is_folded_once_however_much_it_is_compared_with() -> None:
     assert compare("in", ["7 dwarfs", "a", 7]) == 1
 
 
-async def test_real_sets_of_any_size() -> None:
+async def test_gtid_sets_with_100000_intervals_fit_the_budget() -> None:
     """Two sets of 100,000 intervals in one statement, as far as it may be long."""
     found = await ask(
         f"SELECT GTID_SUBTRACT('{MANY}', '{UUID}:1-1000004'), GTID_SUBSET('', '{MANY}')"
@@ -199,14 +199,14 @@ async def test_a_long_set_is_read_piece_by_piece() -> None:
 
 
 @pytest.mark.parametrize("wrong", [f"{MANY}:x", f"{MANY}::1", f"{MANY},nonsense", f"x{MANY}"])
-async def test_a_long_set_with_a_fault_is_no_set(wrong: str) -> None:
+async def test_a_long_gtid_set_with_an_error_is_rejected(wrong: str) -> None:
     """Wherever the fault is."""
     with pytest.raises(MySQLError) as caught:
         await gtid_set(wrong, Budget())
     assert caught.value.code in {1772, 3170}
 
 
-async def test_the_account_is_one() -> None:
+async def test_all_kinds_of_work_draw_from_one_budget() -> None:
     """Whoever draws from it, the sum counts."""
     budget = Budget()
     budget.spend(TURN_STEPS - 1, "one")

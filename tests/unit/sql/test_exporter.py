@@ -24,7 +24,7 @@ from tests.support.sql.sessions import ask, error
         ),
     ],
 )
-async def test_it_is_answered(statement: str) -> None:
+async def test_exporter_queries_are_answered_with_no_invented_innodb_rows(statement: str) -> None:
     """Nothing is made up about InnoDB."""
     rows = await ask(statement)
     assert (rows == []) if "innodb" in statement else (rows is None) == statement.startswith("SET")

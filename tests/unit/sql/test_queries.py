@@ -13,7 +13,7 @@ from tests.support.replicas.served_properties import UUID, MemoryConnections, Me
 from tests.support.sql.sessions import NOW, ask, error, process, session
 
 
-async def test_a_modern_replica() -> None:
+async def test_every_setup_statement_of_a_mysql_9_7_replica_is_answered() -> None:
     """Every statement of a 9.7 replica, in its order."""
     on = session()
 
@@ -87,7 +87,9 @@ async def test_columns_are_described_as_a_source_does(sql: str, captured: str) -
         ("SHOW REPLICAS", "Port", 0x03, 0xA1),
     ],
 )
-async def test_numbers_in_lists_are_counts(sql: str, column: str, kind: int, flags: int) -> None:
+async def test_numeric_columns_of_show_results_have_the_same_type_and_flags_as_mysql(
+    sql: str, column: str, kind: int, flags: int
+) -> None:
     """Type and flags as a 9.7 source was seen to send them; clients choose their types by these."""
     result = await answer(sql, session=session(), connections=MemoryConnections())
     place = [each.name for each in result.columns].index(column)
@@ -97,7 +99,7 @@ async def test_numbers_in_lists_are_counts(sql: str, column: str, kind: int, fla
     assert int.from_bytes(described[-5:-3], "little") == flags
 
 
-async def test_an_old_replica() -> None:
+async def test_every_setup_statement_of_a_mysql_5_6_replica_is_answered() -> None:
     """Every statement of a 5.6 replica, in its order."""
     on = session()
 
@@ -113,7 +115,7 @@ async def test_an_old_replica() -> None:
     assert not on.user_variables.speaks_mariadb
 
 
-async def test_a_mariadb_replica() -> None:
+async def test_a_mariadb_replica_of_a_mysql_source_is_told_there_are_no_mariadb_gtids() -> None:
     """It is told that there are no MariaDB GTIDs and falls back to file and position."""
     on = session()
 
@@ -124,7 +126,7 @@ async def test_a_mariadb_replica() -> None:
     assert on.user_variables.speaks_mariadb
 
 
-async def test_a_mariadb_replica_of_a_mariadb_source() -> None:
+async def test_a_mariadb_replica_of_a_mariadb_source_gets_its_domain_and_positions() -> None:
     """It is told the domain and positions; MySQL's names for the same are not there."""
     version = "10.11.19-MariaDB-log"
     on = session(MemorySource(flavor="mariadb", version=version, executed="0-1-5", purged="0-1-3"))
@@ -143,7 +145,7 @@ async def test_a_mariadb_replica_of_a_mariadb_source() -> None:
     assert await ask("SHOW VARIABLES LIKE 'gtid_strict_mode'", on) == [["gtid_strict_mode", "ON"]]
 
 
-async def test_mysqlbinlog() -> None:
+async def test_the_setup_statements_of_mysqlbinlog_are_answered() -> None:
     """It asks for the version and wants no checksums in the first event."""
     on = session()
 
@@ -161,7 +163,9 @@ async def test_mysqlbinlog() -> None:
     ("said", "meant"),
     [("'ALL'", "NONE"), ("''", "NONE"), ("0", "NONE"), ("'crc32'", "CRC32"), ("NULL", None)],
 )
-async def test_any_value_says_that_a_client_knows_checksums(said: str, meant: str | None) -> None:
+async def test_any_checksum_value_marks_the_client_as_checksum_aware(
+    said: str, meant: str | None
+) -> None:
     """As a source takes it; only NULL says nothing."""
     on = session()
     await ask(f"SET @master_binlog_checksum = {said}", on)
@@ -169,7 +173,7 @@ async def test_any_value_says_that_a_client_knows_checksums(said: str, meant: st
     assert on.user_variables.checksum == meant
 
 
-async def test_readers_of_rows() -> None:
+async def test_the_setup_statements_of_binlog_client_libraries_are_answered() -> None:
     """pymysqlreplication, zongji, go-mysql and the Java connectors."""
     on = session()
     files = [["binlog.000002", 181, "No"], ["binlog.000003", 774, "No"]]
@@ -216,7 +220,7 @@ async def test_readers_of_rows() -> None:
     assert await error("show binlog events in 'nosuch'", on) == 1220
 
 
-async def test_a_java_connector() -> None:
+async def test_the_setup_statements_of_the_java_connector_are_answered() -> None:
     """Its one long question at the start, and what it sets."""
     on = session()
     names = [
@@ -258,7 +262,7 @@ async def test_a_java_connector() -> None:
     ]
 
 
-async def test_times() -> None:
+async def test_now_returns_utc_with_the_requested_precision() -> None:
     """In UTC, with as many digits behind the point as are asked for."""
     assert await ask("SELECT NOW(), NOW(3), CURRENT_TIMESTAMP(6), CURRENT_TIMESTAMP") == [
         [
@@ -272,7 +276,7 @@ async def test_times() -> None:
     assert await error("SELECT NOW('x')") == 1426
 
 
-async def test_gtid_functions() -> None:
+async def test_gtid_subset_and_gtid_subtract_match_mysql() -> None:
     """Subset and difference as MySQL computes them."""
     assert await ask(
         f"SELECT GTID_SUBTRACT('{UUID}:1-9','{UUID}:3-5'), GTID_SUBSET('{UUID}:2','{UUID}:1-3')"
@@ -306,7 +310,7 @@ async def test_no_variable_shows_null_at_first() -> None:
     assert [row[0] for row in rows] == sorted({row[0] for row in rows})
 
 
-async def test_off_is_a_number_only_for_a_switch() -> None:
+async def test_off_is_returned_as_a_number_only_for_boolean_variables() -> None:
     """Other variables have more values than two, and SELECT shows them as they are set."""
     on = session()
     await ask("SET SESSION session_track_gtids = OWN_GTID", on)
@@ -315,7 +319,7 @@ async def test_off_is_a_number_only_for_a_switch() -> None:
     assert await ask(asked, on) == [[1, "OFF", "OWN_GTID"]]
 
 
-async def test_unknown_and_forbidden_variables() -> None:
+async def test_unknown_and_forbidden_variables_give_errors() -> None:
     """1193 for what is not there, 1227 for what belongs to everybody, 1231 for nonsense."""
     assert await error("SELECT @@nosuch") == 1193
     assert await error("SET nosuch = 1") == 1193
@@ -326,7 +330,7 @@ async def test_unknown_and_forbidden_variables() -> None:
     assert await error("SET @a = '" + "x" * (1 << 20) + "y'") == 1231
 
 
-async def test_one_connection_cannot_set_variables_without_end() -> None:
+async def test_the_number_of_variables_per_connection_is_limited() -> None:
     """The number of user variables is bounded; those that are there can still be changed."""
     on = session()
     for number in range(256):
@@ -356,7 +360,7 @@ async def test_the_values_of_one_connection_are_bounded_together() -> None:
         "DO " + ", ".join(["UPPER(@a)"] * 20),
     ],
 )
-async def test_a_short_statement_makes_no_endless_answer(sql: str) -> None:
+async def test_a_short_statement_cannot_produce_an_unbounded_result(sql: str) -> None:
     """A variable that is named again and again is not multiplied without end."""
     on = session()
     await ask(f"SET @a = '{'x' * (1 << 20)}'", on)
@@ -366,7 +370,9 @@ async def test_a_short_statement_makes_no_endless_answer(sql: str) -> None:
 
 
 @pytest.mark.parametrize("operator", ["OR", "XOR", "AND"])
-async def test_a_long_condition_is_as_flat_as_it_looks(operator: str) -> None:
+async def test_a_chain_of_thousands_of_conditions_does_not_hit_the_nesting_limit(
+    operator: str,
+) -> None:
     """As many as a statement may have words, in SELECT and in WHERE."""
     many = f" {operator} ".join(["1"] * 2001)
 
@@ -392,7 +398,7 @@ async def test_a_result_with_too_many_digits_is_an_error(sql: str) -> None:
     assert await error(sql) == 1690
 
 
-async def test_a_statement_has_one_time() -> None:
+async def test_the_current_time_is_constant_within_a_statement() -> None:
     """Connectors find the server's time zone with this difference."""
     on = session()
     on.clock = itertools.count(NOW).__next__
@@ -400,18 +406,18 @@ async def test_a_statement_has_one_time() -> None:
     assert await ask("SELECT UNIX_TIMESTAMP()", on) == [[int(NOW) + 1]]
 
 
-async def test_a_time_before_all_times_is_no_time() -> None:
+async def test_a_time_below_the_supported_range_is_invalid() -> None:
     assert await ask("SELECT TIMEDIFF('0001-01-01 00:00:00+14:00', NOW())") == [[None]]
 
 
-async def test_words_between_conditions_bind_as_in_mysql() -> None:
+async def test_logical_operators_have_the_same_precedence_as_in_mysql() -> None:
     """AND before XOR before OR; NOT before them all."""
     assert await ask("SELECT 1 OR 1 XOR 1") == [[1]]
     assert await ask("SELECT 1 XOR 1 AND 0") == [[1]]
     assert await ask("SELECT NOT 1 XOR 1, 1 XOR 1, NULL XOR 1") == [[1, 0, None]]
 
 
-async def test_what_went_wrong_is_shown_until_the_next_statement() -> None:
+async def test_errors_and_warnings_are_shown_until_the_next_statement() -> None:
     """SHOW WARNINGS and SHOW ERRORS tell of the last statement only, an error too; a note is no
     error."""
     on = session(rights="admin")
@@ -426,7 +432,7 @@ async def test_what_went_wrong_is_shown_until_the_next_statement() -> None:
     assert await ask("SHOW WARNINGS", on) == []
 
 
-async def test_lists_of_a_server_without_tables() -> None:
+async def test_show_collation_character_set_and_engines_work_with_filters() -> None:
     """What clients ask for on connecting, by every kind of filter."""
     on = session()
 
@@ -449,7 +455,7 @@ async def test_lists_of_a_server_without_tables() -> None:
     assert await error("DO nosuch", on) == 1054
 
 
-async def test_tables() -> None:
+async def test_show_tables_is_empty_and_needs_an_existing_database() -> None:
     """There are none: in no database that is there, nor without one or in another."""
     on = session()
 
@@ -481,7 +487,7 @@ async def test_the_source_s_own_settings_are_shown() -> None:
     assert await error("SET @@session.binlog_row_metadata = 'FULL'", on) == 1238
 
 
-async def test_a_source_without_gtids() -> None:
+async def test_gtid_mode_is_shown_as_off_for_a_source_without_gtids() -> None:
     """Position mode is OFF for clients, exactly so spelled."""
     on = session(MemorySource(gtid_mode="OFF"))
 
@@ -490,7 +496,7 @@ async def test_a_source_without_gtids() -> None:
     ]
 
 
-async def test_before_the_first_file() -> None:
+async def test_status_statements_return_empty_results_before_the_first_file() -> None:
     """Nothing to show is an empty result, not an error."""
     on = session(MemorySource(executed="", purged="", files=[]))
 
@@ -499,7 +505,7 @@ async def test_before_the_first_file() -> None:
     assert await ask("SHOW REPLICA STATUS", on) == []
 
 
-async def test_rights() -> None:
+async def test_log_and_admin_statements_require_their_privileges() -> None:
     """Without the replication right nothing of the log is shown; administration needs its own."""
     nobody = session(rights="")
     for sql in ("SHOW BINARY LOGS", "SHOW MASTER STATUS", "SHOW REPLICAS", "SHOW BINLOG EVENTS"):
@@ -509,7 +515,7 @@ async def test_rights() -> None:
     assert await error("PURGE BINARY LOGS TO 'x'") == 1227
 
 
-async def test_purge() -> None:
+async def test_purge_binary_logs_accepts_a_file_name_or_a_utc_time() -> None:
     """By name, with or without the directory, or by time in UTC; in MySQL's own words if not."""
     source = MemorySource()
     on = session(source, rights="admin")
@@ -548,7 +554,7 @@ async def test_a_purge_by_another_clock_is_refused() -> None:
     assert source.purges[-1] < 253402300800
 
 
-async def test_grants() -> None:
+async def test_show_grants_lists_the_current_users_privileges() -> None:
     """A connection is shown what it may do."""
     assert await ask("SHOW GRANTS FOR CURRENT_USER") == [
         ["GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO `repl`@`%`"]
@@ -556,7 +562,7 @@ async def test_grants() -> None:
     assert await ask("SHOW GRANTS", session(rights="")) == [["GRANT USAGE ON *.* TO `repl`@`%`"]]
 
 
-async def test_databases() -> None:
+async def test_use_accepts_system_databases_and_refuses_other_databases() -> None:
     """The names that clients connect to by habit are there; others are refused as MySQL does."""
     on = session()
 
@@ -566,7 +572,7 @@ async def test_databases() -> None:
     assert await ask("SHOW DATABASES", on) == [["information_schema"]]
 
 
-async def test_connections() -> None:
+async def test_users_see_and_kill_their_own_connections_and_administrators_see_all() -> None:
     """One sees and kills one's own connections; administrators see all."""
     connections = MemoryConnections(open=[process(1, "repl", "x" * 300), process(2, "other")])
 
@@ -581,7 +587,7 @@ async def test_connections() -> None:
     assert [found.thread_id for found in connections.open] == [2]
 
 
-async def test_replicas() -> None:
+async def test_show_replicas_and_show_slave_hosts_list_registered_replicas() -> None:
     """Registered replicas, in the new words and the old."""
     found = RegisteredReplica(server_id=71, host="rep", port=33071, uuid=UUID)
     connections = MemoryConnections(replicas=[found])
@@ -599,7 +605,7 @@ async def test_replicas() -> None:
     ]
 
 
-async def test_the_receiver_as_a_replica() -> None:
+async def test_show_replica_status_describes_the_receiver() -> None:
     """SHOW REPLICA STATUS tells of the receiver, in the words that were used to ask."""
     receiver = ReceiverRow(
         state="running",
@@ -637,7 +643,7 @@ async def test_the_receiver_as_a_replica() -> None:
         assert wanted.items() <= row.items()
 
 
-async def test_the_status_tells_of_an_open_transaction() -> None:
+async def test_the_status_reports_an_open_transaction() -> None:
     """PHP refuses to commit without it."""
     on = session()
     for sql, is_open in (
@@ -653,7 +659,7 @@ async def test_the_status_tells_of_an_open_transaction() -> None:
         assert ServerStatus.AUTOCOMMIT in on.status
 
 
-async def test_a_reset_connection_forgets() -> None:
+async def test_resetting_a_connection_clears_user_variables_and_settings() -> None:
     """User variables and settings are as at the start."""
     on = session()
     await ask("SET @a = 1, autocommit = 0", on)
@@ -663,7 +669,9 @@ async def test_a_reset_connection_forgets() -> None:
 
 
 @pytest.mark.parametrize(("flavor", "version"), [("mariadb", "10.11.8"), ("mysql", "5.6.51")])
-async def test_variables_are_where_the_version_has_them(flavor: str, version: str) -> None:
+async def test_a_variable_exists_only_in_the_versions_that_have_it(
+    flavor: str, version: str
+) -> None:
     """replication-manager chooses the schema by the version."""
     on = session(MemorySource(flavor=flavor, version=version))
     question = "SELECT * FROM information_schema.GLOBAL_VARIABLES WHERE variable_name = 'port'"

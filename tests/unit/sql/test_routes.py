@@ -78,11 +78,11 @@ NOT_KNOWN = (
 
 
 @pytest.mark.parametrize("route", ROUTES)
-def test_routes(route: Route) -> None:
+def test_each_statement_gets_its_expected_route(route: Route) -> None:
     assert [sql for sql in ROUTES[route] if route_of(sql).route is not route] == []
 
 
-def test_what_the_relay_answers_while_the_source_is_down() -> None:
+def test_only_known_statements_are_answered_while_the_source_is_down() -> None:
     assert tuple(sql for sql in (*KNOWN, *NOT_KNOWN) if route_of(sql).is_known) == KNOWN
 
 

@@ -18,7 +18,7 @@ COLUMNS_OF_ONE = """
 """What some readers of the log ask for each table in it."""
 
 
-async def test_clauses() -> None:
+async def test_select_supports_where_group_by_having_order_by_distinct_and_limit() -> None:
     """WHERE, GROUP BY, HAVING, ORDER BY, DISTINCT and LIMIT, by name, alias and number."""
     sets = f"SELECT character_set_name AS name, COUNT(*) n FROM {COLLATIONS} "
 
@@ -39,7 +39,7 @@ async def test_clauses() -> None:
     assert await ask(f"SELECT COUNT(*), MAX(id) FROM {COLLATIONS} WHERE id = 0") == [[0, None]]
 
 
-async def test_joins() -> None:
+async def test_select_supports_inner_and_left_joins() -> None:
     """Inner and left, by condition and by USING, of tables and of queries."""
     sets = "information_schema.character_sets"
 
@@ -60,7 +60,7 @@ async def test_joins() -> None:
     ) == [[33]]
 
 
-async def test_who_is_connected() -> None:
+async def test_the_processlist_table_shows_other_users_connections_only_to_administrators() -> None:
     """As SHOW PROCESSLIST: one's own connections only."""
     connections = MemoryConnections(open=[process(1, "repl"), process(2, "other")])
     hosts = (
@@ -80,7 +80,7 @@ async def test_a_relay_has_no_tables() -> None:
     assert await ask(f"{names} AND table_name = 'orders'") == []
 
 
-async def test_names_of_columns() -> None:
+async def test_result_columns_have_upper_case_names_unless_they_are_aliased() -> None:
     """Most tables keep their own names in upper case; an alias goes before them."""
     result = await answer(
         "SELECT schema_name, sql_path AS sql_path FROM information_schema.schemata",
@@ -136,12 +136,14 @@ async def test_a_column_fits_all_of_its_values(sql: str, kind: ColumnType, value
         (COLUMNS_OF_ONE, 1235),
     ],
 )
-async def test_what_is_refused(sql: str, code: int) -> None:
+async def test_invalid_and_unsupported_selects_fail_with_the_expected_error_code(
+    sql: str, code: int
+) -> None:
     """By number; the columns of one table never look as if it had none."""
     assert await error(sql) == code
 
 
-async def test_variables_of_old_versions() -> None:
+async def test_a_removed_variable_exists_only_if_the_sources_version_has_it() -> None:
     """They are there as long as the source's version has them."""
     sql = "SELECT @@global.master_info_repository = 'TABLE'"
 

@@ -43,7 +43,7 @@ def has_quorum(told: list[SourceNode]) -> bool:
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
-def test_a_quorum_is_what_the_node_has(count: int) -> None:
+def test_quorum_is_taken_from_the_queried_nodes_own_state(count: int) -> None:
     """However many of the nodes that serve replicas are reached: others may vote as well."""
     told = nodes(count)
     assert has_quorum(told)
@@ -52,7 +52,7 @@ def test_a_quorum_is_what_the_node_has(count: int) -> None:
     assert not has_quorum([*told[:-1], replace(told[-1], is_up=False)])
 
 
-def test_replicas_stay_away_from_the_leader_and_from_who_leaves() -> None:
+def test_replicas_are_steered_away_from_the_leader_and_from_leaving_nodes() -> None:
     """They move to a SECONDARY that is ONLINE."""
     leader, other, asked = nodes(3)
     assert rows([leader, other, asked]) == {

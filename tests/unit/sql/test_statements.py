@@ -39,7 +39,7 @@ def outcome(sql: str) -> int:
     return 0
 
 
-def test_a_list_of_expressions() -> None:
+def test_select_columns_are_labelled_by_their_text_or_alias() -> None:
     """Names of columns are the text as written, or what AS says, or a bare alias."""
     statement = parse("SELECT @@GLOBAL.SERVER_ID, @a AS `b c`, 'x' 'y', version() v LIMIT 1;")
 
@@ -63,7 +63,7 @@ def test_a_list_of_expressions() -> None:
         "select 0x1",
     ],
 )
-def test_comments_and_spaces(sql: str) -> None:
+def test_comments_are_skipped_and_conditional_comments_are_parsed(sql: str) -> None:
     """Comments are skipped, conditional ones are read."""
     statement = parse(sql)
 
@@ -88,7 +88,7 @@ def test_comments_and_spaces(sql: str) -> None:
         ("TRUE", 1),
     ],
 )
-def test_literals(sql: str, value: object) -> None:
+def test_string_number_null_and_boolean_literals_are_parsed(sql: str, value: object) -> None:
     """Strings with either quote and all escapes, numbers, NULL and truth."""
     assert parse(f"SELECT {sql}").items[0][0] == Literal(value)
 
@@ -101,7 +101,7 @@ def test_every_string_can_be_quoted(text: str) -> None:
     assert parse(f"SET @a = '{quoted}'").assignments[0].value == Literal(text.replace("\\", "\\"))
 
 
-def test_assignments() -> None:
+def test_set_parses_user_session_and_global_assignments() -> None:
     """User, session and global variables, in one statement or several, by every spelling."""
     statement = parse(
         "SET @a := 1, @@session.autocommit=0, SESSION sql_mode='', GLOBAL x=1, @@y=2, Z=3"
@@ -197,7 +197,7 @@ def test_settings_for_one_statement_change_nothing():
         ("RESET MASTER", Administer(name="RESET MASTER", privilege="RELOAD")),
     ],
 )
-def test_statements(sql: str, statement: object) -> None:
+def test_statements_are_parsed_in_old_and_new_syntax(sql: str, statement: object) -> None:
     """Each form, the old words and the new."""
     assert parse(sql) == statement
 
@@ -213,7 +213,7 @@ def test_statements(sql: str, statement: object) -> None:
         ("PURGE BINARY LOGS BEFORE NOW() - INTERVAL 3 MONTH", "MONTH"),
     ],
 )
-def test_a_purge_that_is_not_understood(sql: str, near: str) -> None:
+def test_a_malformed_purge_is_a_syntax_error(sql: str, near: str) -> None:
     """1064 with the place, never another purge than the one meant."""
     with pytest.raises(MySQLError) as caught:
         parse(sql)
@@ -281,12 +281,12 @@ def test_a_password_in_a_statement_is_not_shown(sql: str) -> None:
         ("SHOW PLUGINS LIKE 'x'", 1064),
     ],
 )
-def test_what_is_not_understood(sql: str, expected: int) -> None:
+def test_unparsable_statements_are_refused(sql: str, expected: int) -> None:
     """One error each; 1064 names the place."""
     assert code(sql) == expected
 
 
-def test_the_place_of_an_error() -> None:
+def test_a_syntax_error_quotes_the_remaining_text_and_its_line() -> None:
     """The rest of the statement from the word that was not understood, and its line."""
     with pytest.raises(MySQLError, match="near 'FORM dual' at line 2"):
         parse("SELECT 1 x\nFORM dual")
@@ -351,7 +351,7 @@ def test_any_words_are_a_statement_or_an_error(found: list[str]) -> None:
     "sql",
     ["SELECT " + "/*" * 1_000_000, "SELECT '" + "\\" * 4_000_000, "@" * 4_000_000, "-" * 4_000_000],
 )
-def test_no_text_takes_long(sql: str) -> None:
+def test_no_input_takes_long_to_parse(sql: str) -> None:
     """The work is bounded by the length of the text, not by its square."""
     started = time.monotonic()
     code(sql)
@@ -413,6 +413,6 @@ def test_like_escapes_and_ignores_case() -> None:
         (">=", [3, 3], 1),
     ],
 )
-def test_comparisons(operator: str, values: list, result: object) -> None:
+def test_values_are_compared_as_in_mysql(operator: str, values: list, result: object) -> None:
     """As MySQL compares: text without case, numbers as numbers, NULL with nothing."""
     assert compare(operator, values) == result

@@ -5,7 +5,7 @@ from kingbus.mysql.commands import RegisterReplica, encode_register
 from tests.support.replicas.binlog_server import PASSWORD, begin_dump, connect, serving, until
 
 
-async def test_it_is_text_of_a_bounded_length() -> None:
+async def test_client_supplied_names_are_sanitized_and_limited_in_length() -> None:
     """An odd host name is shown, not acted upon, and an endless uuid names the replica no less."""
     register = encode_register(
         RegisterReplica(server_id=71, host="\x1b[2J", port=33071, source_id=0)

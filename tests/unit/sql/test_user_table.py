@@ -20,7 +20,7 @@ def source() -> MemorySource:
     return found
 
 
-async def test_the_users_in_a_table() -> None:
+async def test_mysql_user_lists_accounts_without_password_hashes() -> None:
     """With any columns and conditions; never what is stored of a password."""
     on = session(source(), ADMIN)
     assert await ask("SELECT user, host FROM mysql.user", on) == [
@@ -47,7 +47,7 @@ async def test_a_bound_account_sees_only_its_channels_users() -> None:
     assert await error("SHOW CREATE USER root", on) == 1396
 
 
-async def test_one_account_in_statements() -> None:
+async def test_show_grants_and_show_create_user_describe_a_single_account() -> None:
     """Privileges that MySQL calls dynamic are granted by themselves."""
     on = session(source(), ADMIN)
     assert await ask("SHOW GRANTS FOR a@'10.1.%'", on) == [

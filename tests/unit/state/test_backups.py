@@ -44,7 +44,7 @@ def test_invalid_sets_are_refused() -> None:
     assert "malformed" in Applied().apply(command).reason
 
 
-def test_there_are_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_records_are_limited_in_number_and_size(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of their number and of their size; a note can be replaced all the same."""
     monkeypatch.setattr(backups, "BACKUPS_MAX", 2)
     applied = Applied()
@@ -57,7 +57,7 @@ def test_there_are_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     assert applied.apply(note("two", "a:1-3")).accepted
 
 
-def test_a_start_has_the_notes_of_its_time() -> None:
+def test_the_start_state_of_a_file_has_the_backups_recorded_at_that_time() -> None:
     """A new member begins with them and applies what came after."""
     applied = Applied()
     state, cutter = applied.state, applied.session()
@@ -93,7 +93,7 @@ def test_a_record_without_notes_can_be_read_by_older_programs() -> None:
     assert applied.state.to_record().version == before
 
 
-def test_what_a_backup_contains() -> None:
+def test_a_backup_contains_the_gtids_covered_by_its_set_or_mariadb_position() -> None:
     """MariaDB's names the last transaction of each domain, from whichever server."""
     backup = backups.Backup(gtids("a:1-5"), 1)
     assert backup.contains(gtids("a:2-5"))

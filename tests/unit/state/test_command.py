@@ -42,7 +42,7 @@ def test_commands_round_trip(packets: bytes, sequence: int) -> None:
     assert Command.FromString(bytes(body)) == command
 
 
-def test_packets_are_a_view_of_the_entry() -> None:
+def test_packets_are_a_memory_view_of_the_entry() -> None:
     """Encoding does not copy the packets back into the command."""
     data = bytearray(encode(Command(event_batch=EventBatch(sequence=1)), b"abc"))
 
@@ -121,7 +121,7 @@ NEWEST = [
     [(each, 1) for each in OLD] + [(each, 2) for each in NEW] + [(each, 4) for each in NEWEST],
     ids=str,
 )
-def test_a_command_bears_the_version_that_it_needs(command: Command, version: int) -> None:
+def test_a_command_carries_the_version_that_it_requires(command: Command, version: int) -> None:
     """A member of the previous version reads everything that is not new, and refuses the rest."""
     fresh = Command.FromString(command.SerializeToString())
     assert decode(encode(fresh))[0].version == version

@@ -17,7 +17,7 @@ def differs(uuid: str = A, **more: object) -> Command:
     return Command(history_differs=told)
 
 
-def test_nothing_comes_from_a_source_that_differs_until_it_is_settled() -> None:
+def test_nothing_is_accepted_from_a_diverged_source_until_that_is_resolved() -> None:
     """The session ends, and the next one of that source is ignored, but not of another source."""
     applied = held_whole()
     assert applied.apply(differs()).accepted
@@ -34,7 +34,7 @@ def test_nothing_comes_from_a_source_that_differs_until_it_is_settled() -> None:
     applied.session(epoch=3)
 
 
-def test_old_files_are_not_continued_once_it_is_settled() -> None:
+def test_old_files_are_not_continued_after_a_divergence_is_resolved() -> None:
     """The source has the transactions again, but probably at other positions."""
     applied = held_whole()
     applied.apply(differs())
@@ -42,7 +42,7 @@ def test_old_files_are_not_continued_once_it_is_settled() -> None:
     assert applied.state.epoch == 2 and not applied.state.holds_epoch
 
 
-def test_it_is_known_after_a_restart_and_to_who_begins_later() -> None:
+def test_a_divergence_is_kept_in_the_stored_state() -> None:
     """The stored state contains the difference, in a version that older programs refuse."""
     applied = held_whole()
     before = applied.state.to_record().version
@@ -66,7 +66,7 @@ def test_it_is_known_after_a_restart_and_to_who_begins_later() -> None:
         (differs(channel=3), "channel 3"),
     ],
 )
-def test_what_says_nothing_is_ignored(wrong: Command, words: str) -> None:
+def test_an_invalid_divergence_report_is_ignored(wrong: Command, words: str) -> None:
     """All nodes ignore it."""
     applied = held_whole()
     changes = applied.apply(wrong)
@@ -74,7 +74,7 @@ def test_what_says_nothing_is_ignored(wrong: Command, words: str) -> None:
     assert not applied.state.differing
 
 
-def test_with_the_gap_behind_it_a_loss_is_accepted() -> None:
+def test_accepting_the_gap_clears_the_divergence_and_requires_a_new_epoch() -> None:
     """One command does both, so nothing is pulled before replicas with the old rows are cut off."""
     applied = held_whole()
     applied.apply(differs())
@@ -84,7 +84,7 @@ def test_with_the_gap_behind_it_a_loss_is_accepted() -> None:
     applied.session(epoch=2)
 
 
-def test_the_first_proof_counts() -> None:
+def test_only_the_first_divergence_report_for_a_source_is_kept() -> None:
     """It names what was lost. A later report would name less, because the source has moved on."""
     sources = DifferingSources()
     first = HistoryDiffers(source_uuid=A, reason="first")

@@ -85,7 +85,9 @@ def test_only_seeding_makes_a_filtered_server_complete():
         ("c:1", {"identity": "stranger"}),
     ],
 )
-def test_the_source_keeps_its_role_and_a_stranger_is_not_adopted_in_passing(address, changes):
+def test_the_source_keeps_its_role_and_an_unknown_server_is_not_adopted_implicitly(
+    address, changes
+):
     choice = old_choice()
     with pytest.raises(IllegalEditError):
         edit(choice, entries(choice)[address], changes)

@@ -44,7 +44,7 @@ def test_a_revoked_token_does_not_come_back() -> None:
     assert not applied.state.join_tokens
 
 
-def test_a_token_that_ended_is_remembered_for_a_day() -> None:
+def test_a_used_or_revoked_token_is_remembered_for_a_day() -> None:
     applied = Applied()
     applied.apply(token("old", created=100, lives=60))
     applied.apply(token("later", created=159 + DAY))
@@ -53,7 +53,9 @@ def test_a_token_that_ended_is_remembered_for_a_day() -> None:
     assert set(applied.state.join_tokens) == {"later", "last"}
 
 
-def test_there_are_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_at_the_token_limit_the_oldest_finished_token_is_evicted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Tokens that ended make room, the oldest first; open ones never do."""
     monkeypatch.setattr(join_tokens, "TOKENS_MAX", 3)
     applied = Applied()

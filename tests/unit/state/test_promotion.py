@@ -47,7 +47,7 @@ def test_a_promotion_is_switched_or_called_off_and_never_goes_back():
         ("done", "b:1", "done"),
     ],
 )
-def test_only_its_own_change_of_the_source_switches_it(before, to, after, is_cut_off):
+def test_only_the_promotions_own_source_change_marks_it_as_switched(before, to, after, is_cut_off):
     """Nothing is known of the commits of any other server, and no guard may rewind the old one."""
     record = {"id": 1, "state": before, "candidate": "b:1", "is_cut_off": is_cut_off}
     choice = state_with(promotion=record, is_safe=True, is_guarded=True, incident="bin.1:9").choice
@@ -78,7 +78,7 @@ def test_commits_are_no_longer_safe_once_the_relay_stops_acknowledging():
     ],
     ids=str,
 )
-def test_older_members_refuse_what_they_would_drop_and_read_the_rest(fields):
+def test_older_members_refuse_only_promotion_records_they_cannot_fully_read(fields):
     """As an entry and in a snapshot, also after a change of the source."""
     state, version = state_with(**fields), 13 if fields else CHOICE_VERSION
     assert decode(encode(Command(source_choice=state.choice)))[0].version == version

@@ -132,7 +132,7 @@ def test_an_abandoned_transaction_that_began_a_batch_leaves_no_row() -> None:
     assert list(changes.deleted_batches) == [begun]
 
 
-def test_the_stream_goes_on_behind_a_hole() -> None:
+def test_the_stream_continues_after_a_gap() -> None:
     """After a fence the same transaction is pulled again and counted once."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets[:6])
@@ -191,7 +191,7 @@ def test_a_stop_abandons_the_open_transaction() -> None:
     assert applied.visible(1) == file.bytes(end=packets[3].event.end)
 
 
-def test_an_older_epoch_is_over() -> None:
+def test_an_older_epoch_is_not_accepted() -> None:
     """A session with a lower epoch, or of another source in the same epoch, is refused."""
     applied, _, _, _ = opened()
     assert "epoch" in applied.apply(session_command(epoch=0)).reason
@@ -249,7 +249,7 @@ def test_a_name_used_in_another_epoch_is_served_with_its_epoch() -> None:
     assert found is not None and found.ordinal == 3
 
 
-def test_the_name_in_a_rotate_stays_though_its_file_never_came() -> None:
+def test_the_name_in_a_rotate_event_is_stable_even_if_its_file_never_arrived() -> None:
     """A relay of this relay must always read the same bytes, or its positions would not fit."""
     applied = opened()[0]
     first = applied.state.files[0]
@@ -331,7 +331,7 @@ def test_files_close_when_the_next_begins() -> None:
     assert [before(gtids(s)).ordinal for s in ("", "a:1-2", "a:1-3", "a:1-3,b:1")] == [1, 1, 2, 2]
 
 
-def test_a_file_says_when_it_was_received() -> None:
+def test_a_file_records_when_it_was_received() -> None:
     """A file has the times of its first and last batch. Programs that do not know them refuse the
     record.
     """
@@ -350,7 +350,7 @@ def test_a_file_says_when_it_was_received() -> None:
     assert applied.state.to_record().version == 4
 
 
-def test_a_purge_takes_whole_files_and_never_the_open_one() -> None:
+def test_a_purge_removes_whole_files_and_never_the_open_file() -> None:
     """`purged` becomes what was executed before the first remaining file."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets)
@@ -488,7 +488,7 @@ def test_packing_sets_changes_no_result(first: int, monkeypatch: pytest.MonkeyPa
     assert applied.state.digest() == bare.state.digest()
 
 
-def test_a_row_taken_before_its_sets_were_put_back_still_tells_them(
+def test_a_file_row_read_before_a_purge_still_yields_its_previous_gtids(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The row may have been taken a while ago, and its file may be the first one by now."""
@@ -501,7 +501,7 @@ def test_a_row_taken_before_its_sets_were_put_back_still_tells_them(
     assert state.previous_gtids(row) == before == state.whole_row(row).previous_gtids
 
 
-def test_large_sets_of_closed_files_take_little() -> None:
+def test_large_gtid_sets_of_closed_files_use_little_memory() -> None:
     """A relay may hold hundreds of files, each with two sets of very many intervals."""
     had = GtidSet()
     for number in range(1, 40_000, 2):
@@ -564,7 +564,7 @@ def behind_a_gap() -> tuple[Applied, BinlogFile]:
     return applied, file
 
 
-def test_an_accepted_gap_ends_the_session_and_counts_as_had() -> None:
+def test_an_accepted_gap_ends_the_session_and_counts_as_executed() -> None:
     """The running stream does not know of the gap. What is held is served until the next file
     begins.
     """
@@ -634,7 +634,7 @@ def test_the_first_cluster_key_counts() -> None:
     assert applied.state.cluster_key == ClusterKey(key_id="one")
 
 
-def test_certificates_follow_one_another() -> None:
+def test_only_the_first_certificate_with_the_next_number_is_accepted() -> None:
     """If two members each make one, the first in the log counts on every node, and is stored."""
     applied = Applied()
 
@@ -648,7 +648,7 @@ def test_certificates_follow_one_another() -> None:
     assert again.digest() == applied.state.digest()
 
 
-def test_users_come_and_go() -> None:
+def test_users_are_added_and_removed() -> None:
     """One command changes several users. The others stay, and the stored state has all of them."""
     applied = Applied()
     seen = applied.state.users
@@ -713,7 +713,7 @@ def test_every_command_s_version_can_be_read_again_from_a_record() -> None:
         "certificates of members",
     ],
 )
-def test_a_record_bears_the_version_that_it_needs(command: Command, version: int) -> None:
+def test_a_record_carries_the_version_that_it_requires(command: Command, version: int) -> None:
     """A program of the previous version reads a state without anything new, and refuses others."""
     applied = Applied()
     applied.apply(command)
@@ -723,7 +723,7 @@ def test_a_record_bears_the_version_that_it_needs(command: Command, version: int
 
 
 @pytest.mark.parametrize("mark", [False, True], ids=["cut", "mark"])
-def test_an_older_program_is_not_given_what_was_cut(mark: bool) -> None:
+def test_a_state_with_a_cut_file_has_a_version_that_older_programs_refuse(mark: bool) -> None:
     """It would take a cut file for a whole one, so every record with a cut has a version that it
     refuses.
     """
@@ -779,7 +779,7 @@ def test_an_empty_relay_or_a_new_epoch_resumes_by_gtid() -> None:
     assert point.executed == gtids("a:1-3")
 
 
-def test_a_file_that_repeats_what_is_held_is_resumed_by_gtid() -> None:
+def test_a_file_that_repeats_stored_transactions_is_resumed_by_gtid() -> None:
     """By position the source would send transactions that it skips when asked by GTID."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets)
@@ -830,7 +830,7 @@ def u32s(*numbers: int) -> bytes:
     ],
     ids=str,
 )
-def test_a_batch_that_cannot_be_is_ignored(change: dict[str, object]) -> None:
+def test_an_invalid_batch_is_ignored(change: dict[str, object]) -> None:
     """Any fault in a batch gives a reason and no exception, and changes nothing."""
     applied, file, packets, cutter = opened()
     meta, raw = cutter.cut(file, packets[:4])
@@ -865,7 +865,7 @@ def test_impossible_tags_are_ignored(tag: str) -> None:
     assert not applied.apply(batch_command(meta), raw).accepted
 
 
-def test_a_transaction_is_held_once() -> None:
+def test_a_transaction_is_stored_only_once() -> None:
     """A batch with a transaction that is already held is refused, wherever it is in the batch."""
     for numbers in ((1,), (1, 1), (2, 1)):
         applied, file, packets, cutter = opened(1)
@@ -901,7 +901,7 @@ def test_a_batch_holds_each_transaction_once(numbers: list[tuple[str, int]]) -> 
         assert applied.state.executed == gtids(together)
 
 
-def test_a_file_that_cannot_be_is_ignored() -> None:
+def test_an_invalid_file_is_ignored() -> None:
     """A file that was held, has no name or another epoch, or begins at another position."""
     applied, file, _, cutter = opened()
     meta, raw = cutter.cut(file, packets_of(file.events[:2]))
@@ -944,7 +944,7 @@ def test_an_event_over_several_batches_is_visible_when_it_is_whole() -> None:
     assert applied.visible(1) == file.bytes()
 
 
-def test_a_fence_inside_an_event_begins_with_whole_events_again() -> None:
+def test_a_new_session_inside_an_event_restarts_at_an_event_boundary() -> None:
     """The rest of the old session's event is not waited for."""
     applied, file, _, cutter = opened(0)
     file.transaction(1, sizes=[20 << 20])
@@ -1308,7 +1308,9 @@ def test_kept_gaps_are_the_same_for_a_node_that_begins_at_a_snapshot(first: int)
 
 
 @pytest.mark.parametrize("keeps", [(True, False), (False, True)])
-def test_of_two_gaps_in_one_place_one_that_drops_the_files_decides(keeps: tuple[bool, ...]) -> None:
+def test_of_two_gaps_at_the_same_position_the_gap_that_drops_files_wins(
+    keeps: tuple[bool, ...],
+) -> None:
     """It is for a source with another history, whose guard must hold."""
     applied = held_whole()
     for number, each in enumerate(keeps, 4):

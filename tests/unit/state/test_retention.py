@@ -168,14 +168,14 @@ def test_the_distance_to_the_cut_says_when_it_comes(world, more):
         assert made.first != files[0]
 
 
-def test_nothing_goes_while_there_is_room():
+def test_nothing_is_purged_while_there_is_space():
     """Everything fits, and no age is set."""
     files = rows(1, 11, 21)
     made = decide(files, reserve_index=usage(90, 90, 50).first_needed(), policy=Policy())
     assert (made.first, made.reason, made.is_too_large) == (files[0], "", False)
 
 
-def test_a_file_across_segments_goes_as_a_whole():
+def test_a_file_that_spans_segments_is_purged_as_a_whole():
     """The second file begins in a segment that has to go, so it goes, too."""
     disk = usage(400, 400, 400, 50, reserve=1100)
     files = rows(1, 8, 33)
@@ -203,7 +203,7 @@ def test_the_open_file_stays_even_where_it_alone_is_too_large():
     assert (made.first, made.is_too_large) == (files[1], True)
 
 
-def test_age_waits_for_a_replica_for_so_long_only():
+def test_purging_by_age_waits_for_a_replica_only_for_a_limited_time():
     """A replica seen an hour ago is waited for, one seen a day ago is not."""
     files = rows(1, 11, 21, 31)
     policy = Policy(keep_seconds=10, replica_seconds=3600)
@@ -216,7 +216,7 @@ def test_age_waits_for_a_replica_for_so_long_only():
     assert first(3601) == files[3]
 
 
-def test_a_replica_that_needs_what_is_gone_holds_nothing():
+def test_a_replica_that_needs_purged_files_does_not_block_purging():
     """It was cut off earlier."""
     files = rows(11, 21)
     need = Need(replica="r", index=5, seen_seconds_ago=0)
@@ -225,7 +225,7 @@ def test_a_replica_that_needs_what_is_gone_holds_nothing():
     assert (made.first, made.cut_off) == (files[1], ())
 
 
-def test_by_hand_stops_before_what_is_being_read():
+def test_a_manual_purge_stops_before_files_that_are_being_read():
     """As in MySQL, what an attached replica reads stays, and what an absent one needs goes."""
     files = rows(1, 11, 21, 31)
     reading = Need(replica="r", index=11, seen_seconds_ago=1)
@@ -236,7 +236,7 @@ def test_by_hand_stops_before_what_is_being_read():
     assert purge_to(files, files[0], [], 5).reason == ""
 
 
-def test_before_a_time_goes_by_the_last_write():
+def test_purging_before_a_time_uses_each_files_last_write():
     """Purges up to the first file that was written to since then, and never the open one."""
     files = rows(1, 11, 21, 31, times=(100, 300, 200, 400))
     assert purge_before(files, 250, [], 5, now=1e9).first == files[1]
@@ -246,7 +246,7 @@ def test_before_a_time_goes_by_the_last_write():
     assert purge_before([], 100, [], 5, now=1e9).first is None
 
 
-def test_the_times_of_events_say_nothing():
+def test_file_age_ignores_event_timestamps():
     """A replayed backup counts from when it was received, and a future date stops nothing."""
     files = rows(1, 11, 21, 31, times=(100, 110, 120, 130))
     for file, time in zip(files, (1, 10**9, 2, 3), strict=True):
@@ -254,7 +254,7 @@ def test_the_times_of_events_say_nothing():
     assert received_by(files, 200) == [100, 110, 120, 130]
 
 
-def test_a_clock_that_jumps_ahead_is_believed_once_it_lasts():
+def test_a_forward_clock_jump_is_accepted_only_once_it_persists():
     """A clock that is wrong for a while makes no file old, and one that was behind recovers."""
     calendar = Calendar()
     assert calendar.now(1000.0, 0.0) == 1000.0
@@ -277,7 +277,7 @@ def test_a_clock_that_jumps_ahead_is_believed_once_it_lasts():
         ((100, 5, 6, 160), [100, 100, 100, 160]),  # by one that was behind
     ],
 )
-def test_what_counts_where_the_time_is_not_known(times, found):
+def test_an_unknown_receive_time_is_estimated_from_other_files(times, found):
     """The time is never earlier than when the file was received, as far as other files show."""
     files = rows(1, 11, 21, 31, times=times)
     assert received_by(files, 200) == found

@@ -20,7 +20,7 @@ def names_of(used: Mapping[str, int]) -> list[str]:
     return [names.of(FileRow(ordinal=at, served_name=name)) for at, name in enumerate(used, 1)]
 
 
-def test_the_rule_that_checkpoints_rely_on() -> None:
+def test_rising_names_keep_the_first_base_name_and_encode_the_epoch_in_the_number() -> None:
     used = {"a.000042": 1, "e2-a.000042": 2, "a.000043": 2, "b.000001": 4}
     assert names_of(used) == ["a.000042", "a.102000042", "a.102000043", "a.104000001"]
 

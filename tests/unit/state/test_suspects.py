@@ -87,13 +87,13 @@ def test_a_difference_replaces_an_earlier_suspicion_and_verification(choice):
     assert (record.suspect, record.verified_at) == ("shop.orders differs", 0)
 
 
-def test_a_server_that_is_no_candidate_is_no_reference(choice):
+def test_a_server_that_is_not_a_candidate_is_not_used_as_a_reference(choice):
     edit(choice, instances_of(choice, None)[1], {"may_promote": False})
     verify(choice, against="c", difference="shop.orders differs")
     assert not suspect_of(choice, "b")
 
 
-def test_a_mark_outlives_its_cause_a_new_address_and_a_failover(choice):
+def test_a_suspect_mark_survives_its_cause_an_address_change_and_a_failover(choice):
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
     note_sighting(choice, replace(REPLICA, started=200))
     remove(choice, "b:1")
@@ -156,7 +156,7 @@ def test_a_difference_marks_the_server_that_is_not_trusted(choice):
     assert not suspect_of(choice, "c")
 
 
-def test_a_suspect_source_stays_closed_only_until_it_was_seen_in_use(choice):
+def test_a_suspect_source_stays_read_only_until_it_was_seen_in_use(choice):
     source = Sighting(identity="a", address="a:1", started=100, lax_flushing=LAX)
     note_sighting(choice, source)
     note_sighting(choice, replace(source, started=200, shutdown="crash"))

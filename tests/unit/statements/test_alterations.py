@@ -36,7 +36,7 @@ def added(definition: str, sql_mode: int = 0) -> ColumnSpec:
         ("DATETIME(1) DEFAULT '2020-01-01 10:00:00.500'", "'2020-01-01 10:00:00.500'"),
     ],
 )
-def test_constant_defaults(definition: str, default: str) -> None:
+def test_constant_column_defaults_are_parsed(definition: str, default: str) -> None:
     assert added(definition).default == default
 
 
@@ -60,13 +60,13 @@ def test_constant_defaults(definition: str, default: str) -> None:
         "INT DEFAULT 1, MODIFY X INT DEFAULT 2",
     ],
 )
-def test_defaults_that_the_text_does_not_tell(definition: str) -> None:
+def test_a_non_constant_column_default_is_unknown(definition: str) -> None:
     spec = added(definition)
     assert (spec.default, spec.is_stamped) == (None, False)
 
 
 @pytest.mark.parametrize("default", ["NOW(3)", "(now( 3 ))", "CURRENT_TIMESTAMP ON UPDATE NOW()"])
-def test_the_time_of_the_statement(default: str) -> None:
+def test_a_current_timestamp_default_is_marked_as_the_statement_time(default: str) -> None:
     spec = added(f"DATETIME(3) DEFAULT {default} FIRST")
     assert (spec.default, spec.is_stamped, spec.after) == (None, True, "")
 
@@ -77,7 +77,7 @@ def test_sql_mode_decides_types_and_defaults() -> None:
     assert added("CHAR DEFAULT ''", EMPTY_STRING_IS_NULL).default is None
 
 
-def test_what_follows_the_columns() -> None:
+def test_table_options_and_partitioning_after_the_columns_are_parsed() -> None:
     assert not read("ALTER TABLE t ADD x INT PARTITION BY KEY (id)").changes_key
     assert read("CREATE TABLE t (a TEXT) ENGINE=InnoDB, CHARSET=latin1").charset == "latin1"
 

@@ -144,7 +144,9 @@ def spelled(template: str) -> Iterator[tuple[Table, str, int]]:
         *((line, False) for line in LEAVES_ALONE.splitlines()),
     ],
 )
-def test_all_callers_agree(template: str, matters: bool) -> None:
+def test_search_filter_recovery_and_undo_agree_on_which_statements_affect_a_table(
+    template: str, matters: bool
+) -> None:
     for table, text, sql_mode in spelled(template):
         event = query(text, sql_mode)
         answers = {

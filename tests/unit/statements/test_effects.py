@@ -27,7 +27,9 @@ COLUMNS = "".join(f"ADD line_{number} VARCHAR(100), " for number in range(100))
         ("FORCE", True),
     ],
 )
-def test_alter_table(clauses: str, alters: bool) -> None:
+def test_alter_table_clauses_are_classified_by_whether_they_may_alter_the_table(
+    clauses: str, alters: bool
+) -> None:
     assert read_statement(f"ALTER TABLE shop.`t` {clauses}", "").may_alter(T) == alters
 
 
@@ -61,7 +63,7 @@ def test_alter_table(clauses: str, alters: bool) -> None:
         ("ALTER TABLE u COMMENT 'cut off", Effect.UNREADABLE),
     ],
 )
-def test_effect(text: str, effect: Effect) -> None:
+def test_each_statement_is_classified_by_its_effect(text: str, effect: Effect) -> None:
     assert read_statement(text, "shop").effect is effect
 
 
@@ -71,7 +73,7 @@ def test_an_unreadable_statement_may_do_anything() -> None:
     assert statement.may_drop_constraint
 
 
-def test_size_does_not_matter_after_the_head() -> None:
+def test_a_huge_truncated_insert_is_classified_by_its_beginning() -> None:
     found = read_statement("INSERT INTO t VALUES " + "(1)," * TOKENS_MAX + "('cut", "shop")
     assert (found.effect, found.tables) == (Effect.WRITES, (T,))
 
@@ -112,7 +114,7 @@ def test_the_mode_decides_where_a_string_ends() -> None:
         ("INSERT x SET y = 'from c", "c"),
     ],
 )
-def test_tables_that_are_read(text: str, names: str) -> None:
+def test_the_tables_that_a_statement_reads_are_found(text: str, names: str) -> None:
     assert read_among({"a", "b", "c"}, text) == set(names.split())
 
 

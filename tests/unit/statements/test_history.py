@@ -27,7 +27,7 @@ def history_of(script: str) -> TableHistory:
         ("RENAME TABLE t TO old.t; DROP DATABASE shop", "old.t"),
     ],
 )
-def test_names(script: str, name: str) -> None:
+def test_a_tables_name_is_tracked_through_renames(script: str, name: str) -> None:
     history = history_of(script)
     course = history.follow(T, 0)
     assert (str(course.table), course.doubts) == (name, ())
@@ -84,7 +84,7 @@ def test_a_swap_continues_the_table(script: str) -> None:
         f"{GHOST}; {SWAP}; RENAME TABLE t TO _t_gho, _t_del TO t",
     ],
 )
-def test_doubts(script: str) -> None:
+def test_ambiguous_ddl_marks_the_tables_history_as_uncertain(script: str) -> None:
     assert history_of(script).follow(T, 0).doubts
 
 
@@ -99,7 +99,7 @@ def test_doubts(script: str) -> None:
         ("ENGINE=InnoDB PARTITION BY HASH (a) PARTITIONS 2", "a b c"),
     ],
 )
-def test_columns(clauses: str, names: str) -> None:
+def test_columns_are_tracked_through_alter_table(clauses: str, names: str) -> None:
     course = history_of(f"ALTER TABLE t {clauses}").follow(T, 0)
     assert (course.columns(["a", "b", "c"]), course.doubts) == (names.split(), ())
 

@@ -35,13 +35,13 @@ def reach(text: str) -> Reach:
         ("CREATE TABLE n (a INT, KEY k (a)) PARTITION BY LIST (a) (PARTITION p VALUES IN (1))", ""),
     ],
 )
-def test_calls(text: str, called: str) -> None:
+def test_function_calls_in_a_statement_are_found_in_any_spelling(text: str, called: str) -> None:
     for spell in SPELLINGS:
         found = reach(spell(text))
         assert (" ".join(map(str, found.functions)), found.is_unknown) == (called, False)
 
 
-def test_sources_have_their_schema() -> None:
+def test_tables_that_a_statement_reads_are_qualified_with_their_schema() -> None:
     found = reach("INSERT o VALUES (1), (2,(SELECT a FROM x.v JOIN w))")
     assert list(map(str, found.sources)) == ["x.v", "s.w"]
 
@@ -51,5 +51,5 @@ def test_length_neither_hides_a_call_nor_counts_as_one() -> None:
     assert reach(ROWS + "(2,f())").functions
 
 
-def test_what_cannot_be_read_may_call() -> None:
+def test_an_unparsable_statement_is_assumed_to_call_functions() -> None:
     assert reach("INSERT o VALUES ('cut off, f(").is_unknown

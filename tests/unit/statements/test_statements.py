@@ -165,7 +165,9 @@ from kingbus.statements.statement import Table, read_statement
         ("SET STATEMENT max_statement_time=1 FOR DELETE FROM t", "delete", "shop.t"),
     ],
 )
-def test_kind_and_tables(text: str, kind: str, tables: str) -> None:
+def test_the_kind_and_the_tables_of_a_statement_are_parsed(
+    text: str, kind: str, tables: str
+) -> None:
     found = read_statement(text, "shop")
     assert (found.kind, " ".join(map(str, found.tables))) == (kind, tables)
 

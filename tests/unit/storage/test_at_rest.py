@@ -117,7 +117,7 @@ def test_entries_round_trip_in_every_form(lives, kinds):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_a_size_limit_counts_the_data_not_what_is_stored(logs, form):
+def test_a_size_limit_counts_decoded_bytes_not_stored_bytes(logs, form):
     """A read is cut at the same entry from the disk as from memory, whatever the form."""
     store = logs.open(segment_bytes=64 << 10, at_rest=form)
     made = [entry(index, bytes([index]) * (700 * index)) for index in range(1, 6)]
@@ -130,7 +130,7 @@ def test_a_size_limit_counts_the_data_not_what_is_stored(logs, form):
         assert [e.index for e in read(2, 6, 0)] == [2]
 
 
-def test_a_form_at_rest_is_not_sent_unread(logs):
+def test_compressed_or_encrypted_entries_are_not_sent_straight_from_the_file(logs):
     """Entries of such segments have to be read; those written before and after need not be."""
     for form, index in ((AS_THEY_ARE, 1), (COMPRESSES, 2), (SEALS, 3), (AS_THEY_ARE, 4)):
         store = logs.open(segment_bytes=64 << 10, at_rest=form, keys=Keyring([KEY]))
@@ -182,7 +182,7 @@ def test_encoding_overhead_is_counted_before_a_write(form):
         if len({(form.transforms, form.key_id) for form in pair}) == 2
     ],
 )
-def test_another_form_waits_for_room_for_its_segment(logs, before, after):
+def test_a_change_of_encoding_waits_for_space_for_a_new_segment(logs, before, after):
     """Though the entry would fit behind what is there; nothing is changed until then."""
     store = logs.open(at_rest=before, keys=Keyring([KEY]))
     append(store, entry(1, b"kept"))
@@ -202,7 +202,7 @@ def test_another_form_waits_for_room_for_its_segment(logs, before, after):
     assert [each.data for each in store.read(1, 3, NO_LIMIT)] == [b"kept", b"waits"]
 
 
-def test_a_write_that_was_taken_back_counts_once(logs):
+def test_a_rolled_back_write_is_counted_only_once(logs):
     """In what the status tells of the saving."""
     store = logs.open(**OPENING, at_rest=BOTH)
     append(store, entry(1, TEXT))
@@ -219,7 +219,7 @@ def test_a_write_that_was_taken_back_counts_once(logs):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_reopening_in_the_same_form_needs_no_new_segment(logs, form):
+def test_reopening_with_the_same_encoding_needs_no_new_segment(logs, form):
     """As a tool does, which cannot know what is configured."""
     store = logs.open(at_rest=form)
     append(store, entry(1, b"first"))
@@ -267,7 +267,7 @@ def test_only_entries_that_shrink_are_compressed(logs):
 
 
 @pytest.mark.parametrize("form", [SEALS, BOTH])
-def test_nothing_of_sealed_entries_is_in_the_files(logs, form):
+def test_encrypted_entries_leave_no_plaintext_in_the_files(logs, form):
     """No piece of their data, not their checksum, nor the key or the one made of it."""
     datas = [TEXT, b"short one", logs.disk.random.randbytes(3000)]
     store = logs.open(**OPENING, at_rest=form)
@@ -301,7 +301,7 @@ def test_the_nonces_of_a_segment_are_all_different(logs):
     assert len({body[4:16] for body in found}) == len(set(found)) > 90
 
 
-def test_another_form_begins_another_segment(logs):
+def test_a_change_of_encoding_starts_a_new_segment(logs):
     """Once, with the first write; the same form goes on where it was, whatever the level."""
     files = []
     for form in (AS_THEY_ARE, COMPRESSES, AtRest(level=9), BOTH, SEALS, AS_THEY_ARE, AS_THEY_ARE):
@@ -315,7 +315,7 @@ def test_another_form_begins_another_segment(logs):
     assert files == [1, 1, 1, 2, 2, 2, 2, 3, 3, 3, 3, 4, 4, 4]
 
 
-def test_the_form_by_default_is_that_of_before(logs):
+def test_by_default_segments_keep_the_format_that_older_programs_read(logs):
     """Without a setting segments stay of the version that older programs read."""
     store = logs.open(**OPENING)
     append(store, entry(1, TEXT))
@@ -327,7 +327,7 @@ def test_the_form_by_default_is_that_of_before(logs):
     assert store.at_rest_status().transformed_segments == 0
 
 
-def test_a_segment_of_another_form_says_so_to_older_programs(logs):
+def test_an_encoded_segment_has_a_version_that_older_programs_refuse(logs):
     """Its version is 2, which they refuse; as this one refuses 4."""
     store = logs.open(**OPENING, at_rest=COMPRESSES)
     append(store, entry(1, TEXT))
@@ -341,7 +341,7 @@ def test_a_segment_of_another_form_says_so_to_older_programs(logs):
         logs.open(**OPENING)
 
 
-def test_the_status_tells_form_saving_and_segments(logs):
+def test_the_status_reports_encoding_saved_bytes_and_segments(logs):
     """Bytes before and behind, processor time, and how much of what is held has the form."""
     store = logs.open(**OPENING)
     append(store, entry(1, TEXT))
@@ -388,7 +388,7 @@ def test_a_node_keeps_the_keys_that_it_needs_only(logs):
     assert list(store.keys) == [KEY]
 
 
-def test_two_keys_can_have_sealed_one_log(logs):
+def test_one_log_can_be_encrypted_with_two_keys(logs):
     """Each segment says which: a key may be replaced while what it sealed is still held."""
     for index, key in enumerate((KEY, OTHER_KEY, KEY), 1):
         store = logs.open(**OPENING, at_rest=AtRest(key=key), keys=Keyring([KEY, OTHER_KEY]))
@@ -422,7 +422,7 @@ def test_every_changed_bit_of_a_stored_body_is_refused(logs, form):
 
 
 @pytest.mark.parametrize("form", [SEALS, BOTH])
-def test_a_seal_holds_where_the_sums_were_made_right(logs, form):
+def test_a_forged_encrypted_record_is_detected_even_with_correct_checksums(logs, form):
     """Whoever changes a body and its sums, or puts another record's there, is found out."""
     store = logs.open(**OPENING, at_rest=form)
     append(store, entry(1, TEXT), entry(2, TEXT), entry(3, TEXT))
@@ -443,7 +443,7 @@ def test_a_seal_holds_where_the_sums_were_made_right(logs, form):
         put_body(logs, path, second, second[2])
 
 
-def test_a_record_does_not_open_in_another_segment(logs):
+def test_a_record_copied_to_another_segment_cannot_be_decrypted(logs):
     """The same entry of the same term, sealed with the same cluster key, in another file."""
     other = Logs()
     other.disk.random.seed(99)
@@ -459,7 +459,7 @@ def test_a_record_does_not_open_in_another_segment(logs):
         store.read(1, 2, NO_LIMIT)
 
 
-def test_without_the_key_verify_says_what_it_did_not_open(logs):
+def test_without_the_key_verify_reports_what_it_could_not_decrypt(logs):
     """The sums are judged, and the entries counted that could not be looked into."""
     store = logs.open(**OPENING, at_rest=BOTH)
     append(store, entry(1, TEXT), entry(2, TEXT))
@@ -469,7 +469,7 @@ def test_without_the_key_verify_says_what_it_did_not_open(logs):
     assert (last.problem, last.entries, last.unopened) == (None, 2, 2)
 
 
-def test_a_frame_cannot_ask_for_more_room_than_is_noted():
+def test_a_compressed_frame_cannot_expand_beyond_its_recorded_size():
     """A frame that says that it is larger than the entry is refused before it is opened."""
     frame = zstandard.compress(bytes(10_000_000))
     stored = struct.pack("<II", 100, 0) + frame
@@ -509,7 +509,7 @@ def test_each_segment_seals_with_a_key_of_its_own():
     assert all(one[16:] != other[16:] for one, other in pairwise(stored))
 
 
-def test_it_works_on_a_real_file_system(tmp_path: Path) -> None:
+def test_encoded_segments_work_on_a_real_file_system(tmp_path: Path) -> None:
     """Compressed and sealed, over segments, purge, truncation and restarts."""
 
     def open_log(form):

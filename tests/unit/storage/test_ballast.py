@@ -18,7 +18,7 @@ PATH = Path("/data/ballast")
 SIZE = 1000
 
 
-def test_it_is_taken_given_up_and_taken_again():
+def test_the_ballast_file_is_allocated_only_if_there_is_space_and_can_be_released():
     """Only where there is room for it and a little more."""
     disk = SimulatedDisk(capacity=1200)
     ballast = Ballast(PATH, SIZE, files=disk)
@@ -46,7 +46,7 @@ def test_the_ballast_survives_a_restart():
     assert disk.file_bytes(PATH) == SIZE // 2
 
 
-def test_its_size_goes_by_the_segments():
+def test_the_ballast_size_depends_on_the_segment_size():
     """Enough for the database to be opened, and not much of a small disk."""
     assert ballast_bytes(1 << 20) == 8 << 20
     assert ballast_bytes(256 << 20) == ballast_bytes(4 << 30) == 64 << 20
@@ -70,7 +70,7 @@ def ballast(tmp_path):
     return made
 
 
-def test_a_write_is_made_on_the_ballast(tmp_path, ballast):
+def test_a_write_on_a_full_disk_succeeds_after_the_ballast_is_released(tmp_path, ballast):
     """The database is opened again, has what it had, and takes the same write once."""
     database = FullOnce(tmp_path / "state", ballast=ballast)
     store = StateStore(database)
@@ -85,7 +85,7 @@ def test_a_write_is_made_on_the_ballast(tmp_path, ballast):
     store.close()
 
 
-def test_without_a_ballast_it_is_final(tmp_path, ballast, monkeypatch):
+def test_a_full_disk_is_fatal_when_no_ballast_is_left(tmp_path, ballast, monkeypatch):
     """There is nothing left to give up: the process must end, in RocksDB's words."""
 
     class Full(Database):
@@ -101,7 +101,7 @@ def test_without_a_ballast_it_is_final(tmp_path, ballast, monkeypatch):
     assert not ballast.is_held
 
 
-def test_a_database_that_cannot_be_opened_says_why(tmp_path, ballast):
+def test_a_database_that_cannot_be_opened_reports_the_cause(tmp_path, ballast):
     """It gives the ballast up first."""
 
     class Closed(Database):
@@ -115,7 +115,9 @@ def test_a_database_that_cannot_be_opened_says_why(tmp_path, ballast):
 
 @pytest.mark.process
 @pytest.mark.parametrize("comes_back", [True, False])
-def test_something_else_takes_the_space_of_the_ballast(tmp_path, monkeypatch, comes_back):
+def test_a_write_waits_if_another_process_takes_the_freed_ballast_space(
+    tmp_path, monkeypatch, comes_back
+):
     """The write waits for it. If that is in vain, all errors name the disk, and nothing is lost."""
     monkeypatch.setattr("kingbus.storage.database.REGAIN_SECONDS", 60 if comes_back else 0)
     with small_disk(tmp_path / "disk", megabytes=40) as disk:
@@ -151,7 +153,7 @@ def test_something_else_takes_the_space_of_the_ballast(tmp_path, monkeypatch, co
 
 
 @pytest.mark.process
-def test_rocksdb_on_a_disk_that_is_full(tmp_path):
+def test_rocksdb_survives_a_really_full_disk_by_using_the_ballast(tmp_path):
     """The real thing: it goes on with the ballast, is opened again on the full disk, and has all.
 
     Reads in other threads see nothing of it.

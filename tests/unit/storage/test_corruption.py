@@ -164,7 +164,7 @@ def test_damage_below_a_mark_is_corruption(logs, how):
         assert "kingbus member replace" in raised.value.hint
 
 
-def test_every_write_vouches_for_the_one_before(logs):
+def test_every_write_marks_the_previous_write_as_durable(logs):
     """Without any idleness too, only the newest write can be taken for unfinished."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
@@ -178,7 +178,7 @@ def test_every_write_vouches_for_the_one_before(logs):
         logs.open(segment_bytes=8192)
 
 
-def test_a_write_does_not_vouch_for_what_was_never_synced(logs):
+def test_a_write_does_not_mark_unsynced_data_as_durable(logs):
     """Of two writes without a sync the disk may have lost the first: that is a tail, no damage."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
@@ -194,7 +194,7 @@ def test_a_write_does_not_vouch_for_what_was_never_synced(logs):
     assert store.torn_tail is not None
 
 
-def test_a_mark_inside_an_entry_is_not_believed(logs):
+def test_a_sync_mark_inside_an_entrys_data_is_ignored(logs):
     """Data that looks like a mark of this very file does not turn a tail into corruption."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))

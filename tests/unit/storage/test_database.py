@@ -100,7 +100,7 @@ def test_a_scan_does_not_end_at_damage(path: Path) -> None:
     assert "is damaged" in (path / DAMAGED_NAME).read_text()
 
 
-def test_a_database_in_use(path: Path) -> None:
+def test_opening_a_database_in_use_fails_without_marking_it_damaged(path: Path) -> None:
     """By this process or another; the directory is not called damaged."""
     database = Database(path)
     try:
@@ -111,7 +111,7 @@ def test_a_database_in_use(path: Path) -> None:
     assert not (path / DAMAGED_NAME).exists()
 
 
-def test_a_file_in_the_place_of_the_directory(path: Path) -> None:
+def test_a_file_at_the_database_path_is_a_storage_error(path: Path) -> None:
     """It is none of the things that have a remedy of their own."""
     shutil.rmtree(path)
     path.write_text("x")
@@ -136,7 +136,9 @@ LOCK = "IO error: While lock file: /d/LOCK: "
         ("Corruption: block checksum mismatch", DamagedDatabaseError, "is damaged"),
     ],
 )
-def test_each_kind_has_its_sentence(text: str, kind: type[StorageError], words: str) -> None:
+def test_each_kind_of_open_failure_gets_its_own_error_and_explanation(
+    text: str, kind: type[StorageError], words: str
+) -> None:
     """By the words of RocksDB and the operating system, not by a part of a path or of another."""
     found = opening_failure(Path("/d"), Exception(text))
     assert type(found) is kind

@@ -40,7 +40,7 @@ def open_log(directory):
     return LogStore.open(directory.log_path, segment_bytes=4096, reserve_bytes=1 << 20)
 
 
-def test_an_identity_survives(tmp_path):
+def test_the_identity_survives_reopening(tmp_path):
     """It is there at the next opening, exactly."""
     with DataDirectory.open_or_create(tmp_path / "a" / "b") as directory:
         assert directory.identity is None
@@ -92,7 +92,7 @@ def test_a_second_process_is_refused(tmp_path):
     DataDirectory.open_or_create(tmp_path).close()
 
 
-def test_a_log_counts_when_something_was_written(tmp_path):
+def test_a_directory_has_a_log_only_after_something_was_written(tmp_path):
     """An empty log is no log: a member that never wrote may still start or join."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         assert not directory.has_log
@@ -107,7 +107,7 @@ def test_a_log_counts_when_something_was_written(tmp_path):
         assert directory.has_log
 
 
-def test_a_first_write_that_was_torn_counts_for_nothing(tmp_path):
+def test_a_torn_first_write_does_not_count_as_a_log(tmp_path):
     """Entries without a hard state behind them: nobody was told of them, so they may go."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         log = open_log(directory)
@@ -149,7 +149,7 @@ def test_damage_to_a_first_write_is_no_torn_write(tmp_path):
             discard_torn(directory.log_path)
 
 
-def test_a_long_log_counts_without_being_read(tmp_path):
+def test_a_long_log_is_detected_without_being_read(tmp_path):
     """More than one segment is enough."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         log = open_log(directory)
@@ -241,7 +241,7 @@ def test_a_path_that_cannot_be_used_is_one_clear_error(tmp_path):
         DataDirectory.open_or_create(tmp_path / "file" / "d")
 
 
-def test_an_identity_after_a_recovery_survives(tmp_path):
+def test_the_identity_after_a_recovery_survives_reopening(tmp_path):
     """With the clusters that it was before; replicas are served under the first of them."""
     later = replace(IDENTITY, cluster_id=7, origin_id=5, former_ids=(5, 6))
     with DataDirectory.open_or_create(tmp_path) as directory:
@@ -270,7 +270,7 @@ def test_an_identity_that_was_changed_is_refused(tmp_path):
     assert Identity.decode(json.dumps(fields).encode()) == IDENTITY
 
 
-def test_a_restore_that_was_not_finished(tmp_path):
+def test_only_a_new_restore_can_open_an_unfinished_restore_directory(tmp_path):
     """Nobody opens the directory but the next restore, which begins with nothing."""
     path = tmp_path / "data"
     with DataDirectory.open_for_restore(path) as directory:
@@ -289,7 +289,7 @@ def test_a_restore_that_was_not_finished(tmp_path):
 
 
 @pytest.mark.process
-def test_a_file_that_finds_no_room(tmp_path):
+def test_a_file_write_on_a_full_disk_fails_and_keeps_the_old_content(tmp_path):
     """A full disk is an error of its own, and the previous content stays."""
     with (
         small_disk(tmp_path / "disk", megabytes=1) as disk,
@@ -303,7 +303,7 @@ def test_a_file_that_finds_no_room(tmp_path):
 
 
 @pytest.mark.parametrize("left", [["LOCK", "FORMAT.new"], ["LOCK", "FORMAT", "restoring.new"]])
-def test_a_restore_after_one_that_was_interrupted_at_once(tmp_path, left):
+def test_a_restore_can_be_repeated_after_an_early_interruption(tmp_path, left):
     """Wherever it ended, the same command works again, and nothing of the first one stays."""
     for name in left:
         (tmp_path / name).write_text("1\n" if name == "FORMAT" else "")

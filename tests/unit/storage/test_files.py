@@ -24,7 +24,7 @@ def open_descriptors():
     return {str(path) for path in Path("/proc/self/fd").iterdir()}
 
 
-def test_a_file_takes_what_is_written(place):
+def test_a_file_returns_the_bytes_that_were_written(place):
     """Buffers follow one another, however many there are and however little each call takes."""
     files, directory = place
     fd = files.open(directory / "a", create=True)
@@ -61,7 +61,7 @@ def test_allocated_room_is_zeros_without_data(place):
     files.close(fd)
 
 
-def test_names(place):
+def test_files_can_be_created_renamed_listed_and_removed(place):
     """Files are made, renamed, listed and removed; an old name is gone."""
     files, directory = place
     files.make_directory(directory)
@@ -127,7 +127,7 @@ def test_idle_descriptors_are_bounded(tmp_path):
     assert len(open_descriptors() - before) <= 1  # of listing it
 
 
-def test_descriptors_of_a_removed_file_are_given_up(tmp_path):
+def test_descriptors_of_a_removed_file_are_closed(tmp_path):
     """Idle ones at once, one in use when its reader is done; the reader is not disturbed."""
     files, path = LocalFileSystem(), tmp_path / "a"
     path.write_bytes(b"data")
@@ -145,7 +145,7 @@ def test_descriptors_of_a_removed_file_are_given_up(tmp_path):
         pass
 
 
-def test_a_descriptor_that_is_not_open_is_not_opened_against_will(tmp_path):
+def test_the_pool_raises_instead_of_opening_a_file_when_opening_is_not_allowed(tmp_path):
     """Since opening may wait; one that is open is given at once."""
     path = tmp_path / "file"
     path.write_bytes(b"data")
@@ -162,7 +162,7 @@ def test_a_descriptor_that_is_not_open_is_not_opened_against_will(tmp_path):
     pool.close()
 
 
-def test_what_is_in_memory_is_read_at_once(tmp_path):
+def test_cached_data_is_read_without_blocking(tmp_path):
     """The same bytes, or none where the system cannot tell; never fewer than were asked for."""
     path = tmp_path / "file"
     path.write_bytes(b"some data")

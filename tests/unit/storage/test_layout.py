@@ -36,7 +36,7 @@ def spelled_in(source):
     ]
 
 
-def test_no_other_module_spells_a_name():
+def test_no_other_module_hard_codes_a_data_file_name():
     found = {
         str(path): names
         for path in Path(kingbus.__file__).parent.rglob("*.py")

@@ -355,7 +355,7 @@ def test_an_older_configuration_is_ignored(logs):
     assert store.initial_state()[1] == ConfState((1, 2))
 
 
-def test_the_configuration_survives(logs):
+def test_the_configuration_survives_reopening(logs):
     """It goes to the disk with the next write."""
     store = logs.open()
     store.set_conf_state(7, ConfState((1, 2, 3), (4,)))
@@ -381,7 +381,7 @@ def test_a_snapshot_comes_from_its_source(logs):
 # Failures of the disk
 
 
-def test_a_failed_sync_is_final(logs):
+def test_a_failed_sync_is_fatal(logs):
     """It is never tried again, and no later write is taken."""
     store = logs.open()
     logs.disk.errors["fdatasync"] = errno.EIO
@@ -426,7 +426,7 @@ def test_data_of_a_failed_sync_is_written_again(logs, starts):
     assert store.read(2, 3, NO_LIMIT)[0].data == b"b" * 700
 
 
-def test_a_start_writes_only_what_no_mark_vouches_for(logs):
+def test_startup_rewrites_only_data_not_yet_marked_as_durable(logs):
     """After a clean end nothing of the log; else the last write, however long the log is."""
     store = logs.open(segment_bytes=1 << 20)
     for index in range(1, 100):
@@ -467,7 +467,7 @@ def test_a_write_that_finds_no_room_changes_nothing(logs):
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
-def test_no_room_inside_a_segment(logs, number):
+def test_a_write_that_runs_out_of_space_inside_a_segment_is_rolled_back(logs, number):
     """A file system that promises more than it has: the write is taken back."""
     store = logs.open(segment_bytes=1 << 16)
     append(store, entry(1, b"kept"))
@@ -487,7 +487,7 @@ def test_no_room_inside_a_segment(logs, number):
     assert store.initial_state()[0].term == 2
 
 
-def test_a_sync_without_room_is_final(logs):
+def test_a_sync_that_runs_out_of_space_is_fatal(logs):
     """The pages may be gone: it is not tried again."""
     store = logs.open()
     logs.disk.errors["fdatasync"] = errno.ENOSPC
@@ -512,7 +512,7 @@ def test_a_purge_without_room_waits(logs):
     assert store.first_index() == 6
 
 
-def test_no_room_for_the_segment_ahead_only_fills_the_log(logs):
+def test_no_space_for_the_next_segment_only_marks_the_log_as_full(logs):
     """The log goes on in the room it has, says that it is full, and recovers when there is room."""
     logs.disk.capacity = 11_000
     store = logs.open(reserve_bytes=1 << 20)
@@ -526,7 +526,7 @@ def test_no_room_for_the_segment_ahead_only_fills_the_log(logs):
     assert store.has_room(0)
 
 
-def test_room_is_seen_again_where_the_reserve_has_none_to_hold(logs):
+def test_free_disk_space_is_noticed_even_if_the_reserve_allows_no_next_segment(logs):
     """No segment ahead is made, and the log does not stay full for the want of one."""
     logs.disk.capacity = 11_000
     store = logs.open(reserve_bytes=1 << 20)
@@ -558,7 +558,7 @@ def test_the_reserve_fills_up_and_empties(logs):
     assert store.has_room(0)
 
 
-def test_what_the_log_takes_of_the_disk_stays_within_its_part(logs):
+def test_the_logs_disk_usage_stays_within_its_share(logs):
     """Index and what is under way counted in, as long as it is written only while there is room."""
     reserve, index_bytes, pending = 20 * 4096, 3 * 4096, 1000
     store = logs.open(segment_bytes=4096, reserve_bytes=reserve, index_bytes=index_bytes)
@@ -601,7 +601,7 @@ def test_too_little_space_is_refused(logs):
         logs.open(segment_bytes=4096, reserve_bytes=5000)
 
 
-def test_what_is_held_counts_for_the_space_check(logs):
+def test_the_space_check_counts_the_bytes_that_the_log_already_uses(logs):
     """A full disk that is full of this very log must not stop it from starting."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 21):
@@ -645,7 +645,7 @@ def test_a_closed_log_refuses_to_write(logs):
         store.write(LogWrite(entries=[entry(1)]))
 
 
-def test_a_gap_is_a_broken_invariant(logs):
+def test_a_gap_in_entry_indexes_violates_an_invariant(logs):
     """The core never asks for it, so it ends the process instead of becoming an error."""
     store = logs.open()
 
@@ -658,7 +658,7 @@ def test_a_gap_is_a_broken_invariant(logs):
 # Records of an earlier life
 
 
-def test_opening_clears_what_is_behind_the_end(logs):
+def test_opening_clears_the_bytes_after_the_end_of_the_log(logs):
     """The bytes of a cut tail are gone before anything is appended."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"one"))
@@ -676,7 +676,7 @@ def test_opening_clears_what_is_behind_the_end(logs):
     assert store.last_index() == 1
 
 
-def test_an_old_record_behind_a_new_one_is_not_taken(logs):
+def test_a_stale_record_after_a_new_record_is_ignored(logs):
     """It verifies by itself and its index fits, but it does not follow the record before it."""
     store = logs.open(segment_bytes=8192)
     path = logs.segment_paths()[0]
@@ -777,7 +777,7 @@ def test_readers_see_whole_entries_while_the_log_is_written(tmp_path):
     assert len(reads) == 2
 
 
-def test_the_same_works_on_a_real_file_system(tmp_path):
+def test_the_log_works_on_a_real_file_system(tmp_path):
     """Rolls, truncation, purge and reopening, through the operating system."""
 
     def open_log():
@@ -897,7 +897,7 @@ def test_a_removed_segment_stays_readable_while_it_is_open(logs):
         pass
 
 
-def test_another_record_at_the_place_is_noticed(logs):
+def test_a_different_record_at_the_expected_offset_is_detected(logs):
     """Before anything of it is handed out: a wrong index, no entry, no record, nothing."""
     store = logs.open(segment_bytes=1 << 20)
     for index in range(1, 4):

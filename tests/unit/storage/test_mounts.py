@@ -26,10 +26,10 @@ def test_ext4_and_xfs_overwrite_in_place(device):
 
 
 @pytest.mark.parametrize("device", [(8, 17), (8, 48), *((0, minor) for minor in range(30, 36))])
-def test_other_file_systems_and_unlisted_devices_do_not(device):
+def test_other_file_systems_and_unlisted_devices_do_not_overwrite_in_place(device):
     assert not device_overwrites_in_place(TABLE, os.makedev(*device))
 
 
-def test_a_directory_without_a_disk_does_not(tmp_path):
+def test_a_directory_without_a_disk_does_not_count_as_overwriting_in_place(tmp_path):
     assert not overwrites_in_place(Path("/proc"))
     assert not overwrites_in_place(tmp_path / "missing")

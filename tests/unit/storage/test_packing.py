@@ -103,7 +103,7 @@ def test_any_entries_come_back(seed, before, after):
         store = logs.open(at_rest=after, keys=KEYS)
 
 
-def test_it_saves_what_is_around_each_entry(logs):
+def test_packing_saves_the_per_entry_overhead(logs):
     """The reserve sees that, also after a start."""
     entries = [command(index, tail=Random(index).randbytes(400)) for index in range(1, 120)]
     store = written(logs, entries, segment_bytes=64 << 10)
@@ -118,7 +118,7 @@ def test_it_saves_what_is_around_each_entry(logs):
     assert logs.open().saved_bytes == saved != {}
 
 
-def test_only_small_entries_that_are_committed_and_applied(logs):
+def test_only_small_committed_and_applied_entries_are_packed(logs):
     store = written(logs)
     assert pack(store, applied=store.segment_sizes()[0][2] - 2) == [True, False]
     append(store, *(command(index, term=2) for index in range(41, 150)))
@@ -129,7 +129,7 @@ def test_only_small_entries_that_are_committed_and_applied(logs):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_tails_are_read_from_segments_of_both_forms(logs, form):
+def test_entry_tails_are_read_from_packed_and_unpacked_segments(logs, form):
     """Packed ones need no places; the others have none if their entries must be opened."""
     store = written(logs, at_rest=form)
     _, places = store.read_placed(1, 41, ALL)
@@ -145,7 +145,7 @@ def test_tails_are_read_from_segments_of_both_forms(logs, form):
     assert store.read_tails(np.array([1, 3]), np.full(2, len(TEXT) + 1), np.zeros(2, int)) is None
 
 
-def test_what_was_sealed_stays_sealed(logs):
+def test_encrypted_entries_stay_encrypted_after_packing(logs):
     written(logs, at_rest=SEALS).close()
     store = logs.open(keys=KEYS)
     assert all(pack(store))
@@ -167,7 +167,7 @@ def test_a_note_is_sealed_like_new_entries():
     assert open_note(note[:-1], KEYS) is open_note(note[:10], KEYS) is None
 
 
-def test_a_place_in_the_old_file_stays_good(logs):
+def test_a_reader_can_keep_using_the_old_file_after_packing(logs):
     """The file is closed when its last reader lets go."""
     store = written(logs)
     old = logs.disk.names_now[logs.segment_paths()[0]]
@@ -202,7 +202,7 @@ def test_a_segment_is_packed_in_the_middle_of_a_read(call):
 
 @pytest.mark.parametrize("steps", [1, 2])
 @pytest.mark.parametrize("event", ["purge", "snapshot"])
-def test_a_segment_that_goes_meanwhile_does_not_come_back(logs, steps, event):
+def test_a_segment_purged_during_packing_is_not_recreated(logs, steps, event):
     store = written(logs)
     job = packing(store)
     for _ in range(steps):
@@ -230,7 +230,7 @@ def test_entries_after_a_packed_segment_can_be_replaced(logs):
     assert read_all(logs.open()) == [*map(command, range(1, stop)), command(stop, term=2)]
 
 
-def test_a_crash_at_any_call_leaves_one_form_or_the_other():
+def test_a_crash_at_any_call_leaves_either_the_packed_or_the_unpacked_segment():
     for calls in range(100):
         logs = Logs()
         logs.disk.random.seed(calls)
@@ -250,7 +250,7 @@ def test_a_crash_at_any_call_leaves_one_form_or_the_other():
 
 
 @pytest.mark.parametrize("call", ["create", "pwritev", "fsync", "rename", "sync_directory"])
-def test_an_error_of_the_disk_harms_nothing(logs, call):
+def test_a_disk_error_during_packing_loses_no_data(logs, call):
     store = written(logs)
     job = packing(store)
     logs.disk.errors[call] = errno.EIO
@@ -262,7 +262,7 @@ def test_an_error_of_the_disk_harms_nothing(logs, call):
     assert not has_copy(logs)
 
 
-def test_it_gives_way_to_the_log(logs):
+def test_packing_yields_disk_space_to_the_log(logs):
     """It does not begin without room, waits for room in the reserve, and gives back what it has."""
     store = written(logs)
     job, disk = packing(store), logs.disk

@@ -102,7 +102,7 @@ class Member(Logs):
         store.close()
 
 
-def test_a_sound_log_is_left_alone():
+def test_an_intact_log_is_not_modified():
     """Nothing is asked for and nothing is written."""
     member = Member()
     before = member.images()
@@ -114,7 +114,7 @@ def test_a_sound_log_is_left_alone():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_any_flipped_bit_of_a_record(seed):
+def test_a_flipped_bit_in_any_record_is_repaired_or_the_repair_is_refused(seed):
     """In every record of every segment, head and body: entries, votes and terms are there again.
 
     In the last segment every byte is what it was. Refused are its head, which nothing proves, and
@@ -152,7 +152,7 @@ def test_any_flipped_bit_of_a_record(seed):
     assert refused < repaired / 4
 
 
-def test_lost_stretches_and_ends_of_closed_segments():
+def test_zeroed_ranges_and_truncated_closed_segments_are_repaired():
     """Zeros over many records, a file that ends early, an index that is gone too."""
     for spoil in (
         lambda data: data.__setitem__(slice(300, 1800), bytes(1500)),
@@ -189,7 +189,7 @@ def test_intact_entries_do_not_need_the_peer():
     member.assert_well()
 
 
-def test_a_peer_with_another_log_is_not_believed():
+def test_a_peer_with_a_different_log_is_not_used_for_repair():
     """Other terms or lengths: refused, and the damaged file stays as it is."""
     for change in (
         lambda e: Entry(e.term + 1, e.index, e.type, e.data),
@@ -212,7 +212,7 @@ def test_a_peer_with_another_log_is_not_believed():
         member.repair()
 
 
-def test_a_peer_with_another_entry_in_the_middle_is_not_believed():
+def test_a_peer_with_a_different_entry_in_the_middle_is_not_used_for_repair():
     """Its term would fit between its neighbours: only the segment's own index tells."""
     member = Member(seed=0)
     path = member.segment_paths()[1]
@@ -284,7 +284,7 @@ def test_an_unfinished_repair_takes_no_space():
 
 
 @pytest.mark.parametrize("form", FORMS[1:])
-def test_entries_and_headers_are_restored_in_their_form(form):
+def test_entries_and_headers_are_restored_in_their_original_encoding(form):
     for number in (1, -1):
         member = Member(form=form)
         path, before = member.segment_paths()[number], member.images()
@@ -331,7 +331,7 @@ def test_an_open_log_is_repaired(form, is_packed, number):
             assert not any(e.data and e.data in member.data(path) for e in member.peer.values())
 
 
-def test_a_rewrite_in_a_full_reserve_takes_the_place_of_the_next_segment():
+def test_a_rewrite_in_a_full_reserve_uses_the_space_of_the_next_segment():
     member = Member(seed=1)
     store = member.open(segment_bytes=SEGMENT_BYTES)
     for index in range(member.says.last + 1, member.says.last + 9):
@@ -354,7 +354,7 @@ def test_a_rewrite_in_a_full_reserve_takes_the_place_of_the_next_segment():
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_indexes_and_marks_are_repaired_in_any_form(form):
+def test_indexes_and_marks_are_repaired_in_any_encoding(form):
     """The index of a closed segment, and a mark of the last one: byte for byte, without a peer."""
     member = Member(form=form)
     sound = member.images()
@@ -371,7 +371,7 @@ def test_indexes_and_marks_are_repaired_in_any_form(form):
 
 
 @pytest.mark.parametrize("kind", [RecordKind.ENTRY, RecordKind.LOG_START])
-def test_damage_in_the_last_segment_after_a_purge(kind):
+def test_damage_in_the_last_segment_is_handled_after_a_purge(kind):
     """What was purged is said there, perhaps behind the damage, perhaps in the damaged place."""
     member = Member(close=False)
     store = member.open(segment_bytes=SEGMENT_BYTES)

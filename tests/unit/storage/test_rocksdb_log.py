@@ -65,7 +65,7 @@ def killed(tmp_path: Path) -> Path:
     return tmp_path / "killed"
 
 
-def test_logs_as_rocksdb_writes_them_are_sound(killed: Path) -> None:
+def test_logs_written_by_rocksdb_pass_the_check(killed: Path) -> None:
     """Also where a record goes on in the next block, or the end is torn anywhere."""
     (log,) = killed.glob("*.log")
     assert {kind for _, kind in headers(log)} > {1}
@@ -77,7 +77,7 @@ def test_logs_as_rocksdb_writes_them_are_sound(killed: Path) -> None:
 
 @pytest.mark.parametrize("kind", [5, 6, 7, 8, 11])
 @pytest.mark.parametrize("pattern", ["MANIFEST-*", "*.log"])
-def test_a_record_that_would_be_read_for_ever_is_named(
+def test_a_record_that_would_make_rocksdb_loop_forever_is_reported(
     killed: Path, pattern: str, kind: int
 ) -> None:
     """Every one of the file, with its place."""
@@ -91,7 +91,7 @@ def test_a_record_that_would_be_read_for_ever_is_named(
 
 @pytest.mark.parametrize("pattern", ["MANIFEST-*", "*.log"])
 @pytest.mark.process
-def test_opening_ends_whatever_the_kind_of_a_record_becomes(killed: Path, pattern: str) -> None:
+def test_opening_terminates_for_any_corrupted_record_type(killed: Path, pattern: str) -> None:
     """With the database, or with an error that names it."""
     (path,) = killed.glob(pattern)
     kept = sorted(each.name for each in killed.iterdir())

@@ -112,7 +112,7 @@ def test_noise_is_no_index(data):
     assert read_footer(disk, fd) is None
 
 
-def test_a_header_survives():
+def test_a_segment_header_round_trips():
     """Every field comes back."""
     disk = SimulatedDisk()
     fd = disk.open(PATH, create=True)
@@ -134,7 +134,7 @@ def test_a_newer_format_is_refused():
 
 
 @pytest.mark.parametrize("header", [HEADER, TRANSFORMED])
-def test_a_header_comes_back(header):
+def test_a_header_round_trips_with_its_encoding_and_size(header):
     """With what it says of the form of its entries; `size` is where the first record lies."""
     disk = SimulatedDisk()
     fd = disk.open(PATH, create=True)

@@ -44,7 +44,7 @@ def test_snapshots_round_trip():
             unpack_snapshot(Snapshot(5, 1, ConfState(), data))
 
 
-def test_nothing_begun_is_nothing_done(logs, directory, database):
+def test_without_an_interrupted_install_neither_log_nor_database_changes(logs, directory, database):
     """Without a mark neither log nor database changes."""
     store = logs.open()
     append(store, entry(1), hard_state=VOTE.__class__(7, 2, 1))
@@ -67,7 +67,7 @@ def filled(logs):
     return store
 
 
-def test_power_lost_at_any_operation_of_the_log(logs, directory, database):
+def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, directory, database):
     """The old log or the new one is there, its vote with it; the next start does the rest."""
     crashes = 0
     while True:
@@ -114,7 +114,7 @@ def test_power_lost_at_any_operation_of_the_log(logs, directory, database):
     assert crashes > 5
 
 
-def test_entries_behind_an_installed_snapshot_stay(logs, directory, database):
+def test_entries_after_an_installed_snapshot_are_kept(logs, directory, database):
     """Where only the state is missing, the log is left alone."""
     store = filled(logs)
     database.begin_install(SNAPSHOT)

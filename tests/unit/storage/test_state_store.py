@@ -48,7 +48,7 @@ def test_a_new_store_is_empty(store):
     assert store.file_rows(0) == []
 
 
-def test_everything_comes_back(tmp_path):
+def test_all_written_state_is_read_back_after_reopening(tmp_path):
     """After closing and opening: the applied index and all that was written with it."""
     state = RelayState(version=1, channel=0, index=7, epoch=3, names_used=["a", "b"])
     members = Members(cluster_id=1, index=5, members=[MemberContext(member_id=9, name="n")])
@@ -112,7 +112,7 @@ def test_checkpoints_are_per_channel(store):
     assert store.checkpoint(5).index == 2
 
 
-def test_closing_lets_go_of_the_lock(tmp_path):
+def test_closing_releases_the_lock(tmp_path):
     """Iterators are not left behind: after any read the directory can be opened again."""
     for _ in range(3):
         store = StateStore.open(tmp_path)
@@ -140,7 +140,7 @@ def test_a_newer_format_is_refused(tmp_path):
             StateStore.open(tmp_path)
 
 
-def test_a_value_that_says_nothing_is_named(tmp_path):
+def test_an_undecodable_value_is_reported_with_its_key_and_type(tmp_path):
     """The key and the kind."""
     StateStore.open(tmp_path).close()
     database = Database(tmp_path)
@@ -201,7 +201,7 @@ def fill(store):
     )
 
 
-def test_a_start_goes_with_its_file(store):
+def test_a_files_start_state_is_deleted_with_the_file(store):
     """Kept by ordinal, until the file is purged."""
     fill(store)
     assert store.start(0, 2) == RelayState(index=6)
@@ -293,7 +293,7 @@ def test_a_later_write_wins_over_deferred_rows(store):
     assert (store.applied_with_term(), store.batch_rows(0, 0, 9)) == ((90, 6), [])
 
 
-def test_only_so_many_rows_are_deferred(store, tmp_path):
+def test_the_number_of_deferred_rows_is_limited(store, tmp_path):
     defer(store, *range(1, DEFERRED_MAX + 2))
     assert after_a_crash(store, tmp_path)[0] == (DEFERRED_MAX, 3)
 

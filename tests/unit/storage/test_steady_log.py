@@ -177,7 +177,7 @@ def test_the_steady_path_is_one_write_and_one_sync_in_every_form(logs, form):
     assert (logs.disk.counts["pwritev"], logs.disk.counts["fdatasync"]) == (1, 1)
 
 
-def test_a_cut_leaves_freeing_its_segments_to_another_thread(tmp_path):
+def test_truncation_frees_segments_in_another_thread(tmp_path):
     """The writing thread never has the last descriptor of a large segment, and none is leaked."""
     size = files.CLOSE_LATER_BYTES_MIN
     store = LogStore.open(tmp_path, segment_bytes=size, reserve_bytes=1 << 30)

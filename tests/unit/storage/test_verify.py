@@ -29,7 +29,7 @@ def test_a_good_log_is_reported_as_good(logs):
     assert {path: bytes(inode.data) for path, inode in logs.disk.names_now.items()} == before
 
 
-def test_the_first_bad_place_is_named(logs):
+def test_the_first_damaged_location_is_reported(logs):
     """File and offset; what is behind it is not read."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 21):
@@ -79,7 +79,7 @@ def test_a_log_in_use_or_absent_is_refused(tmp_path):
         list(verify_log(tmp_path / "empty"))
 
 
-def test_damage_before_the_mark_of_a_purge(logs):
+def test_damage_before_a_purge_record_is_reported_in_the_damaged_segment(logs):
     """It is named, and not a segment that the purge removed, of which the damaged one tells."""
     store = logs.open()
     for index in range(1, 21):

@@ -12,7 +12,7 @@ from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError
 from kingbus.transport.hello import Refusal
 
 
-async def test_a_url_whose_host_cannot_exist() -> None:
+async def test_a_url_with_an_invalid_host_name_is_reported_as_unreachable() -> None:
     """Every member dials the URLs in the log, so a typing error there must not end them."""
     with pytest.raises(PeerUnreachableError, match=r"^http://a\.\.b:1: no host can have this name"):
         await dial("http://a..b:1", timeout_seconds=5)

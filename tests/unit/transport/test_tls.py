@@ -84,14 +84,14 @@ async def test_everything_arrives_in_order_both_ways(seed):
     assert [bytes(each) for each in received] == sent
 
 
-async def test_a_member_that_reads_nothing_is_given_up():
+async def test_a_member_that_reads_nothing_is_disconnected():
     """What the sockets hold is sent; then time runs out, however much was asked for."""
     async with linked() as (client, _server):
         with pytest.raises(trio.TooSlowError), trio.fail_after(30):
             await client.send([bytes(64 << 20)], stall_seconds=0.2)
 
 
-async def test_the_end_is_the_end_however_often_it_is_asked_for():
+async def test_every_read_after_the_peer_closes_returns_end_of_stream():
     async with linked() as (client, server):
         await client.send([b"last words"], stall_seconds=1)
         await client.aclose()

@@ -219,7 +219,7 @@ async def test_a_dead_process_is_distinguished_from_a_silent_one():
         await eventually(lambda: a.transport.facts(idb).is_down)
 
 
-async def test_a_snapshot_that_left_has_no_fate_yet():
+async def test_sending_a_snapshot_does_not_yet_report_success_or_failure():
     """Only its receiver can say that it arrived; that the connection broke is said."""
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -273,7 +273,7 @@ async def test_idle_links_stay_up():
         assert a.transport.facts(idb).connected_since == since
 
 
-async def test_a_silent_connection_is_given_up():
+async def test_a_silent_connection_is_closed():
     """Who greets and then says nothing is cut off after the read timeout."""
     async with members("a", "b", timings=replace(TIMINGS, read=0.1)) as (cluster, a, _):
         connection = await dial(a.url, timeout_seconds=1)
@@ -337,7 +337,7 @@ async def test_a_removed_member_is_notified():
         assert a.transport.facts(idb) is None
 
 
-async def test_a_member_that_lags_listens_to_a_newer_one():
+async def test_a_lagging_member_accepts_a_member_from_a_newer_configuration():
     """Who was added since, as its hello proves, is heard and answered although unknown here."""
     async with members("a", "b") as (cluster, a, b):
         # a does not know b yet: it goes by an older membership, of itself alone.
@@ -368,7 +368,7 @@ def test_a_removal_is_disclosed_only_within_the_cluster():
     assert judge(hello, member_id=1, cluster=cluster).code == Refusal.REMOVED
 
 
-async def test_the_members_that_dial_a_newcomer_are_no_warning(caplog):
+async def test_members_that_dial_a_new_member_cause_no_warning(caplog):
     """They know it before it knows them: every join begins like this."""
     newcomer = Transport(
         member_id=7, cluster=Cluster(cluster_id=0), random=random.Random(7), timings=TIMINGS
@@ -435,7 +435,7 @@ async def test_garbage_on_the_port_harms_nobody(data, caplog):
 
 
 @pytest.mark.parametrize("forged", ["sender", "receiver", "garbage"])
-async def test_a_member_that_forges_is_cut_off(forged):
+async def test_a_member_that_forges_messages_is_disconnected(forged):
     """After an honest hello, messages of or for somebody else, or garbage, end the connection."""
     async with members("a", "b") as (cluster, a, _):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -456,7 +456,7 @@ async def test_a_member_that_forges_is_cut_off(forged):
         assert not a.events.messages
 
 
-async def test_a_read_that_a_former_leader_passes_on_does_not_end_the_connection():
+async def test_a_read_forwarded_by_a_former_leader_does_not_end_the_connection():
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
         b.transport.send([Message(MessageType.READ_INDEX, ida, from_=each) for each in (7, idb)])
@@ -553,7 +553,7 @@ async def test_concurrent_calls_reuse_a_limited_number_of_connections():
         assert not a.transport._kept
 
 
-async def test_a_member_of_an_earlier_version_takes_one_call(monkeypatch):
+async def test_a_member_of_an_earlier_version_serves_one_call_per_connection(monkeypatch):
     """It closes the connection then, and does not say that it takes more."""
     monkeypatch.setattr(Verdict, "takes_calls", False)
     async with members("a", "b") as (cluster, a, b):
@@ -564,7 +564,7 @@ async def test_a_member_of_an_earlier_version_takes_one_call(monkeypatch):
         assert len(dialled) == 2
 
 
-async def test_a_kept_connection_gives_no_rights_that_were_taken_away():
+async def test_a_reused_connection_does_not_keep_revoked_rights():
     """Who was removed since its last call is told so."""
     async with members("a", "b") as (cluster, a, b):
         b.transport.register("echo", echo)
@@ -576,7 +576,7 @@ async def test_a_kept_connection_gives_no_rights_that_were_taken_away():
             await a.transport.call(idb, "echo", repeatable=True)
 
 
-async def test_a_kept_connection_is_given_up_when_proof_is_demanded():
+async def test_a_reused_connection_is_closed_when_certificates_become_required():
     """Also one that is in use just then."""
     async with members("a", "b") as (cluster, a, b):
         idb, asked, answered = cluster.named("b").id, trio.Event(), trio.Event()
@@ -611,7 +611,7 @@ async def test_a_non_member_is_answered_while_certificates_become_required():
         assert (await call_url(a.url, "echo", timeout_seconds=5)).status == 200
 
 
-async def test_a_kept_connection_ends_with_its_member():
+async def test_a_reused_connection_ends_with_its_member():
     """It is closed here at once, not only when the next call finds out."""
     async with members("a", "b") as (cluster, a, b):
         b.transport.register("echo", echo)
@@ -621,7 +621,7 @@ async def test_a_kept_connection_ends_with_its_member():
         await eventually(lambda: not a.transport._kept)
 
 
-async def test_a_caller_that_gives_up_is_no_warning(caplog):
+async def test_a_caller_that_cancels_causes_no_warning(caplog):
     """A busy member may take longer than the caller waits."""
     caplog.set_level(logging.DEBUG)
     async with members("a", "b") as (cluster, a, _):
@@ -643,7 +643,7 @@ async def test_non_members_may_call_only_open_methods():
         assert (await call_url(b.url, "open", b"x", timeout_seconds=5)).body == b"0 x"
 
 
-async def test_what_is_answered_over_tls_only():
+async def test_a_tls_only_method_is_refused_on_a_plain_connection():
     """A plain connection gets no answer, whoever asks."""
     async with members("a", "b") as (cluster, a, b):
         b.transport.register("key", echo, strangers=True, only_encrypted=True)
@@ -678,7 +678,7 @@ async def test_a_port_in_use_is_named():
     await listener.aclose()
 
 
-def test_only_plain_acknowledgements_are_left_out():
+def test_coalescing_drops_only_superseded_append_acknowledgements():
     """Of several AppResp of a term to one peer the last stays; rejections and others all stay."""
     resp = MessageType.APP_RESP
 
@@ -708,7 +708,7 @@ def test_a_lane_queue_counts_messages_and_bytes():
     assert len(queue) == 1
 
 
-def test_appends_keep_together():
+def test_appends_and_snapshots_share_a_lane_and_other_messages_are_urgent():
     """Empty appends travel behind those with entries, snapshots too; the rest is urgent."""
     assert lane_of(Message(MessageType.APP)) is Lane.APPEND
     assert lane_of(Message(MessageType.SNAP)) is Lane.APPEND
@@ -750,7 +750,7 @@ async def test_a_member_that_moves_is_reached_until_it_is_restarted():
         assert (await a.transport.call(idb, "echo", b"here")).status == 200
 
 
-async def test_a_member_with_two_addresses_is_complained_of_once_for_each(caplog):
+async def test_a_member_with_two_addresses_is_reported_once_for_each_address(caplog):
     """However often both are tried in turn."""
     async with members("a", "b") as (cluster, a, b):
         idb, reasons = cluster.named("b").id, []
@@ -817,7 +817,7 @@ async def test_an_ended_member_is_reported_by_whichever_lane_finds_it():
 
 @pytest.mark.parametrize("repeatable", [False, True])
 @pytest.mark.parametrize("second", ["refuses", "answers"])
-async def test_a_call_that_was_sent_stays_so_at_the_next_address(second, repeatable):
+async def test_a_sent_call_still_counts_as_sent_when_the_next_address_is_tried(second, repeatable):
     """Its caller must not take it for undone, and only a repeatable one is sent again."""
     async with members("a", "b", timings=Timings()) as (cluster, a, b):
         calls, streams, accept = [], [], b.transport._security.accept
@@ -843,7 +843,7 @@ async def test_a_call_that_was_sent_stays_so_at_the_next_address(second, repeata
         assert len(calls) == 1 + (repeatable and second == "answers")
 
 
-async def test_a_call_says_whether_it_was_sent():
+async def test_a_failed_call_reports_whether_it_was_sent():
     """Who hangs before the greeting was told nothing; who hangs behind it may have heard it."""
     async with members("a", "b") as (cluster, a, b):
         idb = cluster.named("b").id

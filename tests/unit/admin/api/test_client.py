@@ -37,7 +37,7 @@ def answering(answer: bytes | None) -> Iterator[str]:
             thread.join()
 
 
-def test_a_host_that_cannot_exist() -> None:
+def test_an_invalid_host_name_raises_an_admin_api_error() -> None:
     """It is an error of the client like any other."""
     client = AdminClient("http://a..b:9595")
     with client, pytest.raises(AdminApiError, match=r"http://a\.\.b:9595: no host can have"):
@@ -68,7 +68,7 @@ def test_a_malformed_reply_is_an_error(answer: bytes | None, told: str) -> None:
 
 
 @pytest.mark.parametrize("line", [b'{"mess', b"1", b""])
-def test_a_line_that_is_cut(line: bytes) -> None:
+def test_a_truncated_reply_line_raises_an_admin_api_error(line: bytes) -> None:
     """As a proxy may end an answer that its node did not finish."""
     told = r"not like kingbus|did not complete its reply"
     with (

@@ -41,7 +41,7 @@ def old(context: ssl.SSLContext) -> None:
         ({}, old, "it supports only TLS 1.1 or older"),
     ],
 )
-async def test_a_node_that_is_not_trusted(
+async def test_an_untrusted_node_certificate_gives_an_error_with_the_cause(
     tmp_path: Path,
     issued: dict[str, object],
     spoil: Callable[[ssl.SSLContext], None] | None,
@@ -54,7 +54,9 @@ async def test_a_node_that_is_not_trusted(
     assert message in await told(context, TRUSTING)
 
 
-async def test_a_node_that_wants_a_certificate(tmp_path: Path) -> None:
+async def test_a_missing_or_refused_client_certificate_gives_an_error_with_the_cause(
+    tmp_path: Path,
+) -> None:
     """Without one, and with one of another authority."""
     context = read_pair(*issue(tmp_path)).server_context()
     read_authorities(authority_file(tmp_path)).load_into(context)

@@ -24,7 +24,9 @@ def server(address: str, **more: object) -> Judgement:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_stored_candidates_and_replicas_of_all_members(pair: Pair, asked: str) -> None:
+async def test_candidates_include_stored_addresses_and_the_replicas_of_all_members(
+    pair: Pair, asked: str
+) -> None:
     """One that cannot be asked is listed too. Nobody logs in where only a replica says."""
     await started(pair)
     pair.n1.listener.attached = [attached("r1")]

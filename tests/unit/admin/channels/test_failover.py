@@ -103,7 +103,7 @@ async def test_the_answer_says_if_no_events_come_from_the_new_source(
     )
 
 
-async def test_a_read_only_source_is_to_be_promoted(pair: Pair) -> None:
+async def test_failover_to_a_read_only_server_prints_the_promote_command(pair: Pair) -> None:
     """That is for the operator to do; the answer says how."""
     browser = await started(pair)
     pair.n1.receiver.info = replace(pair.n1.receiver.info, read_only=True)
@@ -111,7 +111,7 @@ async def test_a_read_only_source_is_to_be_promoted(pair: Pair) -> None:
     assert f"kingbus source failover --to {THIRD} --promote USER" in found["notes"][0]
 
 
-async def test_transactions_only_on_the_old_source_are_lost_only_on_request(
+async def test_transactions_only_on_the_old_source_are_discarded_only_on_request(
     pair: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
     browser = await started(pair)
@@ -125,7 +125,7 @@ async def test_transactions_only_on_the_old_source_are_lost_only_on_request(
     assert f"{A}:6-7" in found["notes"][0]
 
 
-async def test_an_old_source_that_is_being_written_to_is_not_left(
+async def test_failover_is_refused_while_the_old_source_takes_writes(
     pair: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Even if relay and candidate have everything whenever they are asked."""
@@ -155,7 +155,7 @@ async def test_an_old_source_with_too_many_connections_is_not_lost(pair: Pair) -
     )
 
 
-async def test_a_candidate_with_more_of_a_lost_source_is_named(pair: Pair) -> None:
+async def test_failover_is_refused_and_names_a_candidate_with_more_transactions(pair: Pair) -> None:
     browser = await started(pair)
     estate(pair, old=None)
     receiver = pair.n1.receiver
@@ -167,7 +167,7 @@ async def test_a_candidate_with_more_of_a_lost_source_is_named(pair: Pair) -> No
     await browser.data("PUT", FAILOVER, {"to": THIRD})
 
 
-async def test_errant_transactions_are_taken_only_on_request(pair: Pair) -> None:
+async def test_errant_transactions_are_accepted_only_on_request(pair: Pair) -> None:
     browser = await started(pair)
     estate(pair, old=None, new=f"1-5,{B}:1-2")
     for accepted in ("", f"{B}:1"):
@@ -179,7 +179,7 @@ async def test_errant_transactions_are_taken_only_on_request(pair: Pair) -> None
     assert GtidSet.decode(pair.shared.state.choice.accepted) == GtidSet.parse(f"{B}:1-2")
 
 
-async def test_a_stray_transaction_is_given_up_only_with_the_change(pair: Pair) -> None:
+async def test_giving_up_a_stray_transaction_takes_effect_only_at_the_failover(pair: Pair) -> None:
     """Until then the source has it, and so replicas must get it."""
     browser = await started(pair)
     estate(pair, old=None, new="1-4", read_only=False)
@@ -193,7 +193,7 @@ async def test_a_stray_transaction_is_given_up_only_with_the_change(pair: Pair) 
     assert pair.shared.state.given_up == GtidSet.parse(f"{A}:5")
 
 
-async def test_what_a_replica_of_the_relay_lacks_is_not_given_up(pair: Pair) -> None:
+async def test_give_up_is_refused_while_a_replica_is_receiving_the_transactions(pair: Pair) -> None:
     browser = await started(pair)
     estate(pair, new="1-4")
     pair.n1.receiver.attached = {B}
@@ -223,7 +223,7 @@ async def test_a_source_that_lags_is_waited_for(
     assert not pair.n1.receiver.holds
 
 
-async def test_a_source_that_stays_behind_is_not_taken(
+async def test_failover_is_refused_if_the_new_source_does_not_catch_up(
     pair: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
     """502 with the set; the receiver is told to go on where it pulled before."""
@@ -346,7 +346,7 @@ async def test_a_failover_yields_to_a_change_under_another_leader(
     assert pair.shared.state.choice is None
 
 
-async def test_a_source_that_refuses_disturbs_nothing(pair: Pair) -> None:
+async def test_a_failover_refused_by_the_new_source_changes_nothing(pair: Pair) -> None:
     """Before the receiver is stopped."""
     browser = await started(pair)
     changes = pair.shared.changes
@@ -387,7 +387,7 @@ def hold(pair: Pair, executed: str) -> None:
     pair.shared.state.names_used.add("binlog.000001", 1)
 
 
-async def test_exactly_the_gap_is_accepted(pair: Pair) -> None:
+async def test_accept_gap_accepts_only_the_exact_missing_gtid_set(pair: Pair) -> None:
     """In the log, and the receiver tries at once; any other set would lose what is still there."""
     browser = await started(pair)
     hold(pair, f"{A}:1-5")
@@ -414,7 +414,7 @@ async def test_exactly_the_gap_is_accepted(pair: Pair) -> None:
     assert (status, "accepted as a gap" in message) == (409, True), "replicas would pass it"
 
 
-async def test_the_gap_at_a_mariadb_is_up_to_the_ends_of_its_domains(pair: Pair) -> None:
+async def test_a_mariadb_gap_extends_to_the_last_purged_gtid_of_each_domain(pair: Pair) -> None:
     """What lies between two numbers of a domain nobody needs to have, nor a domain that is over."""
     pair.n1.receiver.info = replace(
         pair.n1.receiver.info,
@@ -541,7 +541,7 @@ async def test_an_empty_relay_has_no_gap(pair: Pair) -> None:
         ("10.11.18-MariaDB", "0-1-9,0-2-7,1-2-2", "0-1-1..5,0-2-6..7", "0-1-6..9,1-2-2"),
     ],
 )
-def test_what_another_server_wrote_in_between_is_not_missing(
+def test_sequence_numbers_used_by_another_server_do_not_count_as_missing(
     pair: Pair, version: str, source: str, relay: str, missing: str
 ) -> None:
     """MariaDB tells the last number of each server; MySQL's sets are exact."""

@@ -138,7 +138,7 @@ async def test_a_changed_password_counts_once_it_is_stored(rig: Rig) -> None:
     assert rig.accepts("hunter2")
 
 
-async def test_another_user_locks_nobody_out(rig: Rig) -> None:
+async def test_changing_the_listener_user_locks_out_no_client(rig: Rig) -> None:
     """Replicas may log in as the earlier one, with its password and rights; not without limit."""
     await rig.control.start(HERE, "relay", "hunter2")
     await rig.control.start(HERE, "operator", "hunter3", admin=True)
@@ -243,7 +243,7 @@ async def test_a_configured_listener_serves_before_it_is_stored(rig: Rig) -> Non
     assert rig.stores == 1
 
 
-async def test_another_node_stopping_its_listener_is_not_mine(rig: Rig) -> None:
+async def test_stopping_another_nodes_listener_does_not_stop_the_local_listener(rig: Rig) -> None:
     """Only the configuration of this member counts."""
     await rig.control.start(HERE, "relay", "hunter2")
     rig.state.servers[ME + 1] = ServerConfig(member_id=ME + 1, started=False)

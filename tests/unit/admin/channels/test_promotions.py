@@ -61,7 +61,7 @@ async def ruled_out(browser):
     ]
 
 
-async def test_of_two_promotions_one_begins_and_it_cannot_be_called_off_once_switched(
+async def test_only_one_concurrent_promotion_starts_and_cannot_be_cancelled_after_switch(
     pair, autojump_clock
 ):
     browser, replies = Browser(pair.n2), {}
@@ -97,7 +97,7 @@ async def test_of_two_promotions_one_begins_and_it_cannot_be_called_off_once_swi
     assert (await browser.data("POST", PROMOTION, next_one))["id"] != record["id"]
 
 
-async def test_a_candidate_that_cannot_be_opened_is_replaced_or_stays_to_be_opened(
+async def test_a_candidate_that_cannot_be_made_writable_can_be_replaced_or_retried(
     pair, autojump_clock
 ):
     browser = Browser(pair.n1)
@@ -112,7 +112,7 @@ async def test_a_candidate_that_cannot_be_opened_is_replaced_or_stays_to_be_open
     assert (record["id"], record["state"], record["candidate"]) == (first, "switched", SECOND)
 
 
-async def test_a_promotion_by_hand_keeps_the_cool_down_and_takes_no_half_seeded_server(pair):
+async def test_a_manual_promotion_keeps_the_cooldown_and_refuses_a_server_being_seeded(pair):
     browser, last = Browser(pair.n1), Promotion(id=1, state="done", by_guard=True, time=1000)
     await pair.n1.receiver.records.amend(lambda choice: choice.promotion.CopyFrom(last))
     await browser.data("PUT", "/instances", {"address": THIRD, "role": "seeding"})

@@ -52,7 +52,7 @@ class Leader:
         return await ask_leader(forward, "")
 
 
-async def test_only_the_present_source_counts(autojump_clock: object) -> None:
+async def test_the_source_report_covers_only_the_current_source(autojump_clock: object) -> None:
     """With what it is still committing."""
     leader = Leader()
     assert (await leader.report()).coming == gtids("a:3-4")
@@ -64,7 +64,9 @@ async def test_only_the_present_source_counts(autojump_clock: object) -> None:
     assert (await leader.report()).coming and leader.asked[-1] == "new:1"
 
 
-async def test_members_share_a_question(autojump_clock: object) -> None:
+async def test_concurrent_source_reports_share_a_query_to_the_source(
+    autojump_clock: object,
+) -> None:
     leader = Leader()
     async with trio.open_nursery() as nursery:
         for _ in range(5):
@@ -73,7 +75,7 @@ async def test_members_share_a_question(autojump_clock: object) -> None:
     assert len(leader.asked) == 2
 
 
-async def test_nothing_comes_from_no_source_or_one_that_differs() -> None:
+async def test_the_report_expects_no_transactions_from_a_missing_or_diverged_source() -> None:
     """But a restored log may still get whatever a replica has."""
     leader = Leader()
     assert not leader.state.differing.take(HistoryDiffers(source_uuid="a", reason="put back"))
@@ -85,7 +87,7 @@ async def test_nothing_comes_from_no_source_or_one_that_differs() -> None:
     assert await leader.report() == SourceReport()
 
 
-async def test_without_a_leader_nothing_is_known() -> None:
+async def test_no_source_report_is_available_without_a_leader() -> None:
     async def forward(*_: object) -> Any:
         raise UnavailableError("no leader")
 

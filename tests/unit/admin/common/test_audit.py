@@ -63,7 +63,7 @@ async def test_each_change_leaves_a_line(pair: Pair) -> None:
         assert part in refusal
 
 
-async def test_no_secret_is_in_it(pair: Pair) -> None:
+async def test_the_audit_log_contains_no_secrets(pair: Pair) -> None:
     """Neither what was sent nor what was answered."""
     browser = Browser(pair.n2)
     await browser.data("PUT", "/binlog/syncer/config", SOURCE)
@@ -93,12 +93,14 @@ async def test_no_secret_is_in_it(pair: Pair) -> None:
         ([["y"] * 1000], "too long for the audit"),
     ],
 )
-def test_bodies_without_secrets(body: Any, shown: Any) -> None:
+def test_secrets_are_removed_from_audited_request_bodies(body: Any, shown: Any) -> None:
     """Whatever their form."""
     assert json.loads(without_secrets(json.dumps(body).encode())) == shown
 
 
-async def test_a_refusal_without_the_password_that_it_repeats(pair: Pair) -> None:
+async def test_a_password_inside_a_refused_address_is_masked_in_reply_and_audit_log(
+    pair: Pair,
+) -> None:
     """What is typed in a wrong place is no less secret."""
     browser = Browser(pair.n1)
     for address in ("mysql://root:sesame@db:3306", "root:ses:a/me@db:3306"):
@@ -109,13 +111,13 @@ async def test_a_refusal_without_the_password_that_it_repeats(pair: Pair) -> Non
     assert "me@" not in told
 
 
-def test_bodies_that_say_nothing() -> None:
+def test_empty_and_non_json_bodies_are_audited_as_empty() -> None:
     """What is no JSON may be anything."""
     bodies = (b"", b"{}", b"null", b"password", b"[" * 100_000)
     assert [without_secrets(body) for body in bodies] == [""] * 5
 
 
-async def test_the_longest_line_is_kept(pair: Pair) -> None:
+async def test_an_oversized_audit_entry_is_truncated_and_stored(pair: Pair) -> None:
     """Every text is cut, so that no line is refused for its size."""
     long = "\U0001f600" * 5000
     body = json.dumps({str(number): "x" * 90 for number in range(9)})
@@ -126,7 +128,7 @@ async def test_the_longest_line_is_kept(pair: Pair) -> None:
     assert (line.body, line.done) == (json.loads(body), False)
 
 
-async def test_refusals_do_not_push_changes_out(pair: Pair) -> None:
+async def test_refused_requests_do_not_evict_changes_from_the_audit_log(pair: Pair) -> None:
     """Somebody who may not do a thing tries it again and again."""
     browser = Browser(pair.n2, TOKENS)
     headers = {"authorization": "Bearer read-token"}
@@ -144,7 +146,9 @@ async def test_refusals_are_limited_whatever_they_name(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize(("callers", "kept"), [(1, LINES_MAX // 8), (50, LINES_MAX // 4)])
-async def test_refusals_of_a_day_fill_only_a_part(pair: Pair, callers: int, kept: int) -> None:
+async def test_audit_entries_for_refused_requests_are_limited_per_day(
+    pair: Pair, callers: int, kept: int
+) -> None:
     """However slowly they come. Changes are still replicated, and refusals again the next day."""
     now = time.time()
     audit = Audit(
@@ -188,7 +192,7 @@ async def test_lines_wait_until_they_can_be_replicated(pair: Pair, autojump_cloc
     assert len(await lines(browser)) == 2
 
 
-async def test_a_node_that_removes_itself_says_so_before(pair: Pair) -> None:
+async def test_a_node_audits_its_own_removal_before_leaving(pair: Pair) -> None:
     """Once it has left it can add nothing, and must not wait for that."""
     browser = Browser(pair.n2)
     reply = await browser.ask("DELETE", "/members", json={"name": "n2"})

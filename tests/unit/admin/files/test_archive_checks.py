@@ -17,7 +17,7 @@ def pair() -> Pair:
     return Pair()
 
 
-async def test_without_an_archive(pair: Pair) -> None:
+async def test_archive_checks_return_409_without_an_archive(pair: Pair) -> None:
     assert await Browser(pair.n1).refused("POST", VERIFY) == (409, "no archive is configured")
     status, _ = await Browser(pair.n1).refused("POST", FILE, {"file": "binlog.000001"})
     assert status == 409

@@ -79,7 +79,7 @@ async def test_a_mariadb_backup_names_any_server_of_a_domain(pair: Pair) -> None
     assert len(await Browser(pair.n1).data("POST", "/backups", body)) == 1
 
 
-async def test_no_backup_is_noted_before_every_member_knows_them(pair: Pair) -> None:
+async def test_a_backup_cannot_be_recorded_until_all_members_support_backups(pair: Pair) -> None:
     """One that does not would delete what the backup needs, once it leads."""
     old = pair.n1.node.cluster.named("n2")
     assert old is not None

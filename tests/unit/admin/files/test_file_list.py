@@ -76,7 +76,9 @@ async def test_a_closed_file_is_written_once(monkeypatch: pytest.MonkeyPatch) ->
     assert len(decoded) == 1
 
 
-async def test_the_texts_of_an_archived_file_go_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cached_gtid_strings_are_dropped_with_their_archived_file(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Otherwise a node would keep those of every file that the archive ever had."""
     made = []
 
@@ -93,7 +95,7 @@ async def test_the_texts_of_an_archived_file_go_with_it(monkeypatch: pytest.Monk
     assert len(made) == 2
 
 
-async def test_what_is_purged_while_it_is_listed_is_left_out(
+async def test_files_purged_during_a_listing_are_omitted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(file_list, "FILES_AT_ONCE", 1)

@@ -29,7 +29,7 @@ def questions(log, *, applied=None, digest_at=None):
     )
 
 
-async def test_equal_logs_have_equal_sums():
+async def test_equal_logs_have_equal_hashes():
     """Of any stretch; one other byte, term or length is another sum."""
     first = await questions(log_of(b"a", b"b", b"c")).hash(1, 3)
     again = await questions(log_of(b"a", b"b", b"c", b"more")).hash(1, 3)
@@ -42,7 +42,7 @@ async def test_equal_logs_have_equal_sums():
     assert (await questions(later).hash(1, 3)).sha256 != first.sha256
 
 
-async def test_one_question_is_bounded():
+async def test_one_hash_request_reads_a_limited_number_of_bytes():
     """A long stretch takes several; together they have all of it."""
     data = [bytes([number]) * (HASH_BYTES_MAX // 4) for number in range(6)]
     asked = questions(log_of(*data))
@@ -53,7 +53,7 @@ async def test_one_question_is_bounded():
     assert ends == [5, 7]
 
 
-async def test_damage_is_an_answer():
+async def test_log_corruption_is_reported_in_the_hash_reply_with_its_offset():
     """With the place, and not an error of the request."""
 
     class Damaged(MemoryLog):
@@ -84,7 +84,7 @@ async def test_unavailable_entries_are_reported():
     assert (entry.index, entry.term, base64.b64decode(entry.data)) == (3, 1, b"c")
 
 
-async def test_the_state_at_an_index(autojump_clock):
+async def test_the_state_hash_is_computed_at_exactly_the_requested_index(autojump_clock):
     """Exactly there: waited for, or gone when it was passed without being asked for."""
     node = RelayNode()
     node.session()

@@ -195,7 +195,7 @@ async def test_an_id_removes_that_member_only(pair: Pair, asked: str) -> None:
     assert len(await browser.data("DELETE", "/members", {"name": "n3", "id": new})) == 2
 
 
-async def test_a_wildcard_needs_a_dial_back(pair: Pair) -> None:
+async def test_a_wildcard_peer_url_is_refused_without_a_dial_back(pair: Pair) -> None:
     """Without one nobody would find out that the address is wrong: 400; never as admin URL."""
     browser = Browser(pair.n1)
     wildcard = {"name": "n3", "peer_url": "http://0.0.0.0:5003"}
@@ -215,7 +215,9 @@ async def test_a_wildcard_needs_a_dial_back(pair: Pair) -> None:
         ("::ffff:10.1.2.3", "http://10.1.2.3:5003"),
     ],
 )
-def test_the_address_of_a_connection(host: str, expected: str) -> None:
+def test_a_wildcard_peer_url_is_replaced_by_the_address_of_the_connection(
+    host: str, expected: str
+) -> None:
     """Of either family, as a URL; an address that is no wildcard stays."""
     body = AddMember(name="n3", peer_url="http://0.0.0.0:5003", dial_back="ab")
     assert body.seen_from(host).peer_url == expected
@@ -236,7 +238,9 @@ async def test_leadership_is_transferred(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_a_source_is_checked_sealed_and_replicated(pair: Pair, asked: str) -> None:
+async def test_a_source_is_checked_and_replicated_with_its_password_encrypted(
+    pair: Pair, asked: str
+) -> None:
     """Start checks on the leader; the log holds the password sealed, status none at all."""
     browser = Browser(getattr(pair, asked))
 
@@ -262,7 +266,7 @@ async def test_a_source_is_checked_sealed_and_replicated(pair: Pair, asked: str)
     assert "hunter2" not in json.dumps(status)
 
 
-async def test_a_source_without_gtids_and_over_a_compressed_connection(pair: Pair) -> None:
+async def test_position_mode_and_compression_of_a_source_are_stored(pair: Pair) -> None:
     """Mode and compression are stored; the mode is kept when it is not said again, and cannot be
     changed once there is a file."""
     browser = Browser(pair.n1)
@@ -333,7 +337,7 @@ async def test_stop_keeps_the_source_and_an_empty_start_resumes_it(pair: Pair) -
     assert config.user == "repl"
 
 
-async def test_nothing_stored_is_not_started(pair: Pair) -> None:
+async def test_starting_the_receiver_without_a_stored_source_returns_400(pair: Pair) -> None:
     """An empty start then says what to do first, not which field is missing; a user is needed."""
     reply = await Browser(pair.n2).ask("PUT", "/binlog/syncer/start", json={})
     assert reply.status_code == 400
@@ -404,7 +408,7 @@ async def test_a_source_is_stored_without_starting(pair: Pair) -> None:
     ],
 )
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_malformed_requests(
+async def test_malformed_requests_are_refused(
     pair: Pair, asked: str, method: str, path: str, body: object, part: str
 ) -> None:
     """400 with one sentence that names the field, never 422, and never the password."""
@@ -466,7 +470,7 @@ async def test_a_body_without_a_length_is_cut_at_the_limit() -> None:
     assert received == 5
 
 
-async def test_an_unexpected_error_is_a_500_of_the_same_shape(
+async def test_an_unexpected_error_returns_500_in_the_usual_error_format(
     pair: Pair, caplog: pytest.LogCaptureFixture
 ) -> None:
     """What nobody foresaw ends that request only, with a message that shows nothing."""
@@ -492,7 +496,7 @@ async def test_without_a_leader_changes_wait_and_then_refuse(pair: Pair) -> None
     assert (await browser.refused("GET", "/ready")) == (503, "no leader")
 
 
-async def test_a_leader_that_hands_over_late_is_no_missing_leader(
+async def test_a_forwarded_request_continues_at_the_next_leader_after_a_slow_handover(
     pair: Pair, autojump_clock: object
 ) -> None:
     """What waited at one leader for longer than a leader is waited for goes on at the next."""
@@ -507,9 +511,7 @@ async def test_a_leader_that_hands_over_late_is_no_missing_leader(
     assert [member["name"] for member in after] == ["n2"]
 
 
-async def test_leaders_that_come_and_go_are_not_asked_for_ever(
-    pair: Pair, autojump_clock: object
-) -> None:
+async def test_retries_end_if_the_leader_keeps_changing(pair: Pair, autojump_clock: object) -> None:
     """Each names the other: 503 in the end."""
 
     async def point(_member_id: int) -> None:
@@ -580,7 +582,9 @@ async def test_a_refused_retry_is_reported(pair: Pair) -> None:
         assert (await Browser(pair.n2).refused(method, path, body))[0] == status, body
 
 
-async def test_a_leader_that_hangs_is_not_the_last_word(pair: Pair, autojump_clock: object) -> None:
+async def test_a_request_to_a_hung_leader_is_retried_at_the_next_leader(
+    pair: Pair, autojump_clock: object
+) -> None:
     """Who does not even greet has done nothing: whoever leads next is asked, however long that
     took; and when nobody does, the reply says what is wrong with the leader."""
 
@@ -612,7 +616,7 @@ async def test_an_unknown_outcome_is_reported_as_such(pair: Pair) -> None:
     assert "answer is missing: the connection was closed" in message
 
 
-async def test_ready_judges_the_lag(pair: Pair) -> None:
+async def test_readiness_depends_on_the_lag(pair: Pair) -> None:
     """Within the allowed lag 200, beyond it or unknown 503."""
     browser = Browser(pair.n2)
     assert (await browser.refused("GET", "/ready?lag_seconds=5"))[0] == 503
@@ -678,7 +682,7 @@ async def test_head_is_answered_wherever_get_is(pair: Pair) -> None:
     assert (await browser.ask("HEAD", "/leader/transfer")).status_code == 405
 
 
-async def test_a_node_that_began_from_a_snapshot_says_how_far_it_is(pair: Pair) -> None:
+async def test_a_node_reports_its_catch_up_progress_after_a_snapshot(pair: Pair) -> None:
     """Not ready while it installs, and the share of what is retained until it has all of it."""
     browser = Browser(pair.n2)
     assert (await browser.data("GET", "/status"))["catch_up"] is None
@@ -738,7 +742,9 @@ async def test_status_reports_compression_and_encryption_at_rest(pair: Pair) -> 
     }
 
 
-async def test_the_listener_of_the_node_asked(pair: Pair) -> None:
+async def test_server_start_binds_the_listener_of_the_node_that_gets_the_request(
+    pair: Pair,
+) -> None:
     """A follower binds its own listener and the leader stores it; a taken port is a conflict."""
     browser = Browser(pair.n2)
     body = {"addr": "127.0.0.1:3390", "user": "relay", "password": "hunter2"}
@@ -760,7 +766,7 @@ async def test_the_listener_of_the_node_asked(pair: Pair) -> None:
     assert found == (409, "listen on 127.0.0.1:3391: address already in use")
 
 
-async def test_purging_is_the_leaders(pair: Pair) -> None:
+async def test_purge_requests_are_forwarded_to_the_leader(pair: Pair) -> None:
     """Asked anywhere; to a file or before a time, UTC where no zone is given."""
     browser = Browser(pair.n2)
     pair.n1.purger.held = {"binlog.000002"}
@@ -782,7 +788,7 @@ async def test_purging_is_the_leaders(pair: Pair) -> None:
         ({"before": "yesterday"}, 400, "before is not a time"),
     ],
 )
-async def test_a_purge_that_cannot_be_meant(
+async def test_an_invalid_purge_request_is_refused_and_purges_nothing(
     pair: Pair, body: dict[str, str], status: int, words: str
 ) -> None:
     """Refused with one sentence, and nothing is purged."""
@@ -817,7 +823,7 @@ async def test_a_user_of_the_listener_may_be_an_administrator(pair: Pair) -> Non
         assert list(stored.rights) == rights
 
 
-async def test_events_of_a_file(pair: Pair) -> None:
+async def test_binlog_events_are_listed_from_a_position_with_a_limit(pair: Pair) -> None:
     """From a position on and limited; an unknown file is 404, a position inside an event 400."""
     browser = Browser(pair.n2)
 
@@ -879,7 +885,9 @@ async def test_the_api_describes_itself(pair: Pair) -> None:
     assert "kingbus_raft_term" in (await browser.ask("GET", "/metrics")).text
 
 
-async def test_tokens(pair: Pair) -> None:
+async def test_all_routes_but_probes_need_a_token_and_the_read_token_cannot_write(
+    pair: Pair,
+) -> None:
     """With a token every route but the probes needs it; the read token reads only."""
     access = Access(token=Secret("admin-token"), read_token=Secret("read-token"))
     browser = Browser(pair.n1, access)
@@ -920,7 +928,7 @@ async def test_health_answers_under_any_host_name(pair: Pair) -> None:
         assert found.status_code == 200, found.text
 
 
-async def test_bytes_of_a_file_come_as_they_are(pair: Pair) -> None:
+async def test_binlog_file_bytes_are_served_unchanged(pair: Pair) -> None:
     """Any range of them, with how many there are; what is not there is refused as elsewhere."""
     browser = Browser(pair.n2)
     body, headers = await browser.raw("/binlog/content?file=binlog.000001&from=3&limit=500")
@@ -952,7 +960,7 @@ async def test_channels_are_added_and_listed(pair: Pair) -> None:
         assert (status, "name" in message) == (400, True)
 
 
-async def test_gtid_sets_that_are_too_long_for_a_call(pair: Pair) -> None:
+async def test_gtid_sets_too_long_for_a_peer_call_are_still_reported_in_full(pair: Pair) -> None:
     """A member has them itself, and needs only the rest from the leader."""
     numbers = ":".join(str(10**15 + 2 * number) for number in range(70_000))
     executed = GtidSet.parse(f"3e11fa47-71ca-11e1-9e33-c80aa9429562:{numbers}")
@@ -986,7 +994,7 @@ async def test_a_channel_is_removed_while_nobody_reads_it(
     assert [each["name"] for each in left] == ["", "other"]
 
 
-async def test_no_channel_is_removed_before_every_member_knows_how(pair: Pair) -> None:
+async def test_a_channel_cannot_be_removed_until_all_members_support_removal(pair: Pair) -> None:
     """An older member would stop."""
     browser = Browser(pair.n1)
     await browser.data("POST", "/channels", {"name": "orders"})
@@ -999,7 +1007,7 @@ async def test_no_channel_is_removed_before_every_member_knows_how(pair: Pair) -
     assert len(await browser.data("GET", "/channels")) == 2
 
 
-async def test_no_channel_is_added_before_every_member_knows_them(pair: Pair) -> None:
+async def test_a_channel_cannot_be_added_until_all_members_support_channels(pair: Pair) -> None:
     """The one that does not is named."""
     old = pair.n1.node.cluster.named("n2")
     assert old is not None
@@ -1032,7 +1040,7 @@ async def test_no_channel_is_added_before_every_member_knows_them(pair: Pair) ->
         ("POST", "/binlog/purge", {"channel": "x", "to": "f"}),
     ],
 )
-async def test_a_channel_that_is_not_there_is_no_other(
+async def test_an_unknown_channel_returns_404_and_leaves_the_default_channel_unchanged(
     pair: Pair, method: str, path: str, body: object
 ) -> None:
     """404, and nothing happens to the default one."""

@@ -68,7 +68,7 @@ async def test_unsupported_requests_are_refused(sent: bytes, status: int) -> Non
         assert (await other.receive_some()).startswith(b"HTTP/1.1 200 ")
 
 
-async def test_a_reply_that_breaks_off_is_not_taken_for_a_whole_one() -> None:
+async def test_a_truncated_reply_is_not_mistaken_for_a_complete_reply() -> None:
     """The connection ends before the length that was promised."""
     async with serving() as address:
         answer = await ask(address, b"GET /half HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -157,7 +157,7 @@ async def test_silent_clients_lock_nobody_out() -> None:
             await each.aclose()
 
 
-async def test_silence_has_an_end(autojump_clock: object) -> None:
+async def test_a_connection_with_an_incomplete_request_times_out(autojump_clock: object) -> None:
     """Also that of a client that sends its request a byte at a time."""
     async with serving() as address:
         with trio.fail_after(2 * connection.FIRST_SECONDS_MAX):

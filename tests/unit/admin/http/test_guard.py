@@ -84,7 +84,7 @@ def test_no_body_breaks_the_audit(bodies: list[str]) -> None:
     trio.run(run)
 
 
-def test_one_odd_text_does_not_hide_a_reply() -> None:
+def test_a_reply_containing_invalid_unicode_is_still_serialized() -> None:
     line = JournalData(id=1, time="", kind="", subject="", state="", text="")
     reply = success([line.model_copy(update={"text": "/data/\udce4"})])
     assert json.loads(bytes(reply.body))["data"][0]["text"] == "/data/\\udce4"

@@ -86,7 +86,7 @@ async def test_an_unfinished_handshake_times_out(
             pass
 
 
-async def test_plain_http_on_a_tls_port(tmp_path: Path) -> None:
+async def test_plain_http_on_a_tls_port_is_refused_unless_allowed(tmp_path: Path) -> None:
     """Is told what to write, or served where that is allowed."""
     context = read_pair(*issue(tmp_path)).server_context()
     async with serving(context) as address:
@@ -122,7 +122,7 @@ async def test_old_tls_and_unknown_clients_are_refused(tmp_path: Path) -> None:
     assert metrics.value("kingbus_tls_refused_total", port="http") == before + 3
 
 
-async def test_a_certificate_is_a_credential(tmp_path: Path) -> None:
+async def test_a_client_certificate_authenticates_a_request(tmp_path: Path) -> None:
     """For the account that its common name names; any other one needs a token besides."""
     pair = Pair()
     user = new_user("2", "p", ("monitor",))  # as `issue` names it

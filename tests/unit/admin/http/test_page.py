@@ -102,12 +102,12 @@ def summaries():
         ({"action": "STOP REPLICA", "body": "too long for the audit"}, "ana ran STOP REPLICA"),
     ],
 )
-def test_a_change_is_a_sentence(summaries, line, sentence):
+def test_an_audited_change_is_shown_as_a_sentence(summaries, line, sentence):
     (event,) = events.lately([CHANGE.model_copy(update=line)], [], summaries)
     assert event["text"] == sentence
 
 
-def test_every_audited_route_has_words(summaries):
+def test_every_audited_route_has_a_description(summaries):
     rules = Browser(Pair().n1)._app._rules
     audited = {f"{rule.method} {rule.path}" for rule in rules if rule.is_audited}
     assert audited <= summaries.keys()
@@ -142,7 +142,7 @@ def journal_of(*subjects):
     ]
 
 
-def test_the_last_failover_is_told_whole_however_much_has_happened_since():
+def test_the_last_failover_is_shown_in_full_despite_many_later_events():
     before = ["promotion 7", "former-source db0:3306", ""]
     steps = ["promotion 71/lost", "promotion 71/choice", "", "promotion 71", "promotion 71/pause"]
     old_source = ["former-source db1:3306", "rewind db1:3306 a:1-2", "former-source db1:3306"]
@@ -175,7 +175,7 @@ SUSPECT = {"address": "db2", "state": "suspect", "severity": "warning"}
         ("DEGRADED", {"recent_failover": "It failed over."}, "DEGRADED", "It failed over."),
     ],
 )
-def test_the_headline_is_green_only_without_news_of_the_databases(status, news, word, words):
+def test_the_headline_is_green_only_if_the_databases_have_no_warnings(status, news, word, words):
     site = {"channel": "", "recent_failover": None, "commits": FINE, "successor": FINE}
     verdict = Verdict(status=status, reason="the reason")
     headline = headline_of(verdict, [site | {"instances": []} | news])
@@ -185,7 +185,7 @@ def test_the_headline_is_green_only_without_news_of_the_databases(status, news, 
     assert "the reason" in said
 
 
-async def test_without_a_leader_the_page_soon_says_so(autojump_clock):
+async def test_the_page_promptly_reports_a_missing_leader(autojump_clock):
     """It does not wait for one, as other requests do."""
     pair = Pair()
     pair.shared.leader_id = 0
@@ -199,7 +199,9 @@ async def test_without_a_leader_the_page_soon_says_so(autojump_clock):
 
 
 @pytest.mark.parametrize(("hangs", "reason"), [(False, "it is busy"), (True, "no leader answers")])
-async def test_a_source_that_is_not_reported(autojump_clock, monkeypatch, hangs, reason):
+async def test_an_unavailable_receiver_status_is_shown_as_source_unknown(
+    autojump_clock, monkeypatch, hangs, reason
+):
     """That is not the same as having no source."""
     operations = Pair().n2.operations
 

@@ -54,7 +54,9 @@ def names(page: Page) -> list[str]:
     return list(page.run(f"{ROWS}.map((each) => each.textContent)"))
 
 
-def test_the_one_of_1000_that_lags_is_on_the_first_screen(opened: Opened, healthy: Facts) -> None:
+def test_the_only_lagging_replica_of_1000_is_on_the_first_screen(
+    opened: Opened, healthy: Facts
+) -> None:
     """Its problem and its row, which nothing covers; and no replica is left out."""
     facts = estate(healthy, 1000)
     name = lags(facts, 776, 250)
@@ -99,7 +101,9 @@ def test_a_site_of_any_size_is_drawn_whole_and_fits_every_screen(
     assert len(on_first_screen(page, "#answers dd")) == 4
 
 
-def test_a_mere_relay_has_no_answers_and_no_empty_panels(opened: Opened, healthy: Facts) -> None:
+def test_a_relay_without_managed_servers_shows_no_empty_panels(
+    opened: Opened, healthy: Facts
+) -> None:
     _, page = show(opened, estate(healthy, 0))
     panels = "[...document.querySelectorAll('.panel')].filter((each) => each.checkVisibility())"
     assert page.run(f"{panels}.map((each) => each.id)") == ["health", "topology", "counts"]
@@ -121,7 +125,9 @@ def test_dead_and_suspect_servers_among_64_are_named_where_they_stand(
     check_layout(page)
 
 
-def test_instances_have_role_lag_and_fitness(opened: Opened, healthy: Facts) -> None:
+def test_the_instance_table_shows_role_lag_and_failover_eligibility(
+    opened: Opened, healthy: Facts
+) -> None:
     facts = site(healthy, 3, 2)
     facts["source"]["instances"][1]["seconds_behind"] = 2
     facts["source"]["instances"][2]["role"] = "former-source"
@@ -161,7 +167,9 @@ def test_long_names_with_markup_stay_text_and_fit(opened: Opened, healthy: Facts
     check_layout(page)
 
 
-def test_the_answers_of_a_troubled_channel_come_first(opened: Opened, healthy: Facts) -> None:
+def test_the_summary_of_a_channel_with_problems_is_shown_first(
+    opened: Opened, healthy: Facts
+) -> None:
     facts = site(healthy, 3, 2)
     facts["named_sources"] = {name: copy.deepcopy(facts["source"]) for name in "abcd"}
     facts["named_sources"]["d"]["failover"].update(guards=[], candidate=None, obstacle="no guard")
@@ -171,7 +179,7 @@ def test_the_answers_of_a_troubled_channel_come_first(opened: Opened, healthy: F
     check_layout(page)
 
 
-def test_search_and_sort(opened: Opened, healthy: Facts) -> None:
+def test_the_page_supports_searching_and_sorting(opened: Opened, healthy: Facts) -> None:
     facts = estate(healthy, 30)
     slow, slower = lags(facts, 3, 100), lags(facts, 20, 900)
     facts["cluster_status"]["replicas"][25].update(lag_seconds=None, lag_bytes=None)

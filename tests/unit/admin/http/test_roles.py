@@ -164,7 +164,7 @@ async def test_a_bound_account_reaches_only_its_channel() -> None:
         assert reply.status_code == 403, query
 
 
-async def test_an_account_with_tables_reaches_nothing_that_could_show_others() -> None:
+async def test_an_account_with_a_table_filter_cannot_use_routes_that_expose_other_tables() -> None:
     """Even with a role that it cannot be given."""
     user = new_user("cdc", PASSWORD, ("admin",))
     user.tables.append("shop.*")
@@ -191,7 +191,7 @@ async def test_an_api_without_tokens_stays_open() -> None:
     assert await stop("Bearer ana:wrong") == 401
 
 
-async def test_accounts_can_be_all_there_is() -> None:
+async def test_accounts_alone_can_protect_the_api_without_a_token() -> None:
     """Without a token, but not open either."""
     pair = await with_users(new_user("ana", PASSWORD, ("monitor",)))
     browser = Browser(pair.n1, Access(is_open=False))
@@ -241,7 +241,7 @@ async def test_a_user_is_created_and_is_a_credential_at_once(pair: Pair) -> None
     ("method", "path", "body"),
     [("POST", "/users", {"name": "eve2", "role": "admin"}), ("GET", "/binlog/find", None)],
 )
-async def test_a_dropped_account_is_of_no_use_at_a_member_that_lags(
+async def test_a_dropped_account_is_refused_even_at_a_lagging_member(
     method: str, path: str, body: dict[str, Any] | None
 ) -> None:
     """For changes and for rows it waits until it knows the present ones. The state of the cluster
@@ -259,7 +259,7 @@ async def test_a_dropped_account_is_of_no_use_at_a_member_that_lags(
     assert not pair.shared.state.users
 
 
-async def test_rows_are_read_without_a_leader_but_not_behind_one() -> None:
+async def test_accounts_can_read_binlogs_without_a_leader_but_not_at_a_lagging_member() -> None:
     """What is left of a cluster can still be searched by its accounts."""
     pair = await with_users(new_user("ana", PASSWORD, ("admin",)))
     browser, headers = Browser(pair.n2, TOKENS), {"authorization": f"Bearer ana:{PASSWORD}"}
@@ -298,7 +298,7 @@ async def test_wrong_tokens_are_delayed(autojump_clock: object) -> None:
     assert await seconds("Bearer admin-token") == 0
 
 
-async def test_a_new_password_is_the_only_one() -> None:
+async def test_a_password_change_invalidates_the_old_password() -> None:
     """Also where one from before was valid for a time; and it is stored as before."""
     user = new_user("ana", "new", ("admin",), native=False)
     user.retained.CopyFrom(new_user("ana", "old"))
@@ -330,7 +330,7 @@ async def test_a_bound_account_administers_only_its_channels_users() -> None:
     assert (status, [each["name"] for each in left]) == (200, ["ana", "new"])
 
 
-async def test_only_an_administrator_makes_a_listeners_user_one(pair: Pair) -> None:
+async def test_only_an_administrator_can_make_a_listener_user_an_administrator(pair: Pair) -> None:
     """Otherwise an operator could log in as it, or lock one out by taking the name."""
     await Browser(pair.n1).data("POST", "/users", {"name": "root", "role": "admin"})
     operator = await Browser(pair.n1).data("POST", "/users", {"name": "ana", "role": "operate"})

@@ -148,7 +148,9 @@ def requests(description: Schema, text: str) -> Iterator[tuple[str, str, str, Sc
                     yield method.upper(), path, field, {place: value}
 
 
-async def test_every_parameter_of_every_route(scene: Scene) -> None:
+async def test_only_operators_and_admins_can_send_the_stored_password_by_any_route(
+    scene: Scene,
+) -> None:
     """First as an administrator; what has dialled then is tried by everybody else."""
     description = (await scene.ask("GET", "/openapi.json")).json()
     dialling = []
@@ -201,7 +203,9 @@ def statements(server: PasswordCollector) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("right", RIGHTS)
-async def test_every_administrative_statement(scene: Scene, right: str) -> None:
+async def test_only_operators_and_admins_can_send_the_stored_password_by_sql(
+    scene: Scene, right: str
+) -> None:
     async def run(function: Callable[..., Any], *arguments: Any) -> Any:
         return function(*arguments)
 
@@ -230,7 +234,9 @@ async def test_every_administrative_statement(scene: Scene, right: str) -> None:
     assert scene.server.has(STORED) == (right in {"operate", "admin"})
 
 
-async def test_a_replica_gets_nothing_until_an_operator_says_so(scene: Scene) -> None:
+async def test_the_source_password_is_sent_to_a_replica_only_with_send_password(
+    scene: Scene,
+) -> None:
     """It registers any address that it likes."""
     server = scene.server
     scene.pair.n2.listener.attached = [_registered(server)]
@@ -256,7 +262,7 @@ async def test_a_replica_gets_nothing_until_an_operator_says_so(scene: Scene) ->
         ({"user-agent": "Mozilla/5.0 (Windows NT 10.0) PowerShell/7.4.0"}, True),
     ],
 )
-async def test_a_link_cannot_name_a_server(
+async def test_a_cross_site_link_cannot_make_the_node_connect_to_a_server(
     scene: Scene, headers: dict[str, str], is_script: bool
 ) -> None:
     """A redirect from a link in a mail, and an image without Referer and fetch metadata."""
@@ -268,7 +274,9 @@ async def test_a_link_cannot_name_a_server(
     assert (await scene.ask("GET", CANDIDATES, ADMIN | headers)).status_code == 200
 
 
-async def test_the_address_cannot_be_kept_out_of_the_audit_log(scene: Scene) -> None:
+async def test_a_contacted_address_is_audited_despite_many_refusals_or_a_long_request(
+    scene: Scene,
+) -> None:
     """Neither by many refusals before, nor by a long request."""
     address = scene.server.address
     with scene.watched("after refusals") as has_dialled:

@@ -58,7 +58,7 @@ class Journal:
         return [each.text for each in added]
 
 
-def test_a_failover_is_told_in_order_and_once() -> None:
+def test_failover_steps_are_journaled_once_and_in_order() -> None:
     journal, found = Journal(), replace(witnessed("done", time=103), ended_at=103.25)
     assert journal.promotion(found, 104) == [
         (
@@ -76,14 +76,14 @@ def test_a_failover_is_told_in_order_and_once() -> None:
     assert journal.promotion(found, 105) == []
 
 
-def test_the_receivers_state_has_its_place_among_the_steps() -> None:
+def test_the_receiver_state_is_ordered_correctly_among_the_failover_steps() -> None:
     pulling = Observation(kind=SOURCE, subject="", state="any", text="")
     for address, index in (("old:1", 0), ("new:1", 3)):
         told = FailoverStory("", (), 104).of_promotions([witnessed("done")], [pulling], address)
         assert list(told).index(pulling) == index
 
 
-def test_a_new_leader_counts_the_pause_from_the_line_of_the_last_one() -> None:
+def test_a_new_leader_computes_the_write_pause_from_the_previous_leaders_entry() -> None:
     journal = Journal("orders")
     journal.promotion(witnessed("begun"), 102)
     promoted, pause = journal.promotion(Evidence(record=record("done", 110), noticed_at=115), 115)
@@ -170,7 +170,7 @@ def test_a_rewind_names_the_transactions_and_their_copy() -> None:
     )
 
 
-async def test_the_leader_keeps_what_it_sees_of_a_promotion() -> None:
+async def test_the_leader_records_evidence_about_each_promotion() -> None:
     """A guard's reasons may come first, and those for another candidate do not count."""
     pair = Pair()
     browser, evidence = Browser(pair.n2), pair.n1.channel.source.promotions.evidence

@@ -45,7 +45,7 @@ def told(news: News, kind: str, facts: Sequence[Observation], now: float = 0.0) 
     return [each.state for each in found]
 
 
-def test_a_leader_begins_with_what_is_unusual() -> None:
+def test_a_new_leader_journals_only_abnormal_states_and_later_changes() -> None:
     """What is as ever is told once it has changed, and each state once."""
     news = News(())
     assert told(news, MEMBER, [UP]) == []
@@ -64,7 +64,7 @@ def test_a_new_leader_continues_the_journal() -> None:
     assert told(News(lines), MEMBER, [UP], 101) == ["up"]
 
 
-async def test_a_webhook_whose_host_cannot_exist() -> None:
+async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
     """The node goes on and says why nothing is delivered."""
     leadership, state = Leadership(), RelayState()
     leadership.set(1)
@@ -105,7 +105,7 @@ def test_removed_members_and_cleared_warnings_are_recorded() -> None:
     assert told(news, MEMBER, [], 7 + FORGET_SECONDS) == []
 
 
-def test_a_member_that_joins() -> None:
+def test_a_joining_member_is_not_journaled_as_down_before_it_has_joined() -> None:
     """It is not down before it has come, and then it has joined."""
     members = tuple(
         Member(id=number, name=f"n{number}", peer_urls=(f"http://h:{number}",), learner=number == 2)
@@ -198,7 +198,7 @@ def test_many_replicas_share_one_event() -> None:
     assert [each.time for each in lines] == [5_000_001, 5_000_002, 5_000_003]
 
 
-def test_texts_stay_texts() -> None:
+def test_journal_texts_are_truncated_and_free_of_control_codes() -> None:
     """What a replica or a source calls itself is bounded, and has no control codes."""
     (line,) = lines_of([replace(DOWN, text="\x1b[2J" + "x" * 5000)], 0, 1.0)
     assert line.text.isprintable()

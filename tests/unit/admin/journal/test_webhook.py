@@ -43,7 +43,7 @@ def webhook(address: Address, token: str, leadership: Leadership | None = None) 
     )
 
 
-async def test_its_token_may_have_any_letters() -> None:
+async def test_a_webhook_token_may_contain_non_ascii_characters() -> None:
     """It is sent as it is in its file. An error here would end the node."""
     tokens: list[bytes] = []
 

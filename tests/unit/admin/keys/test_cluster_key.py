@@ -95,7 +95,7 @@ async def test_a_restarted_member_has_its_key_at_once(rig: Rig) -> None:
     assert await again.wait() == first.secret
 
 
-async def test_a_made_key_that_lost_the_race_is_given_up(rig: Rig) -> None:
+async def test_a_generated_key_that_lost_the_race_is_discarded(rig: Rig) -> None:
     """A leader that was deposed before its announcement fetches the one that counts."""
     leader, loser = rig.keeper(rig.pair.n1), rig.keeper(rig.pair.n2)
     path = rig.directory / f"{rig.pair.n2.node.id:x}.key"
@@ -150,7 +150,7 @@ async def test_a_node_that_joins_after_a_rotation_waits_for_its_log(
     assert joined.secret == present
 
 
-async def test_a_false_answer_is_not_taken(rig: Rig) -> None:
+async def test_a_wrong_key_sent_by_a_peer_is_rejected(rig: Rig) -> None:
     """What does not open the announced check is no key, whoever says so."""
     secret = ClusterSecret.generate()
     await rig.announce(secret)

@@ -37,7 +37,7 @@ class Rig:
         return function(*arguments)
 
 
-async def test_the_leaders_becomes_the_clusters() -> None:
+async def test_all_members_adopt_the_leaders_listener_certificate() -> None:
     """Each has one before anybody is let in; the leader's stays, the others take it over."""
     rig = Rig()
     (leader, first), (follower, second) = rig.keeper(rig.pair.n1), rig.keeper(rig.pair.n2)
@@ -54,7 +54,7 @@ async def test_the_leaders_becomes_the_clusters() -> None:
     assert second[1:] == first
 
 
-async def test_a_restarted_member_shows_it_at_once() -> None:
+async def test_a_restarted_member_presents_the_cluster_certificate_immediately() -> None:
     """Without a leader, from its own log."""
     rig = Rig()
     leader, first = rig.keeper(rig.pair.n1)

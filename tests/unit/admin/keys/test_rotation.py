@@ -132,7 +132,7 @@ async def test_a_new_cluster_waits_for_its_key(tmp_path: Path, nursery, change: 
 
 
 @pytest.mark.parametrize("what", ["key", "ca"])
-async def test_a_member_that_lags_asks_for_no_change(
+async def test_a_lagging_member_requests_no_key_rotation(
     what: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would name what was replaced before, and report a change that was not made."""
@@ -305,7 +305,9 @@ async def test_revocation_works_beside_a_member_of_the_last_release(tmp_path: Pa
         assert not rotation.revoked.serial_prefixes
 
 
-async def test_no_change_ends_a_clients_certificate_unannounced(tmp_path: Path) -> None:
+async def test_a_rotation_that_would_invalidate_client_certificates_must_be_forced(
+    tmp_path: Path,
+) -> None:
     """It outlasts one change. The second one is refused until there are new ones, or forced."""
     rig = await with_created_key(tmp_path)
     rotation, public = rig.leader.rotation, ec.generate_private_key(ec.SECP256R1()).public_key()

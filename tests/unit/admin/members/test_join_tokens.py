@@ -218,7 +218,7 @@ async def test_the_introduction_needs_no_credentials_and_has_no_secret(pair: Pai
     assert (await browser.refused("GET", "/tokens"))[0] == 401
 
 
-async def test_the_secret_may_stay_with_who_asks(pair: Pair) -> None:
+async def test_a_token_can_be_created_from_a_hash_without_sending_its_secret(pair: Pair) -> None:
     """Then neither the request nor the reply has it."""
     secret = new_secret()
     created = await Browser(pair.n2).data("POST", "/tokens", {"secret_hash": hash_of(secret)})
@@ -235,7 +235,7 @@ async def test_malformed_tokens_are_refused(pair: Pair, body: dict[str, object])
     assert (await Browser(pair.n2).refused("POST", "/tokens", body))[0] == 400
 
 
-async def test_no_token_is_created_before_every_member_knows_them(pair: Pair) -> None:
+async def test_a_token_cannot_be_created_until_all_members_support_tokens(pair: Pair) -> None:
     old = pair.n1.node.cluster.named("n2")
     assert old is not None
     command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=5))
@@ -244,7 +244,7 @@ async def test_no_token_is_created_before_every_member_knows_them(pair: Pair) ->
     assert (status, "n2" in message) == (503, True)
 
 
-def test_the_text_of_a_token() -> None:
+def test_token_text_round_trips_and_malformed_text_is_never_echoed() -> None:
     """Whole or not at all; a message never shows it."""
     token = TokenText(fingerprint="ab" * 32, secret=new_secret())
     text = token.reveal()

@@ -36,7 +36,7 @@ async def asked(body: dict[str, Any]) -> tuple[int, Any]:
     return reply.status_code, found.get("data", found["message"])
 
 
-async def test_a_plan_has_all_that_the_command_pins() -> None:
+async def test_a_plan_contains_the_gtid_range_stops_addresses_and_statements() -> None:
     status, plan = await asked(
         {"backup_gtids": f"{SOURCE}:1-4", "before": f"{SOURCE}:9", "without": [f"{SOURCE}:6"]}
     )
@@ -90,7 +90,7 @@ async def test_a_backup_may_be_known_by_its_position_only() -> None:
     assert plan["backup_file_time"]
 
 
-def test_a_position_is_not_believed(
+def test_a_backup_binlog_position_causes_a_warning_and_is_checked_against_file_times(
     api: RunningApi, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """A replica has files of the same names. The source's here is of 1970."""
@@ -208,7 +208,9 @@ def test_a_backup_that_is_at_the_end_needs_nothing(
     assert len(statements) == 5
 
 
-def test_what_is_missing_is_named(api: RunningApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_plan_names_missing_transactions_and_prints_no_sql(
+    api: RunningApi, capsys: pytest.CaptureFixture[str]
+) -> None:
     """And there is no SQL, which could not bring the server there."""
     hold(api.pair.n2, first=5)
     options = ["recover", "plan", "--backup-gtids", f"{SOURCE}:1-2", "--after", f"{SOURCE}:7"]
@@ -223,7 +225,7 @@ def test_what_is_missing_is_named(api: RunningApi, capsys: pytest.CaptureFixture
     assert plan["statements"] == []
 
 
-def test_without_a_named_end_only_the_mistake_is_missing(
+def test_a_plan_without_an_end_runs_to_the_newest_transaction(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The end is then the newest transaction of the node asked."""
@@ -329,7 +331,9 @@ async def warned_of(node: RelayNode | Restored, backup: str, after: str) -> tupl
 
 
 @pytest.mark.parametrize("note", ["kept", "dropped", "lost with the log"])
-async def test_what_a_source_skipped_is_warned_of(note: str, tmp_path: Path) -> None:
+async def test_a_plan_warns_of_transactions_that_a_source_skipped(
+    note: str, tmp_path: Path
+) -> None:
     node: RelayNode | Restored
     node = original = with_skipped(is_noted=note != "dropped")
     if note == "lost with the log":

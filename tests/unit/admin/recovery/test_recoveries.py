@@ -63,7 +63,9 @@ async def test_a_recovery_is_a_user_that_is_bound_to_an_end(pair: Pair, asked: s
     assert (await browser.refused("DELETE", "/recoveries", {"name": begun["name"]}))[0] == 404
 
 
-async def test_an_older_leader_is_not_sent_what_it_would_not_check(pair: Pair, monkeypatch) -> None:
+async def test_a_filtered_recovery_is_refused_if_the_leader_is_too_old(
+    pair: Pair, monkeypatch
+) -> None:
     """It would store the tables as an unknown field, and send the user all of them."""
     older = MemberAttributes(member_id=pair.n1.node.id, command_version=CAPTURE_VERSION - 1)
     await pair.n1.node.propose(encode(Command(member_attributes=older)))
@@ -91,7 +93,7 @@ async def test_an_older_leader_is_not_sent_what_it_would_not_check(pair: Pair, m
         ({"after": f"{A}:1", "channel": "x"}, 404, "no such channel"),
     ],
 )
-async def test_an_end_that_cannot_be_is_one_sentence(
+async def test_an_impossible_recovery_end_is_refused_in_one_sentence(
     pair: Pair, body: dict[str, Any], status: int, part: str
 ) -> None:
     """And no user is made."""
@@ -101,7 +103,7 @@ async def test_an_end_that_cannot_be_is_one_sentence(
     assert pair.shared.state.users == {}
 
 
-async def test_no_recovery_is_stored_while_a_member_would_show_it_everything(pair: Pair) -> None:
+async def test_no_recovery_is_stored_while_an_older_member_would_ignore_its_end(pair: Pair) -> None:
     """Who does not know the end of a user is told first: by an upgrade."""
     old = MemberAttributes(member_id=pair.n2.node.id, command_version=4)
     await pair.n1.node.propose(encode(Command(member_attributes=old)))
@@ -109,7 +111,7 @@ async def test_no_recovery_is_stored_while_a_member_would_show_it_everything(pai
     assert told == (503, "this needs a later version of kingbus than n2 runs")
 
 
-async def test_the_user_of_a_recovery_stays_as_it_is(pair: Pair) -> None:
+async def test_the_user_of_a_recovery_cannot_be_changed(pair: Pair) -> None:
     """Another channel or another right would show it what it must not see."""
     browser = Browser(pair.n1)
     user = (await browser.data("POST", "/recoveries", {"after": f"{A}:3"}))["user"]
@@ -120,7 +122,9 @@ async def test_the_user_of_a_recovery_stays_as_it_is(pair: Pair) -> None:
     assert list(pair.shared.state.users[user].rights) == ["replication"]
 
 
-async def test_there_is_a_limit(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_number_of_recoveries_is_limited(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Each is part of every stored state."""
     monkeypatch.setattr(recoveries, "RECOVERIES_MAX", 1)
     browser = Browser(pair.n1)

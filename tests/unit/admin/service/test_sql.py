@@ -145,7 +145,7 @@ async def test_omitted_settings_are_kept(rig: Rig, stored: SourceConfig) -> None
     assert found == config
 
 
-def test_every_setting_of_a_source_is_among_those_that_stay() -> None:
+def test_the_list_of_preserved_source_settings_covers_every_field() -> None:
     """So that one that is new is not forgotten by a change of another."""
     assert set(SourceConfig.DESCRIPTOR.fields_by_name) == {
         *("addresses", "compression", "flavor", "mode", "password", "semi_sync", "server_id"),
@@ -156,7 +156,7 @@ def test_every_setting_of_a_source_is_among_those_that_stay() -> None:
 
 
 @pytest.mark.parametrize(("flavor", "mode"), [("mariadb", "gtid"), ("mysql", "position")])
-async def test_a_source_behind_a_forgotten_one_is_of_the_relays_kind(
+async def test_reset_replica_all_keeps_the_flavor_and_mode_for_the_next_source(
     rig: Rig, flavor: str, mode: str
 ) -> None:
     """RESET REPLICA ALL forgets flavor and mode, of which statements cannot speak; the relay has
@@ -193,7 +193,7 @@ async def test_several_addresses_are_kept_if_no_host_is_given(rig: Rig) -> None:
         ("verify-identity", {"ssl_verify": False, "ssl_ca": "/ca"}, "verify-ca"),
     ],
 )
-async def test_tls_never_gets_weaker_unsaid(
+async def test_tls_is_never_weakened_implicitly(
     rig: Rig, stored: str, change: dict[str, Any], mode: str
 ) -> None:
     """Only SOURCE_SSL=0 switches it off, only VERIFY=0 ends the check of the name."""
@@ -218,7 +218,7 @@ async def test_an_invalid_source_is_not_stored(rig: Rig) -> None:
     assert "cert and key go together" in (await refused(await_refused))[1]
 
 
-async def test_start_and_stop(rig: Rig) -> None:
+async def test_start_and_stop_replica_check_the_source_and_return_mysql_errors(rig: Rig) -> None:
     """Checked as the API checks it; without a source, and the second time, as MySQL says it."""
     assert (await refused(rig.follower.start_receiver()))[0] == 1200
     assert not await rig.follower.stop_receiver()
@@ -240,7 +240,7 @@ async def test_start_and_stop(rig: Rig) -> None:
     assert not rig.source.started
 
 
-async def test_a_forgotten_source(rig: Rig) -> None:
+async def test_reset_replica_all_removes_the_source_address_and_password(rig: Rig) -> None:
     """Neither address nor password is left, and it cannot be started; another may be set."""
     await rig.follower.change_source(FULL)
     await rig.follower.forget_source()
@@ -252,7 +252,7 @@ async def test_a_forgotten_source(rig: Rig) -> None:
     assert list(rig.source.addresses) == ["10.0.0.1:3307"]
 
 
-async def test_the_receiver_is_the_leaders(rig: Rig) -> None:
+async def test_a_follower_reports_the_receiver_status_of_the_leader(rig: Rig) -> None:
     """Asked on the follower; without a leader this node's own is told."""
     rig.pair.n1.receiver.now.status = "running"
     rig.pair.n1.receiver.now.seconds_behind_source = 3
@@ -266,7 +266,9 @@ async def test_the_receiver_is_the_leaders(rig: Rig) -> None:
     assert (await rig.follower.receiver()).status == "stopped"
 
 
-async def test_purge(rig: Rig) -> None:
+async def test_purge_is_forwarded_to_the_leader_and_an_unknown_file_gets_error_1373(
+    rig: Rig,
+) -> None:
     """1373 for a file that is not held."""
     rig.pair.n1.purger.held = {"binlog.000002"}
     await rig.follower.purge(to="binlog.000002", before=None)
@@ -316,7 +318,9 @@ async def test_users_are_made_and_changed(rig: Rig) -> None:
         ("grant", ["listener"], 1105),
     ],
 )
-async def test_refusals(rig: Rig, action: UserAction, names: list[str], code: int) -> None:
+async def test_refused_user_statements_return_mysql_error_codes_and_change_nothing(
+    rig: Rig, action: UserAction, names: list[str], code: int
+) -> None:
     """As MySQL numbers them, and nothing of the order is done."""
     await rig.change("create", "a", passwords=["x"])
     rig.state.servers[1] = ServerConfig(member_id=1, users=[User(name="listener")])
@@ -328,7 +332,7 @@ async def test_refusals(rig: Rig, action: UserAction, names: list[str], code: in
     assert rig.state.users == before
 
 
-async def test_accounts_of_one_name(rig: Rig) -> None:
+async def test_accounts_with_the_same_name_and_different_hosts_are_separate(rig: Rig) -> None:
     """Each host is a user of its own; one without a host is what earlier versions stored."""
     order = {"rights": frozenset({REPLICATION})}
     here, anywhere = (
@@ -451,7 +455,7 @@ async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
     assert set(rig.state.users) == {"a", "b", "c"}
 
 
-async def test_a_user_has_its_digest_from_a_leader_that_knows_it(rig: Rig) -> None:
+async def test_a_new_user_gets_a_fast_auth_digest_only_if_the_leader_supports_it(rig: Rig) -> None:
     """Then it needs no full login first. An older leader makes the user without."""
     await rig.change("create", "ann", passwords=["long-enough-7"])
     assert stored_user(rig.state.users["ann"]).fast_digest is not None
@@ -469,7 +473,7 @@ async def test_a_user_has_its_digest_from_a_leader_that_knows_it(rig: Rig) -> No
     assert stored_user(rig.state.users["bea"]).fast_digest is None
 
 
-async def test_lenient_orders_leave_out(rig: Rig) -> None:
+async def test_if_exists_and_if_not_exists_skip_users_and_name_them(rig: Rig) -> None:
     """IF EXISTS and IF NOT EXISTS do the rest, and name who was left out."""
     await rig.change("create", "a", passwords=["x"])
     left_out = await rig.change("create", "a", "b", passwords=["y", "z"], lenient=True)
@@ -490,7 +494,7 @@ async def test_invalid_passwords_are_refused(rig: Rig, password: str | None) -> 
     assert rig.pair.transport.calls == 0
 
 
-async def test_a_repeated_order_whose_outcome_was_unknown(rig: Rig) -> None:
+async def test_a_user_statement_retried_after_a_lost_reply_succeeds(rig: Rig) -> None:
     """The leader's answer is lost once: the repeat finds it done, and that is success."""
     to_lose = 1
 
@@ -513,7 +517,7 @@ async def test_a_repeated_order_whose_outcome_was_unknown(rig: Rig) -> None:
     assert set(rig.state.users) == {"a"}, "both attempts were refused"
 
 
-async def test_nothing_is_ordered_that_a_member_is_too_old_for(rig: Rig) -> None:
+async def test_statements_are_refused_if_a_member_is_too_old_to_apply_them(rig: Rig) -> None:
     """It would pass over it, or stop: the order is refused by the member's name until it is new."""
     for member, version in ((rig.pair.n1, 2), (rig.pair.n2, 1)):
         rig.state.members[member.node.id] = MemberAttributes(
@@ -532,7 +536,9 @@ async def test_nothing_is_ordered_that_a_member_is_too_old_for(rig: Rig) -> None
 
 
 @pytest.mark.parametrize("lost", [False, True])
-async def test_a_leader_that_is_too_old(rig: Rig, lost: bool) -> None:
+async def test_statements_fail_with_error_1105_if_the_leader_is_too_old(
+    rig: Rig, lost: bool
+) -> None:
     """It knows no users and no orders of SQL: that is said, and is not taken for a user that is not
     there, nor for one that is dropped by now."""
     await rig.change("create", "ann", passwords=["long-enough-7"])

@@ -14,7 +14,7 @@ WARNED = {"n1": Problem(code="replicas-login", text=f"replicas cannot log in fro
 @pytest.mark.parametrize(
     ("address", "ago", "warned"), [(HERE, 5, {}), (HERE, 20, WARNED), ("10.0.0.5", 5, WARNED)]
 )
-def test_it_is_over_when_the_replica_attaches_anywhere(
+def test_a_refusal_warning_ends_when_the_replica_connects_to_any_member(
     address: str, ago: float, warned: dict[str, Problem]
 ) -> None:
     attempts = {
@@ -33,7 +33,7 @@ def test_it_is_over_when_the_replica_attaches_anywhere(
         (HERE, 60, False, {}),
     ],
 )
-def test_a_replica_that_has_given_up(
+def test_a_refused_replica_that_stopped_retrying_is_reported_while_still_absent(
     host: str, away_for: float, has_replicas: bool, warned: dict[str, Problem]
 ) -> None:
     away = [Need(replica="a", index=1, seen_seconds_ago=away_for, host=host)]
@@ -41,7 +41,7 @@ def test_a_replica_that_has_given_up(
     assert refusal_problems(attempts, away, has_replicas=has_replicas) == warned
 
 
-def test_many_addresses_are_bounded() -> None:
+def test_the_number_of_tracked_refused_addresses_is_limited() -> None:
     attempts = Attempts()
     for number in range(2 * ADDRESSES_MAX):
         attempts.note(f"fd00::{number:x}", is_refused=True, now=0)

@@ -50,7 +50,7 @@ async def test_each_option_changes_by_itself_and_the_password_is_never_shown() -
     assert stored_user(pair.shared.state.users["cdc"]).queries is None
 
 
-async def test_what_would_defeat_an_option_is_refused() -> None:
+async def test_changes_that_would_bypass_a_users_restrictions_are_refused() -> None:
     pair, browser = await with_cdc()
     before = dict(pair.shared.state.users)
     listener = {"addr": "127.0.0.1:3390", "user": "cdc", "password": "x"}
@@ -88,7 +88,9 @@ async def test_options_outlast_grants_configured_users_and_keys() -> None:
 
 
 @pytest.mark.parametrize("option", [{"tables": "a.*"}, QUERIES])
-async def test_an_older_member_prevents_them(option: dict[str, str]) -> None:
+async def test_capture_options_are_refused_while_a_member_is_too_old(
+    option: dict[str, str],
+) -> None:
     pair = Pair()
     older = MemberAttributes(member_id=pair.n2.node.id, command_version=CAPTURE_VERSION - 1)
     await pair.n1.node.propose(encode(Command(member_attributes=older)))

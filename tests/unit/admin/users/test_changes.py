@@ -17,7 +17,7 @@ from kingbus.pb.command_pb2 import User
 from tests.support.admin.fakes import Pair
 
 
-async def test_an_older_leader_gets_the_order_in_steps() -> None:
+async def test_a_user_change_is_sent_to_an_older_leader_in_several_steps() -> None:
     """It does not know `only_rights`."""
     pair = Pair()
     known = pair.n1.operations.forwarding.known
@@ -38,7 +38,7 @@ async def test_an_older_leader_gets_the_order_in_steps() -> None:
     assert (list(stored.rights), has_password(stored, "new")) == (["monitor"], True)
 
 
-async def test_an_older_member_sends_users() -> None:
+async def test_user_changes_forwarded_by_an_older_member_are_applied() -> None:
     """Repeating a creation changes nothing; a change keeps what it does not name."""
     pair = Pair()
     forward = pair.n2.operations.forward

@@ -26,7 +26,7 @@ def account(host: str, right: str, require: str = "") -> User:
         ("10.3.0.7", True, None),
     ],
 )
-async def test_from_where_and_how_an_account_may_come(
+async def test_logins_are_restricted_by_host_and_tls_requirement(
     host: str, is_secure: bool, role: str | None
 ) -> None:
     """The most specific host decides."""
@@ -54,7 +54,9 @@ async def test_a_certificate_replaces_the_password(require: str, is_enough: bool
     ("right", "require", "may_be"),
     [("replication", "", True), ("operate", "X509", True), ("replication", "X509", False)],
 )
-def test_who_may_use_the_api_with_a_certificate(right: str, require: str, may_be: bool) -> None:
+def test_only_permitted_accounts_can_use_the_api_with_a_certificate(
+    right: str, require: str, may_be: bool
+) -> None:
     """Replicas do not: nobody is asked for a certificate because of theirs."""
     user = account("10.1.%", right, require)
     logins = Logins(users=lambda: {key_of(user): user}, listener=lambda: None, channels=dict)

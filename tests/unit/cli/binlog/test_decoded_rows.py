@@ -21,7 +21,7 @@ from tests.support.changes import compressed_transaction
 
 
 @pytest.mark.parametrize("crc", [True, False])
-def test_each_kind_of_change(crc: bool) -> None:
+def test_inserts_updates_and_deletes_are_decoded_with_and_without_checksums(crc: bool) -> None:
     """With and without checksums; names of columns are known only where the source writes them."""
     decoder = RowDecoder(crc=crc)
     assert decoder.decode(table_map(crc=crc)) is None

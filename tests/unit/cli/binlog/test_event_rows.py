@@ -11,7 +11,9 @@ from tests.support.binlog.row_events import QUERY, WRITE, event, row, rows_event
 
 @pytest.mark.parametrize("crc", [True, False])
 @pytest.mark.parametrize("first_bytes", [10, 5000, 2 * READ_BYTES])
-def test_rows_behind_a_cut_are_decoded(crc: bool, first_bytes: int) -> None:
+def test_rows_are_decoded_even_if_the_start_of_the_file_is_not_stored(
+    crc: bool, first_bytes: int
+) -> None:
     """The file's description is not held any more, so the first event shows by itself whether it
     has a checksum; a large one, too."""
     first = event(QUERY, bytes(13) + b"\0" + bytes(first_bytes), crc=crc)
@@ -28,6 +30,6 @@ def test_rows_behind_a_cut_are_decoded(crc: bool, first_bytes: int) -> None:
     assert list(inserted["values"].values()) == [7, "seven"]
 
 
-def test_of_a_file_of_which_nothing_is_held_nothing_is_decoded() -> None:
+def test_decoding_a_file_without_stored_events_raises_no_error() -> None:
     """It was cut, and nothing came since."""
     decode_rows([], lambda offset, size: FILE_MAGIC[offset : offset + size], gaps=[(4, 900)])

@@ -112,7 +112,9 @@ def test_an_interrupted_export_resumes(tmp_path: Path, cut_after: int) -> None:
 
 
 @pytest.mark.parametrize("size", [40_000, 200_000])
-def test_a_cut_file_with_another_end_is_begun_anew(tmp_path: Path, size: int) -> None:
+def test_a_partial_file_with_a_corrupt_tail_is_exported_again_from_the_start(
+    tmp_path: Path, size: int
+) -> None:
     """What a crash left unwritten, in the last bytes, is found."""
     source = PatientFiles()
     damaged = bytearray(source.content["binlog.000001"][:size])
@@ -122,7 +124,7 @@ def test_a_cut_file_with_another_end_is_begun_anew(tmp_path: Path, size: int) ->
     assert_same(source, tmp_path)
 
 
-def test_a_good_cut_file_is_continued(tmp_path: Path) -> None:
+def test_the_export_of_an_intact_partial_file_resumes_at_its_end(tmp_path: Path) -> None:
     """What was written is kept."""
     source = PatientFiles()
     content = source.content["binlog.000001"]
@@ -146,7 +148,9 @@ def test_the_open_file_grows_with_the_next_export(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("at", [10, 299_990])
-def test_another_file_of_that_name_is_never_replaced(tmp_path: Path, at: int) -> None:
+def test_an_export_never_overwrites_a_different_file_of_the_same_name(
+    tmp_path: Path, at: int
+) -> None:
     """A difference at the beginning or the end is said, and nothing is touched."""
     source = PatientFiles()
     other = bytearray(source.content["binlog.000002"])
@@ -157,7 +161,7 @@ def test_another_file_of_that_name_is_never_replaced(tmp_path: Path, at: int) ->
     assert (tmp_path / "binlog.000002").read_bytes() == bytes(other)
 
 
-def test_a_longer_file_of_that_name_is_never_cut(tmp_path: Path) -> None:
+def test_an_export_never_truncates_a_longer_file_of_the_same_name(tmp_path: Path) -> None:
     """It was exported from a node that was further."""
     source = PatientFiles()
     longer = source.content["binlog.000003"] + b"x"
@@ -168,7 +172,9 @@ def test_a_longer_file_of_that_name_is_never_cut(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["../binlog.000001", "/tmp/x", "..", ""])
-def test_a_name_that_leads_elsewhere_is_refused(tmp_path: Path, name: str) -> None:
+def test_a_file_name_that_escapes_the_export_directory_is_refused(
+    tmp_path: Path, name: str
+) -> None:
     """Names come from a server."""
     source = MemoryFiles()
     file = replace(source.files()[0], name=name)
@@ -190,7 +196,9 @@ def test_a_name_that_leads_elsewhere_is_refused(tmp_path: Path, name: str) -> No
         ({"first": "binlog.000003", "gtids": GtidSet.parse(f"{UUID}:10-11")}, []),
     ],
 )
-def test_which_files_are_meant(options: dict[str, object], numbers: list[int]) -> None:
+def test_files_to_export_are_selected_by_name_by_gtids_or_by_both(
+    options: dict[str, object], numbers: list[int]
+) -> None:
     """By name, by transactions, or both."""
     found = chosen(MemoryFiles(), **options)  # type: ignore[arg-type]
     assert [file.name for file in found] == [f"binlog.{number:06}" for number in numbers]

@@ -25,14 +25,16 @@ Captured = pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize("tables", ["`shop`.`orders`", "`a.b`.`c``d`, shop.orders"])
-def test_tables_are_written_as_for_other_options(
+def test_the_table_option_accepts_the_usual_table_pattern_syntax(
     log: RelayNode, capsys: Captured, tables: str
 ) -> None:
     assert invoke(["binlog", "find", "--table", tables, "--kind", "ddl"]) == 0
     assert "DROP TABLE `orders`" in capsys.readouterr().out
 
 
-def test_who_dropped_the_table(log: RelayNode, capsys: Captured) -> None:
+def test_find_shows_the_time_gtid_and_thread_of_a_drop_table(
+    log: RelayNode, capsys: Captured
+) -> None:
     """One command; the same facts as JSON."""
     assert invoke(["binlog", "find", "--table", "shop.orders", "--kind", "ddl"]) == 0
     heading, made, dropped = capsys.readouterr().out.splitlines()
@@ -91,7 +93,9 @@ def test_a_window_from_before_the_log_gets_a_warning(api: RunningApi, capsys: Ca
     assert capsys.readouterr().err == f"{why[:-1]}; {gtids('a:1')} is older than log and archive\n"
 
 
-def test_an_empty_answer_says_what_is_not_logged(log: RelayNode, capsys: Captured) -> None:
+def test_an_empty_result_explains_which_changes_the_binlog_does_not_record(
+    log: RelayNode, capsys: Captured
+) -> None:
     assert invoke(["binlog", "find", "--statement", "delete from orders"]) == 0
     assert "row events have no statement text" in capsys.readouterr().err
     assert invoke(["binlog", "find", "--table", "shop.items"]) == 0
@@ -112,7 +116,7 @@ def test_an_empty_answer_says_what_is_not_logged(log: RelayNode, capsys: Capture
     ],
 )
 @pytest.mark.parametrize("size", [3, 100])
-def test_large_changes(
+def test_find_filters_transactions_by_the_size_of_their_changes(
     api: RunningApi, capsys: Captured, options: str, numbers: str, size: int
 ) -> None:
     """Only the rows that were asked about count, and a statement may have changed any number."""
@@ -147,7 +151,9 @@ def test_the_last_line_suggests_a_command(log: RelayNode, capsys: Captured) -> N
         ({"clock_difference_seconds": 30}, None, "silent for 31 s"),
     ],
 )
-def test_a_relay_that_is_behind(status: dict[str, object], until: int | None, why: str) -> None:
+def test_find_warns_if_the_relay_has_not_yet_received_the_requested_time_range(
+    status: dict[str, object], until: int | None, why: str
+) -> None:
     receiver = {"status": "running", "mysql_addr": "db:3306", "seconds_behind_source": 0}
     receiver |= {"received_until": "2023-11-14T22:13:20Z", "last_received": "2023-11-14T22:00:00Z"}
     told = not_received(receiver | status, until=until, now=START + 1)
@@ -217,7 +223,7 @@ def test_reaching_the_limit_is_reported(log: RelayNode, capsys: Captured) -> Non
         (["--data-dir", "/nowhere"], 1, "/nowhere"),
     ],
 )
-def test_bad_questions(
+def test_invalid_arguments_print_a_one_line_error(
     log: RelayNode, capsys: Captured, arguments: list[str], code: int, why: str
 ) -> None:
     """One line that names the option."""
@@ -241,7 +247,7 @@ def test_an_unreachable_archive_is_reported(
     assert "only the log was searched, not the archive: " in output.err
 
 
-def test_a_wrong_archive_key_fails_what_needs_the_archive(
+def test_a_wrong_archive_key_fails_only_searches_that_need_the_archive(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def load() -> None:
@@ -305,7 +311,7 @@ def test_a_client_that_leaves_ends_its_search(
     }
 
 
-def test_a_search_that_fails_is_no_answer(
+def test_a_failed_search_prints_an_error_and_no_partial_results(
     log: RelayNode, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was found before is not shown as if it were everything."""

@@ -34,7 +34,7 @@ def test_a_script_gets_a_warning_and_no_prompt(
     assert api_with_loss.pair.n1.purger.asked == ["binlog.000002"]
 
 
-def test_a_replica_that_is_cut_off_stays_in_sight(
+def test_status_and_doctor_report_a_replica_that_a_purge_has_cut_off(
     api_with_loss: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Its status is worse than that of one that soon will be, which is also named first."""
@@ -58,7 +58,7 @@ def test_files_that_are_in_use_are_named() -> None:
     ("more", "answer", "code", "purges"),
     [([], b"n\n", 1, 0), ([], b"y\n", 0, 1), (["--yes"], b"", 0, 1)],
 )
-def test_on_a_terminal_it_asks_first(
+def test_a_purge_that_cuts_off_replicas_asks_for_confirmation_on_a_terminal(
     api_with_loss: RunningApi,
     monkeypatch: pytest.MonkeyPatch,
     more: list[str],
@@ -80,7 +80,7 @@ def test_on_a_terminal_it_asks_first(
     os.close(ours)
 
 
-def test_it_also_asks_when_nobody_knows(
+def test_purge_asks_for_confirmation_if_the_affected_replicas_cannot_be_determined(
     api_with_loss: RunningApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """As during an election, which may be over when the files are purged."""

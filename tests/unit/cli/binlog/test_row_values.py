@@ -20,16 +20,16 @@ def test_a_negative_time_is_a_complement_with_its_fraction():
     assert value(19, 0, (0x800000 - (838 << 12 | 59 << 6 | 59)).to_bytes(3)) == "-838:59:59"
 
 
-def test_zero_is_no_year_and_no_moment():
+def test_a_zero_year_and_a_zero_timestamp_are_decoded_as_zero_values():
     assert value(13, 0, b"\0") == 0
     assert value(17, 0, bytes(4)) == "0000-00-00 00:00:00"
 
 
-def test_binary_strings_have_the_zeros_that_are_not_written():
+def test_binary_strings_are_padded_with_the_trailing_zeros_that_the_binlog_omits():
     assert value(254, 254 | 4 << 8, b"\x02\x00\xff", collation=63) == "0x00ff0000"
 
 
-def test_members_are_in_the_character_set_of_their_column():
+def test_enum_members_are_decoded_in_the_character_set_of_their_column():
     members = ["süß".encode("latin-1")]
     assert value(247, 247 | 1 << 8, b"\x01", members=members, collation=8) == "süß"
     with pytest.raises(MalformedEventError, match="no member 2"):

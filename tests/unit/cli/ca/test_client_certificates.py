@@ -24,7 +24,7 @@ def announced(api: RunningApi) -> None:
     api.pair.shared.state.apply(1, Command(cluster_key=api.pair.secret.announce()))
 
 
-def test_a_certificate_for_a_client(
+def test_ca_issue_writes_a_signed_client_certificate_that_only_its_owner_can_read(
     api: RunningApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """One file, for the owner only. It names no member, and a second one needs another file."""
@@ -68,7 +68,7 @@ def test_a_name_whose_certificate_was_revoked_gets_another_one(
     assert capsys.readouterr().out.splitlines()[1].startswith("app   20")
 
 
-def test_a_name_that_nobody_has_is_not_revoked(
+def test_revoking_a_name_without_a_certificate_fails_unless_forced(
     api: RunningApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A typing error would leave the right one valid. Who knows better may insist."""
@@ -87,7 +87,7 @@ def test_a_name_that_nobody_has_is_not_revoked(
         assert [each["name"] for each in json.loads(capsys.readouterr().out)] == names
 
 
-def test_a_change_says_whose_certificates_come_next(
+def test_ca_rotate_names_the_clients_that_need_new_certificates(
     api: RunningApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert invoke(["ca", "issue", "app", "--to", str(tmp_path / "app.pem")]) == 0
@@ -99,7 +99,7 @@ def test_a_change_says_whose_certificates_come_next(
     assert api.pair.shared.state.cluster_key.generation == 3
 
 
-def test_nothing_is_left_of_one_that_is_refused(
+def test_a_refused_ca_issue_leaves_no_certificate_file(
     api: RunningApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "replica.pem"

@@ -58,7 +58,7 @@ def scrubbed(members: Sequence[Member]) -> dict[str, Any]:
 
 @pytest.mark.parametrize("at", range(1, 8))
 @pytest.mark.parametrize("before", [3, 10, 12, 21, 24])
-def test_a_purge_meanwhile_is_no_difference(at: int, before: int) -> None:
+def test_a_purge_during_a_scrub_is_not_reported_as_a_difference(at: int, before: int) -> None:
     """Whenever one node has done it and the others have not; what all still hold is compared."""
     found = scrubbed([Member(), Member(purges=(at, before)), Member()])
 
@@ -76,7 +76,7 @@ def test_a_difference_behind_a_purge_is_found() -> None:
     assert [each.partition(" differs")[0] for each in found["differ"]] == ["f21: n2"]
 
 
-def test_what_is_gone_without_a_purge_is_not_passed_over() -> None:
+def test_scrub_fails_if_a_member_lacks_data_that_it_has_not_purged() -> None:
     """A node that refuses what it says that it holds is not compared."""
 
     class Refusing(Member):

@@ -28,7 +28,7 @@ DOWN = member("n3", applied=None)
 ONE_OF_FEW = "the cluster has too few voters to do without one"
 
 
-def test_each_of_three_can_be_stopped_the_leader_last() -> None:
+def test_each_member_of_a_healthy_cluster_can_be_stopped_with_the_leader_last() -> None:
     rows = rows_of([LEADER, member("n2"), member("n3"), member("n4", "learner")])
 
     assert [row["name"] for row in rows] == ["n4", "n2", "n3", "n1"]
@@ -36,7 +36,7 @@ def test_each_of_three_can_be_stopped_the_leader_last() -> None:
     assert verdict_of(rows) == "Each member can be stopped now, one at a time: n4, n2, n3, n1"
 
 
-def test_a_majority_has_to_stay_that_has_caught_up() -> None:
+def test_a_member_can_be_stopped_only_if_an_up_to_date_majority_remains() -> None:
     """One that is down or late can be stopped itself, and nobody else."""
     late, down = "n3 has not caught up yet", "n3 does not answer"
     assert reasons(LEADER, member("n2"), LATE) == {"n1": late, "n2": late, "n3": ""}
@@ -48,7 +48,7 @@ def test_a_majority_has_to_stay_that_has_caught_up() -> None:
     assert set(reasons(*five).values()) == {""}
 
 
-def test_late_is_who_still_lacks_what_the_others_had_a_moment_ago() -> None:
+def test_a_member_lags_if_it_lacks_entries_that_others_had_at_the_previous_poll() -> None:
     """One entry may be too much, and many thousands may be just the present load."""
     before = [LEADER, member("n2", applied=INDEX - 9000), member("n3", applied=INDEX - 2)]
     now = [
@@ -64,11 +64,11 @@ def test_learners_do_not_count() -> None:
     assert reasons(LEADER, member("n2"), learner) == {"n1": ONE_OF_FEW, "n2": ONE_OF_FEW, "n3": ""}
 
 
-def test_without_a_leader_nobody_can() -> None:
+def test_no_member_can_be_stopped_while_there_is_no_leader() -> None:
     assert set(reasons(member("n1"), member("n2"), member("n3")).values()) == {"there is no leader"}
 
 
-def test_what_a_mix_of_versions_means() -> None:
+def test_mixed_log_versions_produce_a_note_naming_the_members_to_upgrade() -> None:
     """Members of which nothing is known are not counted."""
     assert note_of([LEADER, member("n2", log_version=None)]) == ""
     told = note_of([LEADER, member("n2", log_version=5), member("n3")])
@@ -77,7 +77,9 @@ def test_what_a_mix_of_versions_means() -> None:
     assert told.startswith("Until n2, n3 are upgraded")
 
 
-def test_a_pair_says_why_not(api: RunningApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_upgrade_check_explains_why_neither_of_two_voters_can_be_stopped(
+    api: RunningApi, capsys: pytest.CaptureFixture[str]
+) -> None:
     """By a follower's API, with exit code 1 and the same facts as JSON."""
     assert invoke(["cluster", "upgrade-check"]) == 1
     shown = capsys.readouterr().out

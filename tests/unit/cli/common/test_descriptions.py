@@ -14,7 +14,9 @@ from kingbus.cli.common.descriptions import source_fields
         ("connecting", "commits at the source may wait"),
     ],
 )
-def test_semi_sync_without_acknowledgements(status: str, said: str) -> None:
+def test_the_description_of_inactive_semi_sync_depends_on_the_receiver_status(
+    status: str, said: str
+) -> None:
     """Only a running receiver knows that the source does not wait for it."""
     source = {"status": status, "mysql_addr": "db1:3306", "semi_sync": True}
     assert said in str(source_fields(source | {"semi_sync_active": False})["Semi-sync"])

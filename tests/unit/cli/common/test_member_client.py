@@ -105,7 +105,9 @@ def test_a_change_goes_to_the_first_member_that_answers(monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ("stored", "reported"), [("staging", "production"), ("staging", ""), ("", "production")]
 )
-def test_a_node_stands_in_only_if_it_proves_its_cluster(stored: str, reported: str) -> None:
+def test_a_fallback_node_is_used_only_if_it_proves_that_it_is_in_the_same_cluster(
+    stored: str, reported: str
+) -> None:
     with (
         silent(hangs=False) as down,
         member(identity=reported) as (stranger, received),
@@ -124,7 +126,7 @@ def test_another_cluster_at_the_url_of_the_login_gets_nothing() -> None:
     assert received == []
 
 
-def test_an_announced_url_may_lead_to_another_cluster() -> None:
+def test_an_announced_url_that_leads_to_another_cluster_receives_no_request() -> None:
     with (
         member() as (own, _),
         member(identity="production") as (stranger, received),
@@ -142,7 +144,7 @@ def test_members_of_earlier_versions_are_known_by_their_authority() -> None:
     assert stored.matches(ClusterIdentity(drawn="production", fingerprint="a")) is False
 
 
-def test_a_member_without_the_clusters_certificate_is_passed_over(tmp_path: Path) -> None:
+def test_a_member_without_the_clusters_certificate_is_skipped(tmp_path: Path) -> None:
     """As one that was just replaced. If no other answers, the certificate is the error."""
     with RunningApi("t" * 32, tmp_path / "node") as new:
         login = Login(urls=(new.url,), identity=ClusterIdentity(drawn="staging"))
@@ -160,7 +162,7 @@ def test_a_member_without_the_clusters_certificate_is_passed_over(tmp_path: Path
             api.get_status()
 
 
-def test_a_member_that_catches_up_is_passed_over() -> None:
+def test_a_member_that_is_catching_up_is_skipped() -> None:
     """Unlike one that is not ready for another reason, such as a stopped listener."""
     with member(unready=CATCHING_UP) as (new, at_new), member(unready="") as (up, received):
         change(log_in(new, up))
@@ -207,7 +209,7 @@ def test_a_node_that_joins_from_this_machine_is_known_at_once() -> None:
     assert received == ["POST"]
 
 
-def test_all_are_named_if_none_answers() -> None:
+def test_the_error_names_all_members_if_none_answers() -> None:
     with (
         silent(hangs=False) as one,
         silent(hangs=False) as two,
@@ -216,7 +218,7 @@ def test_all_are_named_if_none_answers() -> None:
         change(log_in(one, two))
 
 
-def test_who_may_stand_in() -> None:
+def test_fallback_urls_exclude_plain_http_and_loopback_for_a_remote_https_login() -> None:
     """No member without TLS, and not this machine for a remote member's default URL."""
     urls = ("https://a:1", "http://b:1", "https://127.0.0.1:9595", "https://c:1")
     assert Login(urls=urls).others(urls[0]) == ("https://c:1",)

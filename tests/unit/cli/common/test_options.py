@@ -10,7 +10,9 @@ from kingbus.cli.common.connection import client
 from kingbus.cli.common.output import complain, say, show_fields
 
 
-def test_others_words_do_not_act_on_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_terminal_control_characters_in_remote_text_are_escaped(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     """They are shown; text in any language stays as it is."""
     say("a\x1b[2J\x9b1m\tb\u3000c")
     show_fields({"host": "\x1b]0;x\x07"})

@@ -152,7 +152,9 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         (measures(free_bytes=GB), 1, "n1", ["disk-small"]),
     ],
 )
-def test_faults(healthy: Facts, fault: Fault, code: int, about: str, found: list[str]) -> None:
+def test_each_fault_produces_its_findings_and_exit_code(
+    healthy: Facts, fault: Fault, code: int, about: str, found: list[str]
+) -> None:
     """Each is named once, with what it is about; never taken lighter than by `status --check`."""
     facts = copy.deepcopy(healthy)
     fault(facts)
@@ -170,7 +172,7 @@ def test_faults(healthy: Facts, fault: Fault, code: int, about: str, found: list
     ("serving", "lag", "found"),
     [(False, 0, ["reserve-short"]), (False, 600, []), (False, None, []), (True, 0, [])],
 )
-def test_a_reserve_for_two_hours(
+def test_two_hours_of_retention_are_reported_unless_the_archive_serves_older_files(
     healthy: Facts, serving: bool, lag: int | None, found: list[str]
 ) -> None:
     """It matters unless the archive has what is older, or the relay does not follow the source."""
@@ -182,7 +184,7 @@ def test_a_reserve_for_two_hours(
     assert [code for code in codes if not code.startswith("source-")] == found
 
 
-def test_sizes_are_for_people(healthy: Facts) -> None:
+def test_sizes_in_findings_are_shown_in_readable_units(healthy: Facts) -> None:
     """The warning has them in bytes."""
     facts = copy.deepcopy(healthy)
     warns(f"reserve-data-size ({2 << 30}) is less than 3 x the source's")(facts)  # an older member
@@ -190,7 +192,7 @@ def test_sizes_are_for_people(healthy: Facts) -> None:
     assert found.problem.startswith("reserve-data-size (2GB) is less than 3 x the source's")
 
 
-def test_a_dead_member_of_a_dead_cluster(healthy: Facts) -> None:
+def test_removing_a_dead_member_is_advised_only_while_a_majority_is_up(healthy: Facts) -> None:
     """It can only be started: nobody is removed without a majority."""
     for names, can_be_removed in ((["n3"], True), (["n2", "n3"], False)):
         facts = copy.deepcopy(healthy)
@@ -200,7 +202,7 @@ def test_a_dead_member_of_a_dead_cluster(healthy: Facts) -> None:
         assert ("member remove" in found.advice) is can_be_removed
 
 
-def test_commands_for_a_named_channel(healthy: Facts) -> None:
+def test_suggested_commands_for_a_named_channel_include_the_channel_option(healthy: Facts) -> None:
     """They name it, or they would change another source."""
     facts = copy.deepcopy(healthy)
     facts["named_sources"]["two"] = facts["source"] | {"status": "error", "error": DENIED}
@@ -246,7 +248,7 @@ def test_text_and_json_output(api: RunningApi, capsys: Captured) -> None:
     assert "with --replica-user NAME, doctor also checks what they have applied" in said.err
 
 
-def test_a_node_that_does_not_answer(capsys: Captured) -> None:
+def test_an_unreachable_node_is_reported_as_down(capsys: Captured) -> None:
     """That is a finding; a wrong use is none."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))  # and never listens
@@ -275,7 +277,9 @@ def row(**told: Any) -> ReplicaStatus:
         ({"Replica_SQL_Running": "No"}, ["replica-not-applying"]),
     ],
 )
-def test_what_a_replica_applies(told: Facts, found: list[str]) -> None:
+def test_applier_problems_of_a_replica_are_reported_but_an_intended_delay_is_not(
+    told: Facts, found: list[str]
+) -> None:
     """A delay that somebody wanted is none."""
     assert [each.code for each in applying("db4", [row(**told)])] == found
 
@@ -307,7 +311,9 @@ def looks(*counts: tuple[int, int, int]) -> Iterator[dict[float, int]]:
         ([(0, 0, 0), (0, 0, 100)], 1.0),
     ],
 )
-def test_the_time_of_writes(counts: list[tuple[int, int, int]], seconds: float | None) -> None:
+def test_write_time_is_the_99th_percentile_since_the_first_sample(
+    counts: list[tuple[int, int, int]], seconds: float | None
+) -> None:
     """Of 99 in a hundred, since the first look; the largest bound known if they took longer."""
     assert write_seconds(list(looks(*counts))) == seconds
 
@@ -342,7 +348,9 @@ def test_replicas_of_one_host_are_told_apart(healthy: Facts) -> None:
         (EXPIRED, False, f"DEGRADED n1: {EXPIRED}"),
     ],
 )
-def test_warnings_in_the_verdict(healthy: Facts, warning: str, is_away: bool, said: str) -> None:
+def test_member_warnings_appear_in_the_verdict(
+    healthy: Facts, warning: str, is_away: bool, said: str
+) -> None:
     facts = copy.deepcopy(healthy)
     warns(warning)(facts)
     if is_away:
@@ -361,7 +369,7 @@ def test_warnings_in_the_verdict(healthy: Facts, warning: str, is_away: bool, sa
         ("a b b", "a:3390 b:3390", "HOST:PORT"),
     ],
 )
-def test_a_first_listener_is_like_the_others(
+def test_the_suggested_listener_address_is_derived_from_the_other_members(
     healthy: Facts, hosts: str, listeners: str, address: str
 ) -> None:
     facts = copy.deepcopy(healthy)
@@ -374,7 +382,9 @@ def test_a_first_listener_is_like_the_others(
     assert f" --addr {address} " in found.action
 
 
-def test_no_listener_for_replicas_that_are_away(healthy: Facts) -> None:
+def test_missing_listeners_are_a_fault_only_if_disconnected_replicas_are_known(
+    healthy: Facts,
+) -> None:
     facts = copy.deepcopy(healthy)
     facts["cluster_status"]["replicas"] = []
     for name in ("n1", "n2", "n3"):

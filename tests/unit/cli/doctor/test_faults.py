@@ -112,7 +112,9 @@ def test_status_and_doctor_report_each_fault(
 
 
 @pytest.mark.process
-def test_what_the_page_shows_of_each_fault(healthy: Facts, tmp_path: Path) -> None:
+def test_the_status_page_shows_each_fault_only_while_it_is_present(
+    healthy: Facts, tmp_path: Path
+) -> None:
     """In a real browser, and nothing of it without the fault."""
     with teller() as server, opened_page(tmp_path / "profile") as page:
         server.tell(healthy)

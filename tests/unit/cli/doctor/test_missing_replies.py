@@ -48,7 +48,7 @@ def findings(capsys: Captured) -> list[str]:
         ("/cluster/status", "GET /cluster/status failed", "request-failed"),
     ],
 )
-def test_a_request_that_fails(
+def test_a_failed_request_is_reported_as_degraded(
     monkeypatch: pytest.MonkeyPatch,
     capsys: Captured,
     path: str,
@@ -84,7 +84,9 @@ def test_older_nodes_and_missing_rights_are_no_faults(
     assert findings(capsys) == ["no-redundancy"]  # of the two voters here
 
 
-def test_a_member_that_is_connected_but_silent(api: RunningApi, capsys: Captured) -> None:
+def test_a_connected_member_that_does_not_answer_is_reported_as_degraded(
+    api: RunningApi, capsys: Captured
+) -> None:
     """Unlike one of an older version, which lacks the call."""
     api.pair.transport.status[api.pair.n1.node.id] = None
     assert checked(capsys)[0] == 0
@@ -92,7 +94,9 @@ def test_a_member_that_is_connected_but_silent(api: RunningApi, capsys: Captured
     assert checked(capsys) == (1, "DEGRADED no answer from n1")
 
 
-def test_without_a_leader_the_source_is_no_finding(api: RunningApi, capsys: Captured) -> None:
+def test_without_a_leader_only_the_missing_leader_is_reported_and_not_the_source(
+    api: RunningApi, capsys: Captured
+) -> None:
     """The cause is named once."""
     api.pair.shared.leader_id = 0
     assert findings(capsys) == ["no-leader"]

@@ -66,7 +66,7 @@ def test_incomplete_settings_are_refused(api: RunningApi, capsys: Captured) -> N
     assert api.pair.shared.state.source_config is None
 
 
-def test_a_member_of_an_earlier_version_stores_a_whole_source(
+def test_an_older_member_accepts_a_complete_source_config_but_no_partial_update(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     """As its own command did. What changes a part of it has to wait for the upgrade."""

@@ -98,7 +98,7 @@ def test_an_old_source_that_is_not_drained_is_waited_for(api: RunningApi, capfd:
     assert first(api) == "h:1"
 
 
-def test_what_is_accepted_is_stored_with_the_choice(api: RunningApi) -> None:
+def test_the_accept_options_are_stored_with_the_failover_choice(api: RunningApi) -> None:
     api.pair.n1.receiver.comparison.known = [READY]
     receiver, has = api.pair.n1.receiver, GtidSet.parse(f"{A}:1-5")
     api.pair.shared.state.executed = has
@@ -122,14 +122,16 @@ def test_a_candidate_that_cannot_be_asked_is_shown_with_the_reason(
     assert shown[2] == "h:2: Access denied"
 
 
-def test_one_named_server_is_compared(api: RunningApi) -> None:
+def test_candidates_compares_only_the_server_given_by_the_to_option(api: RunningApi) -> None:
     """Only one that is named can be trusted with the password."""
     assert invoke(["source", "candidates", "--to", "h:3", "--send-password"]) == 0
     assert api.pair.n1.receiver.comparison.asked == [["h:3"]]
     assert invoke(["source", "candidates", "--send-password"]) == 2
 
 
-def test_when_the_time_is_over_nothing_has_changed(api: RunningApi, capsys: Captured) -> None:
+def test_a_failover_whose_wait_times_out_exits_with_3_and_changes_nothing(
+    api: RunningApi, capsys: Captured
+) -> None:
     """An exit code of its own: a script may go on waiting, or take another candidate."""
     api.pair.n1.receiver.comparison.known = [behind(60)]
     assert invoke(["source", "failover", "--wait", "10ms"]) == 3
@@ -209,7 +211,7 @@ def test_an_unfit_candidate_is_not_waited_for(api: RunningApi, capsys: Captured)
 
 
 @pytest.mark.parametrize(("seconds", "tries"), [([2, 1, 1], 1), ([2, 2], 0)])
-def test_a_candidate_that_is_nearly_there_is_tried(
+def test_failover_is_attempted_to_a_candidate_that_has_almost_caught_up(
     api: RunningApi, seconds: list[int], tries: int
 ) -> None:
     """If it does not get the rest while the receiver stands still, the wait goes on. For one that
@@ -273,7 +275,7 @@ def test_a_node_of_another_cluster_is_not_asked_instead(
     assert first(api) == "h:1"
 
 
-def test_a_change_without_an_answer_is_not_said_to_have_changed_nothing(
+def test_an_unanswered_change_request_is_not_reported_as_having_changed_nothing(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = lose_first_member(monkeypatch, api, at="PUT")

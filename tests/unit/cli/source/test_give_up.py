@@ -36,7 +36,9 @@ def given_up(api: RunningApi, log: RelayNode, monkeypatch: pytest.MonkeyPatch) -
     return bodies
 
 
-def test_the_changes_come_first(given_up: list[Any], capsys: Captured) -> None:
+def test_give_up_prints_the_changes_of_the_transactions_before_its_result(
+    given_up: list[Any], capsys: Captured
+) -> None:
     stray = str(gtids("a:8-9"))
     assert invoke(["source", "give-up", stray]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -60,7 +62,7 @@ def test_a_dry_run_is_bounded_and_changes_nothing(
     assert "nothing was given up" in last and not given_up
 
 
-def test_a_terminal_is_asked_and_a_wrong_set_is_refused(
+def test_give_up_asks_for_confirmation_on_a_terminal_and_refuses_an_invalid_gtid_set(
     given_up: list[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def decline(*_: object, **__: object) -> None:

@@ -32,7 +32,7 @@ def names(machine: Machine) -> list[str]:
     return sorted(path.name for path in machine.log_path.glob("*-*.segment"))
 
 
-def test_recover_opens_a_sealed_log(
+def test_recover_needs_the_cluster_key_to_open_an_encrypted_log(
     tmp_path: Path, secret: ClusterSecret, machine: Machine, capsys: Captured
 ) -> None:
     """Without the key nothing is changed. No segment is begun: there may be no room for one."""
@@ -49,7 +49,7 @@ def test_recover_opens_a_sealed_log(
     assert names(machine) == segments
 
 
-def test_the_key_of_the_directory_opens_it_too(
+def test_verify_opens_an_encrypted_log_with_the_key_file_in_the_data_directory(
     tmp_path: Path, secret: ClusterSecret, machine: Machine, capsys: Captured
 ) -> None:
     """Where a leader made it, nobody has to name it; without it the database is not judged."""
@@ -65,7 +65,7 @@ def test_the_key_of_the_directory_opens_it_too(
     assert "the database matches the log up to index 4" in capsys.readouterr().out
 
 
-def test_an_export_opens_it_also_after_a_recovery(
+def test_export_opens_an_encrypted_log_after_a_forced_recovery(
     tmp_path: Path, machine: Machine, capsys: Captured
 ) -> None:
     """Segments are then of two clusters."""

@@ -15,7 +15,7 @@ from kingbus.storage.log import LogStore, LogWrite
 TEXT = b"a row of a table; " * 100
 
 
-def test_verify_opens_what_it_has_the_key_of(
+def test_verify_decrypts_entries_with_the_right_key_and_counts_them_without_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Without the key it says how much it did not open; with another's as well; neither fails."""

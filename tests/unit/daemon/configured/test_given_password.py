@@ -80,7 +80,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield Node(directory)
 
 
-async def test_a_changed_file_counts_once(node: Node) -> None:
+async def test_a_changed_password_file_is_applied_only_once(node: Node) -> None:
     """After a restart or while running; then whoever changes the log has the last word."""
     node.log.text = "one"
     assert await node.start("one") == ""
@@ -101,7 +101,9 @@ async def test_a_changed_file_counts_once(node: Node) -> None:
     assert (node.directory.path / PASSWORDS_FILE).stat().st_mode & 0o777 == 0o600
 
 
-async def test_what_was_never_read_before_is_only_told(node: Node) -> None:
+async def test_a_password_file_seen_for_the_first_time_does_not_override_the_stored_password(
+    node: Node,
+) -> None:
     """Nobody knows which is newer. Arguments that were typed for this start count."""
     node.log.text = "log"
     assert "which has precedence" in await node.start("file")
@@ -115,7 +117,9 @@ async def test_what_was_never_read_before_is_only_told(node: Node) -> None:
     assert node.log.text == "argument"
 
 
-async def test_a_refused_password_waits_for_its_time(node: Node, autojump_clock: object) -> None:
+async def test_a_refused_password_is_not_retried_while_the_stored_password_works(
+    node: Node, autojump_clock: object
+) -> None:
     """It is not tried again while the stored one works, because servers lock users."""
     node.log.text = "old"
     await node.start("old")
@@ -132,7 +136,9 @@ async def test_a_refused_password_waits_for_its_time(node: Node, autojump_clock:
     assert node.log.text == "new"
 
 
-async def test_a_change_in_the_log_ends_the_wait(node: Node, autojump_clock: object) -> None:
+async def test_a_password_change_in_the_log_cancels_the_retry_of_a_refused_password(
+    node: Node, autojump_clock: object
+) -> None:
     """It is the later one."""
     node.log.text = "old"
     await node.start("old")
@@ -154,7 +160,7 @@ async def test_without_a_leader_the_next_step_tries_again(node: Node) -> None:
     assert node.log.text == "new"
 
 
-async def test_what_a_removed_channel_had_is_forgotten(node: Node) -> None:
+async def test_the_password_state_of_a_removed_channel_is_forgotten(node: Node) -> None:
     """Also on disk, and nothing else."""
     memory = PasswordMemory(node.directory)
     for name in ("source", "channels.one.source", "channels.one.server", "channels.one-b.source"):

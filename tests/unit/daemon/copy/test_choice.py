@@ -15,7 +15,9 @@ from kingbus.daemon.copy.choice import Standing, pays, ranked
         pytest.param(1, 10_000, 9000, True, id="away for long"),
     ],
 )
-def test_whether_a_copy_pays(first: int, theirs: int, own: int, expected: bool) -> None:
+def test_a_copy_is_chosen_only_if_the_member_is_far_enough_behind(
+    first: int, theirs: int, own: int, expected: bool
+) -> None:
     assert pays(Standing(first=first, applied=theirs), applied=own, entries_min=100) == expected
 
 

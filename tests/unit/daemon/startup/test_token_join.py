@@ -11,7 +11,9 @@ from tests.support.daemon.peer_tls import KEY, OTHER_KEY, members
 
 
 @pytest.mark.parametrize("key", [KEY, OTHER_KEY])
-async def test_the_secret_is_only_for_members_of_the_token_s_cluster(key: ClusterSecret) -> None:
+async def test_the_join_secret_is_sent_only_to_members_of_the_tokens_cluster(
+    key: ClusterSecret,
+) -> None:
     """Whoever answers at the admin URL may add an authority of their own to the cluster's."""
     asked = []
 

@@ -63,7 +63,7 @@ def tls_of(settings, credentials, *listeners, issuer=None) -> ListenerTls:
         ({"mode": "disabled"}, False, False),
     ],
 )
-async def test_the_clusters_certificate(
+async def test_the_listener_offers_the_clusters_certificate_unless_tls_is_disabled(
     settings: dict[str, object], offered: bool, required: bool
 ) -> None:
     """Offered unless somebody wants none; passwords that come without TLS have a key anyway."""
@@ -101,7 +101,9 @@ async def test_a_configured_certificate_wins(tmp_path: Path) -> None:
     assert (state.file, state.problem) == (str(files[0]), "")
 
 
-async def test_whose_clients_are_verified(tmp_path: Path) -> None:
+async def test_client_certificates_are_verified_against_the_cluster_ca_or_the_configured_ca(
+    tmp_path: Path,
+) -> None:
     """Those of the cluster's authority where an account needs it; the operator's always."""
     issuer, listener = Issuer(), Listener()
     own = tls_of(ServerTls(), Credentials(), listener, issuer=issuer)

@@ -118,7 +118,7 @@ async def test_a_member_with_files_can_say_that_another_one_was_removed(tmp_path
 
 
 @pytest.mark.parametrize("shown", ["no certificate", "a client's", "a member's"])
-async def test_only_members_get_the_proof(tmp_path, shown):
+async def test_only_peers_with_a_member_certificate_receive_the_membership_proof(tmp_path, shown):
     """Whoever else had it could pose as the member with the files' key."""
     authority = Authority.of(KEY)
     async with members(files={"a": files_of(tmp_path / "a")}, a=KEY, b=KEY) as (cluster, a, b):

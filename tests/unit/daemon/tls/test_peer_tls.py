@@ -34,13 +34,13 @@ from tests.support.memory_node import eventually
 
 
 @pytest.mark.parametrize("others", [KEY, None, "plain"])
-async def test_members_talk_whatever_the_other_has(others):
+async def test_members_communicate_whether_or_not_the_peer_has_the_cluster_key(others):
     """With the key, before it has come, and with a member of an earlier version."""
     async with members(a=KEY, b=others) as (_, a, b):
         await exchange(a, b)
 
 
-async def test_a_key_that_comes_later_is_used():
+async def test_a_cluster_key_received_after_startup_is_used_for_later_calls():
     async with members(a=None, b=KEY) as (_, a, b):
         await exchange(a, b)
         a.secret = OTHER_KEY  # only to see that it is used from now on

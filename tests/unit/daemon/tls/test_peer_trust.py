@@ -74,7 +74,7 @@ async def test_certificates_are_required_once_every_member_shows_one():
     assert (log.renewed, log.remembered) == (1, 1)
 
 
-async def test_a_member_of_an_earlier_version_keeps_it_open():
+async def test_certificates_are_not_required_while_a_member_runs_an_older_version():
     log = Log()
     for member_id in IDS:
         log.announce(member_id, version=5 if member_id == IDS[1] else 6)
@@ -83,7 +83,7 @@ async def test_a_member_of_an_earlier_version_keeps_it_open():
     assert (log.trust.is_required, len(log.trust.lacking())) == (False, 3)
 
 
-def test_who_has_announced_a_certificate_goes_on_while_another_member_is_new():
+def test_a_member_keeps_announcing_its_certificate_while_another_member_is_new():
     log = Log()
     log.announce(IDS[0], peer_tls=True)
     assert log.trust.announces(IDS[0])
@@ -91,7 +91,7 @@ def test_who_has_announced_a_certificate_goes_on_while_another_member_is_new():
     assert set(log.trust.newcomers()) == set(IDS[1:])
 
 
-def test_nobody_gets_the_key_in_the_name_of_a_member_that_has_taken_part():
+def test_a_member_that_has_already_participated_cannot_get_the_key_as_a_newcomer():
     """Whatever the log says here: it may be that of a snapshot, or this member's own is missing."""
     log = Log()
     log.heard = {IDS[0]}
@@ -100,14 +100,14 @@ def test_nobody_gets_the_key_in_the_name_of_a_member_that_has_taken_part():
     assert not log.trust.newcomers()
 
 
-def test_a_node_that_joined_assumes_it_until_the_log_says_so():
+def test_a_joined_node_requires_peer_tls_before_the_log_confirms_the_requirement():
     log = Log(assumed=True)
     assert log.trust.is_required
     log.state.peer_tls = PeerTls(required=True)
     assert log.trust.is_required
 
 
-def test_a_snapshot_from_before_opens_nothing():
+def test_an_older_snapshot_does_not_disable_required_peer_tls():
     log = Log()
     assert not log.trust.is_required
     log.state.peer_tls = PeerTls(required=True)
@@ -119,7 +119,7 @@ def test_a_snapshot_from_before_opens_nothing():
 @pytest.mark.parametrize(
     ("name", "shown"), [("a", {"a"}), ("b", {"a", "b", "c"}), ("x", set()), ("", set())]
 )
-def test_strangers_are_told_of_the_members_only_if_they_are_awaited(name, shown):
+def test_the_member_list_is_shown_only_to_nodes_that_are_expected_to_join(name, shown):
     """`a` and `c` have taken part, `b` has not."""
     seen = {CLUSTER.named("a").id, CLUSTER.named("c").id}
     assert {member.name for member in _shown_to(name, CLUSTER, seen)} == shown

@@ -85,7 +85,7 @@ def test_it_promotes_only_a_fit_candidate_in_place_of_a_lost_source_whose_commit
         (view("heard", obstacle="not safe"), (), Action(Do.WATCH)),
     ],
 )
-def test_what_it_does(now, failed, wanted):
+def test_the_guard_chooses_the_expected_action_for_each_state(now, failed, wanted):
     assert decide(now, [UNFIT, BEHIND, FIT], cool_down=COOL_DOWN, failed=failed) == wanted
 
 
@@ -98,12 +98,12 @@ def test_what_it_does(now, failed, wanted):
         (view("heard"), [SOURCE], "is the source"),
     ],
 )
-def test_it_says_beforehand_why_a_failover_would_not_work(now, standings, words):
+def test_the_guard_reports_in_advance_why_a_failover_would_not_work(now, standings, words):
     ready, why = choose(now, standings, cool_down=COOL_DOWN)
     assert not ready and words in why
 
 
-def test_patience_is_only_for_a_source_that_may_return():
+def test_the_guard_waits_for_a_lost_source_unless_the_source_has_lost_commits():
     assert decide(view(), [FIT], cool_down=0, is_patient=True).do is Do.WATCH
     rolled_back = view() | {"lost_commits": "lacks commits"}
     assert decide(rolled_back, [FIT], cool_down=0, is_patient=True).do is Do.PROMOTE
@@ -163,7 +163,7 @@ def tended(now, entry, facts):
         ({"semi_sync": False}, {"semi_sync": OFF}, Do.OPEN),
     ],
 )
-def test_a_restarted_source_is_protected_and_then_opened(now, facts, wanted):
+def test_a_restarted_source_gets_semi_sync_before_it_is_made_writable(now, facts, wanted):
     assert tended(now, {"address": "a:1", "role": "source"}, {"semi_sync": ON} | facts) is wanted
 
 
@@ -178,7 +178,7 @@ def test_a_restarted_source_is_protected_and_then_opened(now, facts, wanted):
         ({"started": 0}, {"guards": frozenset(), "semi_sync": WEAK}, Do.NOTE_START),
     ],
 )
-def test_a_source_is_opened_unless_its_read_only_may_be_an_operators(entry, facts, wanted):
+def test_a_source_is_made_writable_unless_an_operator_may_have_set_read_only(entry, facts, wanted):
     source = {"address": "a:1", "role": "source"} | entry
     assert tended({}, source, {"semi_sync": ON} | facts) is wanted
 
@@ -211,7 +211,7 @@ def test_a_candidate_with_a_long_backlog_is_promoted_but_is_not_called_ready():
         (LOST | {"held": "confirmed"}, {"links": (), "guards": frozenset()}, Do.FENCE),
     ],
 )
-def test_any_other_server_ends_as_a_read_only_replica(entry, facts, wanted):
+def test_every_server_other_than_the_source_is_made_a_read_only_replica(entry, facts, wanted):
     assert tended({}, {"address": "b:1"} | entry, {"links": (RUNS,)} | facts) is wanted
 
 

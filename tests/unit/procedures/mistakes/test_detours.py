@@ -74,7 +74,9 @@ def unread_after(log: str, *, turn: int = 1) -> str:
         ("UPDATE\xa0t\xa0SET a = 9", "logged as statements"),
     ],
 )
-def test_what_may_reach_the_table(log: str, reason: str) -> None:
+def test_statements_that_may_change_the_table_indirectly_are_reported(
+    log: str, reason: str
+) -> None:
     assert reason in unread_after(log)
     assert not unread_after(log, turn=2)  # before the mistake came to this table
 
@@ -90,5 +92,5 @@ def test_what_may_reach_the_table(log: str, reason: str) -> None:
         "CREATE TABLE hidden.n (a INT); DELETE FROM hidden.n; DROP TABLE hidden.n",
     ],
 )
-def test_plain_tables_are_no_obstacle(log: str) -> None:
+def test_statements_on_unrelated_plain_tables_are_not_reported(log: str) -> None:
     assert not unread_after(log)

@@ -62,7 +62,9 @@ def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
         ("ADD IF NOT EXISTS b INT; ADD IF NOT EXISTS x INT", (0, 1, 2, 3, 4)),
     ],
 )
-def test_places(script: str, places: tuple[int | None, ...], has_create: bool) -> None:
+def test_column_positions_are_mapped_through_alter_table(
+    script: str, places: tuple[int | None, ...], has_create: bool
+) -> None:
     assert mapped(script, has_create=has_create).places == places
 
 
@@ -92,12 +94,12 @@ def test_neighbours_of_one_type_need_the_create_table(script: str) -> None:
         ("MODIFY e ENUM('y','x')", "e had its members"),
     ],
 )
-def test_doubts_name_the_column(script: str, reason: str) -> None:
+def test_the_error_for_an_ambiguous_alter_table_names_the_column(script: str, reason: str) -> None:
     with pytest.raises(AlteredError, match=reason):
         mapped(script, has_create=True)
 
 
-def test_what_the_log_does_not_show_is_named() -> None:
+def test_column_attributes_that_are_missing_from_the_log_are_listed_as_unknown() -> None:
     script = "MODIFY a BIGINT, MODIFY v TEXT, MODIFY e ENUM('x','y','z')"
     blind, informed = mapped(script), mapped(script, has_create=True)
     unknown = {each.then.name: each.what for each in blind.unknown_definitions}
@@ -136,6 +138,6 @@ def test_an_added_column_holds_its_first_default() -> None:
     assert (found.added, set(found.unknown)) == ({"w": "1", "y": "NULL", "z": "0"}, {"n", "s"})
 
 
-def test_a_missing_place_names_the_setting_that_logs_it() -> None:
+def test_an_unknown_column_position_suggests_binlog_row_metadata_full() -> None:
     with pytest.raises(AlteredError, match="binlog_row_metadata=FULL"):
         mapped("DROP b, MODIFY v TEXT")

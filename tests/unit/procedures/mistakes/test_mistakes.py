@@ -39,6 +39,6 @@ def test_rows_that_were_rolled_back_to_a_savepoint_do_not_count() -> None:
 
 
 @pytest.mark.parametrize("data", [rows(b"a")[:-1], rows(b"a")[:-4] + bytes(4)], ids=["cut", "crc"])
-def test_damage_is_noticed(data: bytes) -> None:
+def test_corrupt_events_raise_a_malformed_event_error(data: bytes) -> None:
     with pytest.raises(MalformedEventError):
         kept(data)

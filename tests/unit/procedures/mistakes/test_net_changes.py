@@ -40,7 +40,7 @@ def test_any_history_is_taken_back(moves: list[tuple[str, str, str]]) -> None:
     assert sorted(rows) == list(original.values())
 
 
-def test_work_of_others_between_two_transactions_stays_or_is_a_conflict() -> None:
+def test_an_interleaved_change_by_another_transaction_is_kept_or_is_a_conflict() -> None:
     first = (["1", "a", "b"], ["1", "x", "b"])
     (kept,) = KeyedRows([0]).changes([first, (["1", "x", "theirs"], [])])
     assert kept == Change(["1", "a", "theirs"], [])
@@ -89,7 +89,7 @@ def history(text: str) -> list[Step]:
         ("1ab> <1ab 1ab<", Fate.LEFT),
     ],
 )
-def test_rows_are_followed_through_later_steps(steps: str, fate: Fate) -> None:
+def test_a_rows_outcome_is_tracked_through_later_changes(steps: str, fate: Fate) -> None:
     assert [each.fate for each in KeyedRows([0]).changes(history(steps))] == [fate]
 
 
@@ -106,7 +106,7 @@ def test_a_row_without_a_key_that_was_undone_once_is_rewritten() -> None:
     assert [each.fate for each in changes] == [Fate.REWRITTEN, Fate.REWRITTEN, Fate.LEFT]
 
 
-def test_a_row_of_others_at_a_key_of_the_mistake_is_a_row_of_its_own() -> None:
+def test_an_unrelated_row_that_reuses_an_affected_key_is_tracked_separately() -> None:
     first, second = KeyedRows([0]).changes(history(">4a 4a~ ~4z 4z>"))
     assert first.is_broken
     assert second == Change(["4", "z"], [])

@@ -49,7 +49,7 @@ def selected(api: RunningApi, named: GtidSet | None = None, **given: str) -> lis
 
 
 @pytest.mark.parametrize("size", [1, 100])
-def test_conditions_and_large_sets(
+def test_transactions_are_selected_by_connection_table_and_large_gtid_sets(
     api: RunningApi, monkeypatch: pytest.MonkeyPatch, capsys: Captured, size: int
 ) -> None:
     hold(api, size=size)
@@ -65,7 +65,9 @@ def test_conditions_and_large_sets(
         selected(api, connection="9")
 
 
-def test_doubts_are_errors(api: RunningApi, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_selection_that_may_be_incomplete_or_ambiguous_is_an_error(
+    api: RunningApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hold(api, before="b:1-10", restarts=True)
     since = {"from": f"@{START + 11}"}
     with pytest.raises(KingbusError, match="only begin at"):
@@ -84,7 +86,7 @@ def test_doubts_are_errors(api: RunningApi, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("lines", [[], [{"found": {"gtid": "0-1-1"}}]])
-def test_a_node_that_ignores_the_connection(lines: list[Any]) -> None:
+def test_a_node_that_ignores_the_connection_filter_is_reported_as_too_old(lines: list[Any]) -> None:
     class Earlier(AdminClient):
         def ask_lines(self, _path: str, take: Any, **_: Any) -> Any:
             list(map(take, lines))

@@ -279,7 +279,7 @@ def test_the_old_source_is_known_before_and_after_the_change(
 @pytest.mark.parametrize(
     ("own", "predecessors", "known"), [("OFF", "ON", "OFF"), ("", "ON", "ON"), ("", "OFF", "")]
 )
-def test_a_demoted_predecessor_says_nothing_of_semi_sync(
+def test_semi_sync_settings_of_an_earlier_demoted_source_are_not_used_for_the_old_source(
     own: str, predecessors: str, known: str
 ) -> None:
     status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": True}
@@ -470,7 +470,7 @@ def test_writes_go_on_unless_the_candidate_will_catch_up_in_time(
         (True, "connecting", None, Kind.WAIT),
     ],
 )
-def test_only_what_nobody_was_told_of_is_left_at_a_source_that_is_cut_off(
+def test_only_unconfirmed_commits_may_be_left_behind_on_a_disconnected_source(
     is_cut_off: bool, status: str, semi_sync: SemiSync | None, kind: Kind
 ) -> None:
     """It is made read-only all the same."""

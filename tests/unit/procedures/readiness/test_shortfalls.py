@@ -26,7 +26,7 @@ def test_a_step_is_not_ready_before_the_steps_that_it_builds_on() -> None:
     assert unready(verdicts((), [shared], {}, {})) == [Step.SEMI_SYNC, Step.FAILOVER]
 
 
-def test_advice_stands_in_the_way_of_nothing() -> None:
+def test_advisory_shortfalls_do_not_make_any_step_unready() -> None:
     advice = [Shortfall(step=step, text="it could be better", is_advice=True) for step in Step]
     assert unready(verdicts(advice, advice, {"a:1": advice}, {})) == []
 

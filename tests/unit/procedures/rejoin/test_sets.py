@@ -16,7 +16,7 @@ NEW = "bbbbbbbb-bbbb-bbbb-bbbb-bbbbbbbbbbbb"
 parse = GtidSet.parse
 
 
-def test_mysql_owns_what_the_others_lack() -> None:
+def test_mysql_gtids_that_the_other_servers_lack_are_the_old_sources_own() -> None:
     split = split_mysql(parse(f"{OLD}:1-9,{NEW}:1-2"), parse(f"{OLD}:1-4:6-7,{NEW}:1-50"))
     assert split == Split(kept=parse(f"{OLD}:1-4:6-7,{NEW}:1-2"), own=parse(f"{OLD}:5:8-9"))
 
@@ -39,7 +39,7 @@ def test_mysql_owns_what_the_others_lack() -> None:
         pytest.param("0-1-9,4-1-2", "0-1-9", "", "0-1-9", [1, 2], id="in a domain of its own"),
     ],
 )
-def test_mariadb_owns_the_numbers_that_others_did_not_get_from_it(
+def test_mariadb_sequence_numbers_that_were_not_replicated_are_the_old_sources_own(
     state: str, had: str, purged: str, kept: str, own: list[int]
 ) -> None:
     split = split_mariadb(parse(state), parse(had), purged=parse(purged), server_id=1)

@@ -169,7 +169,7 @@ PLACE = ("mysql-bin.000003", 157)
         (f"'{A}:1-77,\\n{B}:1-5:7'\n", gtids(TWO)),
     ],
 )
-def test_a_backup_says_its_gtid_set(text: str, said: BackupState) -> None:
+def test_the_gtid_set_is_read_from_a_backup(text: str, said: BackupState) -> None:
     assert said_in(text) == said
 
 
@@ -184,18 +184,18 @@ def test_a_backup_says_its_gtid_set(text: str, said: BackupState) -> None:
         "SHOW MASTER STATUS:\n\tLog: mysql-bin.000003\n\tPos: 157\n\tGTID:\n\nFinished dump\n",
     ],
 )
-def test_without_gtids_it_says_a_position(text: str) -> None:
+def test_the_binlog_position_is_read_from_a_backup_without_gtids(text: str) -> None:
     assert said_in(text) == BackupState(file="mysql-bin.000003", position=157)
 
 
 @pytest.mark.parametrize(
     "text", ["", "\n", "{}", "{", "-- MySQL dump 10.13\nCREATE TABLE t (a INT);\n"]
 )
-def test_other_text_says_nothing(text: str) -> None:
+def test_unrelated_text_yields_no_backup_state(text: str) -> None:
     assert said_in(text) is None
 
 
-def test_a_set_that_was_looked_up_after_the_tables_is_not_believed() -> None:
+def test_a_gtid_set_dumped_after_the_tables_is_not_trusted() -> None:
     """The source wrote while they were read; the position is that of the rows."""
     said = said_in(MYSQLDUMP_5_7)
     assert said == BackupState(
@@ -219,7 +219,7 @@ def test_a_set_that_was_looked_up_after_the_tables_is_not_believed() -> None:
         ("5.7.41", "", True),
     ],
 )
-def test_a_set_that_was_looked_up_without_a_lock_is_doubted(
+def test_a_gtid_set_dumped_without_a_lock_causes_a_warning(
     version: str, position: str, is_sure: bool
 ) -> None:
     said = said_in(MYSQLDUMP.replace("9.4.0", version).replace("CHANGE", position))
@@ -241,7 +241,7 @@ PACKERS: list[Callable[[bytes], bytes]] = [
 @pytest.mark.parametrize("pack", PACKERS)
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
-def test_a_file_is_read_as_it_was_saved(
+def test_a_dump_is_read_with_any_compression_encoding_and_line_ending(
     tmp_path: Path, pack: Callable[[bytes], bytes], encoding: str, newline: str
 ) -> None:
     for text, said in ((MYSQLDUMP, TWO), (MARIADB_DUMP, "0-1-13"), (MYDUMPER, TWO)):
@@ -250,7 +250,7 @@ def test_a_file_is_read_as_it_was_saved(
 
 
 @pytest.mark.parametrize("pack", PACKERS)
-def test_a_long_dump_says_it_at_its_end(
+def test_the_gtid_set_is_found_at_the_end_of_a_long_dump(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pack: Callable[[bytes], bytes]
 ) -> None:
     monkeypatch.setattr(plan_backup, "HEAD_BYTES", 4096)
@@ -260,7 +260,7 @@ def test_a_long_dump_says_it_at_its_end(
     assert read_backup(tmp_path / "dump") == gtids("0-1-13")
 
 
-def test_a_directory_has_a_file_that_says_it(tmp_path: Path) -> None:
+def test_the_gtid_set_of_a_backup_directory_is_read_from_its_info_file(tmp_path: Path) -> None:
     (tmp_path / "xtrabackup_info").write_text("binlog_pos = filename 'b.000001', position '4'\n")
     (tmp_path / "xtrabackup_binlog_info").write_text(f"b.000001\t4\t{A}:1-77\n")
     assert read_backup(tmp_path) == gtids(f"{A}:1-77", "b.000001", 4)
@@ -293,7 +293,9 @@ def test_of_two_positions_the_later_one_counts(
     assert read_backup(tmp_path).gtids == GtidSet.parse(contained)
 
 
-def test_what_says_nothing_is_refused_by_name(tmp_path: Path) -> None:
+def test_an_unreadable_backup_or_one_without_a_position_is_refused_with_its_name(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "notes.txt").write_text("nothing")
     (tmp_path / "cut.gz").write_bytes(gzip.compress(MYSQLDUMP.encode())[:40])
@@ -410,7 +412,7 @@ INSERT INTO `lines` VALUES
         ("MRG_MyISAM", "", False),
     ],
 )
-def test_a_dump_of_only_some_rows_is_doubted(
+def test_a_dump_of_only_some_rows_causes_a_warning(
     tmp_path: Path, engine: str, after: str, *, is_doubted: bool
 ) -> None:
     table = f"USE `s`;\n-- Table structure for table `t`\nCREATE TABLE `t` (\n) ENGINE={engine};\n"
@@ -419,7 +421,9 @@ def test_a_dump_of_only_some_rows_is_doubted(
 
 
 @pytest.mark.parametrize("key", ["", ",\n  PRIMARY KEY (`id`)"])
-def test_rows_that_could_be_applied_twice_are_doubted(tmp_path: Path, key: str) -> None:
+def test_a_table_without_a_primary_key_in_an_unlocked_dump_causes_a_warning(
+    tmp_path: Path, key: str
+) -> None:
     (dump := tmp_path / "shop.sql").write_text(
         "-- MySQL dump 10.13  Distrib 8.0.33, for Linux (x86_64)\n"
         f"SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ '{A}:1-79';\n"

@@ -75,7 +75,7 @@ def test_a_server_that_must_not_be_touched_is_refused(found: dict[str, Any], why
         ("8.0.17", "", True),
     ],
 )
-def test_before_8_0_17_only_binary_logs_surely_know(
+def test_before_8_0_17_gtid_executed_is_trusted_only_if_binary_logs_confirm_it(
     version: str, in_binary_logs: str, is_sure: bool
 ) -> None:
     """A copy of the files without them may have newer rows than GTIDs."""
@@ -91,7 +91,7 @@ def test_before_8_0_17_only_binary_logs_surely_know(
     checks.check(replace(facts, replication=ours), names_backup=False)
 
 
-def test_without_binary_logs_mariadb_only_knows_what_it_replicated() -> None:
+def test_mariadb_without_binary_logs_is_refused_unless_its_backup_is_named() -> None:
     """A source that once was a replica still has the position from before its promotion."""
     checks.check(RESTORED_MARIADB, names_backup=False)
     facts = replace(RESTORED_MARIADB, tables=3, purged=GtidSet.parse("0-1-6"))
@@ -117,7 +117,9 @@ def test_a_server_in_the_middle_of_a_recovery_is_not_a_live_replica() -> None:
         ({"flavor": "mariadb"}, "is MariaDB, but the log is from MySQL"),
     ],
 )
-def test_a_server_that_would_go_wrong_is_refused(found: dict[str, Any], why: str) -> None:
+def test_a_server_that_is_incompatible_with_the_restore_plan_is_refused(
+    found: dict[str, Any], why: str
+) -> None:
     checks.check_against(RESTORED, PLAN, names_backup=False)
     with pytest.raises(TargetError, match=why):
         checks.check_against(replace(RESTORED, **found), PLAN, names_backup=False)
@@ -150,19 +152,19 @@ def test_the_ids_of_all_sources_of_mariadb_are_known() -> None:
         ),
     ],
 )
-def test_a_named_backup_tells_the_server_what_it_contains(
+def test_the_gtid_set_of_a_named_backup_is_set_on_the_server(
     facts: TargetStatus, executed: str, statements: list[str]
 ) -> None:
     backup = GtidSet.parse(f"{SOURCE}:1-6")
     assert checks.adopting(replace(facts, executed=GtidSet.parse(executed)), backup) == statements
 
 
-def test_a_named_backup_must_be_the_servers() -> None:
+def test_a_server_with_transactions_that_the_named_backup_lacks_is_refused() -> None:
     with pytest.raises(TargetError, match=f"not in the backup: {SOURCE}:5-6"):
         checks.adopting(RESTORED, GtidSet.parse(f"{SOURCE}:1-4,{OWN}:9"))
 
 
-def test_a_server_that_counts_more_than_its_backup_is_refused() -> None:
+def test_a_server_whose_gtid_executed_exceeds_its_backup_is_refused() -> None:
     """Of a dump by mysqldump 5.7.36 to 5.7.40, or from binary logs that it found."""
     facts = replace(RESTORED, version="5.7.44", executed=GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1"))
     with pytest.raises(TargetError, match=f"are not in its backup: {SOURCE}:5-6") as refused:
@@ -197,7 +199,7 @@ def test_a_backup_without_transactions_is_that_of_an_empty_server() -> None:
     assert checks.adopting(RESTORED, GtidSet()) == []
 
 
-def test_mariadb_is_given_its_position() -> None:
+def test_gtid_slave_pos_of_mariadb_is_set_from_the_backup() -> None:
     facts = replace(RESTORED_MARIADB, executed=GtidSet.parse("0-7-50"))
     assert checks.adopting(facts, GtidSet.parse("0-1-6")) == [
         "RESET MASTER",
@@ -229,7 +231,7 @@ def test_a_server_with_an_older_backup_is_not_given_the_set_of_a_newer_one() -> 
         (None, "1-8", "", "left out transactions, and the relay no longer knows which"),
     ],
 )
-def test_what_an_earlier_run_left_out_is_not_forgotten(
+def test_transactions_skipped_by_an_earlier_run_must_be_skipped_again(
     earlier: str | None, executed: str, wanted: str, why: str
 ) -> None:
     """The server counts it as executed, so nothing else would tell that it is missing."""
@@ -255,7 +257,7 @@ def test_transactions_to_leave_out_may_be_given_as_a_set() -> None:
             left_out_by([wrong])
 
 
-def test_what_was_applied_cannot_be_left_out() -> None:
+def test_a_transaction_that_is_already_applied_cannot_be_skipped() -> None:
     """Also by a command that is repeated with a --without that the first one did not have."""
     gtid = f"{SOURCE}:8"
     assert checks.is_left_out({})
@@ -268,7 +270,7 @@ def test_what_was_applied_cannot_be_left_out() -> None:
         checks.check_contained(had("1-8"), had("8"), had("1-9"))
 
 
-def test_a_server_is_not_brought_back() -> None:
+def test_a_server_that_is_already_past_the_requested_end_is_refused() -> None:
     facts = replace(RESTORED, executed=GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1"))
     checks.check_end(facts, had("1-6"))
     with pytest.raises(TargetError, match=f"past that end: it already has {SOURCE}:5-6"):
@@ -314,7 +316,7 @@ def had(numbers: str) -> GtidSet:
         (None, "1-9", Step.REACHED),
     ],
 )
-def test_the_next_step_follows_from_what_the_server_says(
+def test_the_next_step_follows_from_the_replica_status_and_the_executed_gtids(
     replication: ReplicaStatus | None, executed: str, step: Step
 ) -> None:
     assert steps.next_step(STAGE, replication, had(executed)) is step
@@ -347,14 +349,14 @@ def test_the_next_step_follows_from_what_the_server_says(
         ({}, "1-10", "has transactions that are not before the end: .*:10$"),
     ],
 )
-def test_a_server_that_cannot_go_on_is_told_why(
+def test_a_server_that_cannot_continue_replicating_raises_an_error_with_the_reason(
     found: dict[str, Any], executed: str, why: str
 ) -> None:
     with pytest.raises(TargetError, match=why):
         steps.next_step(STAGE, replace(RUNNING, **found), had(executed))
 
 
-def test_nothing_is_received_before_it_is_left_out() -> None:
+def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> None:
     """A server that restarts in between replicates by itself, so it has no password yet."""
     dialect = Dialect.of("mysql", "8.4.6")
     workers = {"replica_parallel_workers": 4}
@@ -384,7 +386,7 @@ def test_nothing_is_received_before_it_is_left_out() -> None:
     assert again == said[8:]
 
 
-def test_mariadb_passes_what_is_left_out_at_the_end_of_a_stage() -> None:
+def test_mariadb_skips_transactions_by_advancing_gtid_slave_pos_after_a_stage() -> None:
     dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
     stage = replace(
         STAGE, end=GtidSet.parse("0-1-7"), left_out=GtidSet(), passed=GtidSet.parse("0-1-8..8")
@@ -459,7 +461,7 @@ def test_a_server_goes_to_the_next_node_when_it_reaches_none() -> None:
         (ThreadError(1045, "Access denied"), True, "the recovery was removed"),
     ],
 )
-def test_a_server_that_no_node_lets_in_is_told_why(
+def test_a_server_that_cannot_connect_to_any_node_raises_an_error_with_the_reason(
     error: ThreadError, reached: bool, why: str
 ) -> None:
     nodes = Nodes([NODE, OTHER], now=0)

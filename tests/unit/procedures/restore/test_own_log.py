@@ -30,7 +30,9 @@ def event(type_: EventType, body: bytes = b"") -> bytes:
         (b"NOVELTY", False),
     ],
 )
-def test_which_statements_leave_tables_alone(text: bytes, is_harmless: bool) -> None:
+def test_statements_are_classified_by_whether_they_can_change_tables(
+    text: bytes, is_harmless: bool
+) -> None:
     server = create_autospec(Client, instance=True)
     events = [event(EventType.GTID), event(EventType.QUERY, bare_query(text))]
     server.own_events.return_value = events

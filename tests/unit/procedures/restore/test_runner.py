@@ -81,7 +81,7 @@ def test_a_relay_without_listeners_is_refused_at_once(api: RunningApi, listens: 
     assert len(server.asked) == listens
 
 
-def test_a_server_passes_its_next_transaction_without_a_user_of_the_relay(api: RunningApi) -> None:
+def test_skipping_a_servers_very_next_transaction_needs_no_relay_account(api: RunningApi) -> None:
     """There may be nothing before it in the log, so no log could end there."""
     server, passed = Loaded(), one_transaction("0-1-5")
     server.dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
@@ -94,7 +94,7 @@ def test_a_server_passes_its_next_transaction_without_a_user_of_the_relay(api: R
     assert passing(server.dialect, first)[1] == "SET GLOBAL gtid_slave_pos='0-1-5'"
 
 
-def test_a_server_that_counts_too_much_is_not_touched(api: RunningApi) -> None:
+def test_a_server_whose_gtid_executed_exceeds_its_backup_is_not_modified(api: RunningApi) -> None:
     """The log has what the server counts, and its backup lacks."""
     hold(api.pair.n2)
     server = Loaded()

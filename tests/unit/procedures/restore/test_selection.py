@@ -32,13 +32,15 @@ def test_a_later_run_needs_the_same_tables(only: list[str]) -> None:
         ({"later_names": {"a.old": "a.t"}}, ["old"], ""),
     ],
 )
-def test_doubtful_names_get_a_caution(survey: dict, names: list[str], caution: str) -> None:
+def test_a_name_that_may_belong_to_a_selected_table_causes_a_caution(
+    survey: dict, names: list[str], caution: str
+) -> None:
     tables = [Table("a", name) for name in names]
     found = renames.cautions(TablePatterns.parse("a.t"), survey | {"ignores_case": False}, tables)
     assert [caution in each for each in found] == ([True] if caution else []), found
 
 
-def test_the_tables_may_change_until_something_is_applied() -> None:
+def test_the_table_selection_may_change_until_a_transaction_is_applied() -> None:
     assert selection.filtered_since(RECORD, ["c.*"], BACKUP, reseeded="") == BACKUP
     assert selection.filtered_since(RECORD, ["b.t", "a.*"], LATER, reseeded="") == BACKUP
 
@@ -52,7 +54,9 @@ def test_the_tables_may_change_until_something_is_applied() -> None:
         ("b.*", "CASCADE", "DROP FOREIGN KEY"),
     ],
 )
-def test_keys_across_the_list_are_refused(only: str, rule: str, hint: str) -> None:
+def test_foreign_keys_between_selected_and_unselected_tables_are_refused(
+    only: str, rule: str, hint: str
+) -> None:
     rules = [("a", "c", "k", "NO ACTION", rule)] if rule else []
     keys = keys_of([("a", "c", "k", "b", "p q", 1, "p", "id")], rules)
     selection.check_keys(TablePatterns.parse("a.*,b.*"), keys)
@@ -61,7 +65,7 @@ def test_keys_across_the_list_are_refused(only: str, rule: str, hint: str) -> No
     assert hint in refused.value.hint
 
 
-def test_all_tables_that_keys_need_are_found_at_once() -> None:
+def test_all_tables_that_foreign_keys_require_are_found_in_one_pass() -> None:
     ties = ("items", "orders", "CASCADE"), ("orders", "users", "SET NULL")
     ties += ("users", "towns", "RESTRICT"), ("bills", "orders", "RESTRICT"), ("x", "y", "CASCADE")
     keys = keys_of(
@@ -86,7 +90,9 @@ def test_a_new_cascading_key_cannot_be_left_out() -> None:
 
 
 @pytest.mark.parametrize("kind", [UnfilterableError, WrongTablesError])
-def test_the_end_of_a_dump_gets_advice_for_a_recovery(kind: type[UnfilterableError]) -> None:
+def test_a_dump_ended_by_an_unfilterable_transaction_is_reported_with_a_hint(
+    kind: type[UnfilterableError],
+) -> None:
     error = unfilterable(kind("why"), (b"\x11" * 16, "", 7), "f", 4, by_gtid=True)
     with pytest.raises(TargetError, match=":7 cannot be filtered by --only: why") as refused:
         selection.check_replication(
@@ -103,13 +109,15 @@ def test_the_end_of_a_dump_gets_advice_for_a_recovery(kind: type[UnfilterableErr
         ("CREATE TABLE event (view INT)", None),
     ],
 )
-def test_programs_are_named(text: str, named: str | None) -> None:
+def test_the_type_and_name_of_a_stored_program_are_read_from_its_ddl(
+    text: str, named: str | None
+) -> None:
     found = read_statement(text, "a")
     name = found.subject
     assert (name and f"{found.object.lower()} {name.db}.{name.table}") == named
 
 
-def test_nothing_is_left_out_for_a_reason_that_was_not_shown() -> None:
+def test_the_without_hint_lists_only_transactions_whose_reason_was_shown() -> None:
     reasons = {"0-1-5": "a statement", "0-1-6": "a rename", "0-1-7": "a statement"}
     found = [{"gtid": gtid, "reason": why, "is_lasting": False} for gtid, why in reasons.items()]
     survey = {"unfilterable": found, "definitions": {}}

@@ -3,7 +3,7 @@
 from kingbus.statements.programs import may_write, tables_used
 
 
-def test_triggers() -> None:
+def test_trigger_bodies_that_may_write_are_recognized() -> None:
     assert all(map(may_write, (None, "CALL p", "SET NEW.a = next_id ()", "DO mine.now()")))
     assert may_write("SET NEW.a = next_id /* why */ ()")
     assert may_write("BEGIN SET @a = 'it's'; DELETE FROM t WHERE b = 'it's'; END")
@@ -20,7 +20,7 @@ def test_the_tables_of_a_trigger_are_all_found_or_unknown() -> None:
         assert tables_used(body, "s") is None, body
 
 
-def test_writes_that_are_easily_missed() -> None:
+def test_sequence_use_and_ambiguously_quoted_statements_are_not_missed_as_writes() -> None:
     assert may_write("SET NEW.no = NEXT VALUE FOR s") and may_write("SET NEW.no = s.nextval")
     hidden = "BEGIN INSERT INTO a VALUES ('it's -- x'); INSERT INTO b VALUES (1); END"
     assert tables_used(hidden, "s") is None

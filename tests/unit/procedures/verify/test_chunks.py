@@ -44,7 +44,7 @@ def test_columns_are_equal_if_they_hold_the_same_values(
     assert (older == newer) == is_equal
 
 
-def test_two_ends_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
+def test_chunk_bounds_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
     definition = Definition(
         table=Table("shop", "t"),
         engine="INNODB",

@@ -32,7 +32,7 @@ def test_a_row_that_keeps_changing_at_only_one_server_is_different():
     assert (list(evidence.different), evidence.absent_at) == ([KEY], {KEY: 0})
 
 
-def test_counters_that_never_meet_need_a_proof():
+def test_a_changing_counter_stays_undecided_until_a_matching_sample_proves_equality():
     evidence = judged([rows((2 * n,), (2 * n + 1,)) for n in range(100)])
     assert (list(evidence.undecided), evidence.different) == ([KEY], {})
     evidence.add_proof(rows((500,), (500,)), KEY)
