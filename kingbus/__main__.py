@@ -22,7 +22,7 @@ is mostly imports, and their start time matters during a failover.
 """
 
 
-def _end(_number: int, _frame: object) -> None:
+def _exit_on_signal(_number: int, _frame: object) -> None:
     os._exit(0)  # an exception could be raised in the middle of an import
 
 
@@ -41,7 +41,7 @@ def main() -> None:
     """Run the command that the arguments name."""
     if sys.argv[1:2] in (["run"], ["join"]):
         for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, _end)
+            signal.signal(number, _exit_on_signal)
         gc.disable()
         _share_heap()
         import trio  # noqa: F401 - before httpcore, or the webhook would have none

@@ -71,7 +71,7 @@ def _shorten(
     return event
 
 
-class _Flood:
+class _RepeatLimiter:
     """Drops lines that are repeated too often, so that clients that reconnect cannot fill a disk.
 
     The first line after a pause says how many were left out.
@@ -97,7 +97,7 @@ class _Flood:
         return event
 
 
-def _plain(
+def _escape_control_characters(
     _logger: object, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
     """Escape control characters, which a terminal would interpret; keep the line ends of
@@ -119,7 +119,7 @@ _SHARED: list[structlog.typing.Processor] = [
     drop_secrets,
     _shorten,
     structlog.processors.format_exc_info,
-    _plain,
+    _escape_control_characters,
 ]
 
 
@@ -164,7 +164,7 @@ def _configure_structlog() -> None:
     structlog.configure(
         processors=[
             structlog.stdlib.filter_by_level,
-            _Flood(),
+            _RepeatLimiter(),
             *_SHARED,
             structlog.stdlib.ProcessorFormatter.wrap_for_formatter,
         ],

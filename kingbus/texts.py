@@ -31,7 +31,7 @@ def plain(text: str, longest: int = NAME_CHARACTERS_MAX, *, keep: str = "") -> s
     return f"{text[: longest - 3]}..." if is_longer else text
 
 
-_ACTIVE: Final = re.compile(
+_UNSAFE_CHARACTERS: Final = re.compile(
     r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 )
 """Matches characters that end a line, act on a terminal, reorder text, or cannot be encoded. Tabs,
@@ -51,7 +51,11 @@ def and_more(number: int) -> str:
 
 def one_line(text: str) -> str:
     """Escape the characters that would break `text` across lines or change its display order."""
-    return text if text.isprintable() else _ACTIVE.sub(lambda found: ascii(found[0])[1:-1], text)
+    return (
+        text
+        if text.isprintable()
+        else _UNSAFE_CHARACTERS.sub(lambda found: ascii(found[0])[1:-1], text)
+    )
 
 
 def shell_word(value: object, *, keeps_backticks: bool = False) -> str:
@@ -167,7 +171,7 @@ def for_channel(text: str, channel: str) -> str:
     return _COMMAND.sub(lambda command: f"{command[0]} --channel {channel}", text)
 
 
-def unmarked(advice: str) -> str:
+def without_backticks(advice: str) -> str:
     """Remove the backticks around the commands in a piece of advice."""
     return advice.replace("`", "")
 

@@ -69,9 +69,9 @@ class WriterThread:
     def when_ended(self, callback: Callable[[], None]) -> None:
         self._listeners.append((trio.lowlevel.current_trio_token(), callback))
         if not self._is_writing:
-            self._tell()
+            self._notify_listener()
 
-    def _tell(self) -> None:
+    def _notify_listener(self) -> None:
         """Notify the listener of a finished write. Both threads may try; only one can pop it."""
         with suppress(IndexError, trio.RunFinishedError):
             token, callback = self._listeners.pop()
@@ -102,5 +102,5 @@ class WriterThread:
             self._slow_writes = self._slow_writes + 1 if self.seconds > WAIT_SECONDS_MAX else 0
             self._is_writing = False
             if self._listeners:  # before the release, or it could be the next write's listener
-                self._tell()
+                self._notify_listener()
             self._ended.release()

@@ -73,7 +73,7 @@ RIGHTS_OF_PRIVILEGE: Mapping[str, frozenset[str]] = {
 give nothing, but are accepted, so that the GRANT statements in the manuals of CDC clients work and
 make nobody an administrator."""
 
-_SHOWN: Mapping[str, tuple[str, ...]] = {
+_SHOWN_PRIVILEGES: Mapping[str, tuple[str, ...]] = {
     "PROCESS": (PROCESS,),
     "SUPER": (ADMIN,),
     "REPLICATION SLAVE": (REPLICATION,),
@@ -97,7 +97,9 @@ DYNAMIC: Final = frozenset({"BINLOG_ADMIN", "CONNECTION_ADMIN", "REPLICATION_SLA
 
 def privileges_of(rights: Collection[str]) -> list[str]:
     """Convert rights to MySQL privileges, or return USAGE if there are none."""
-    return [name for name, needed in _SHOWN.items() if allows(rights, *needed)] or ["USAGE"]
+    return [name for name, needed in _SHOWN_PRIVILEGES.items() if allows(rights, *needed)] or [
+        "USAGE"
+    ]
 
 
 REPLICA_PASSWORD_BYTES_MAX = 32

@@ -41,7 +41,7 @@ ENTRY_BYTES_MAX: Final = 64 << 20
 """The size limit for a catalogue entry. Even a GTID set of a million intervals is only about 40 MB
 of text.
 """
-NOT_AN_ENTRY: Final = (
+ENTRY_PARSE_ERRORS: Final = (
     *(ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError),
     MalformedGtidSetError,
     MalformedPositionError,
@@ -130,10 +130,11 @@ class ArchivedFile:
             return read_twice(read, partial(unwrap, key=key))[part]
         at, stored = sum(self.chunks[:number]), self.chunks[number]
         return read_twice(
-            lambda: store.get(self.key, at, stored), lambda data: self._unpacked(number, data)
+            lambda: store.get(self.key, at, stored),
+            lambda data: self._decompress_chunk(number, data),
         )
 
-    def _unpacked(self, number: int, data: bytes) -> bytes:
+    def _decompress_chunk(self, number: int, data: bytes) -> bytes:
         stored = self.chunks[number]
         if len(data) != stored:
             raise DamagedError(f"{self.key}: chunk {number} has {len(data)} bytes, not {stored}")
@@ -194,7 +195,7 @@ class ArchivedFile:
             if fields["version"] != VERSION or fields["chunk_bytes"] != CHUNK_BYTES:
                 raise DamagedError(f"{key} has a format that this version does not know")
             file = cls(
-                row=_row(fields),
+                row=_file_row_from_fields(fields),
                 size=int(fields["size"]),
                 sha256=str(fields["sha256"]),
                 before=GtidSet.parse(fields["gtids_before"]),
@@ -205,7 +206,7 @@ class ArchivedFile:
                 origin=Origin.decode(fields),
                 notes=str(fields.get("notes", "")),
             )
-        except NOT_AN_ENTRY as error:
+        except ENTRY_PARSE_ERRORS as error:
             raise DamagedError(f"{key} is not a catalogue entry: {unreadable(error)}") from error
         count = -(-file.size // CHUNK_BYTES)
         if file.compression not in SUFFIXES or file.size < 1:
@@ -250,12 +251,12 @@ class ArchivedFile:
                 before = GtidSet.parse(first["gtids_before"])
             else:
                 before = GtidSet.parse(fields["gtids_before"])
-            row = _row(fields | {"gtids_before": ""})
+            row = _file_row_from_fields(fields | {"gtids_before": ""})
             row.previous_gtids = before.encode()
             row.closed = bool(fields["closed"])
             after = before.union(GtidSet.parse(fields["gtids"]))
             origin = Origin.decode(fields)
-        except NOT_AN_ENTRY as error:
+        except ENTRY_PARSE_ERRORS as error:
             raise DamagedError(f"{key} is not a piece of a file: {unreadable(error)}") from error
         return cls.in_pieces(row, pieces, before, after, origin=origin)
 
@@ -296,7 +297,7 @@ _ONLY_IN_ENTRIES: Final = (
 )
 
 
-def _row(fields: Mapping[str, Any]) -> FileRow:
+def _file_row_from_fields(fields: Mapping[str, Any]) -> FileRow:
     row = FileRow(
         ordinal=fields["ordinal"],
         epoch=fields["epoch"],

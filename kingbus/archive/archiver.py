@@ -128,7 +128,7 @@ class Archiver:
             catalogue=catalogue,
             runner=runner,
             leads=leads,
-            has=self._is_entered,
+            has=self._has_catalogue_entry,
             refresh=self.refresh,
             compression=compression,
             every=open_every,
@@ -173,16 +173,16 @@ class Archiver:
         not count.
         """
         file = self._catalogue.entry(row.ordinal)
-        return file is not None and _is_same(file, row)
+        return file is not None and _is_same_file(file, row)
 
-    def _is_entered(self, row: FileRow) -> bool:
+    def _has_catalogue_entry(self, row: FileRow) -> bool:
         """Return whether the file needs no upload, because it is archived or has an entry that is
         encrypted with a missing key.
         """
         return self.has(row) or entry_key(row) in self._catalogue.locked
 
-    def _due(self) -> list[FileRow]:
-        return [row for row in self.behind() if not self._is_entered(row)]
+    def _files_to_upload(self) -> list[FileRow]:
+        return [row for row in self.behind() if not self._has_catalogue_entry(row)]
 
     def files(self) -> list[ArchivedFile]:
         """Return the files that are archived as whole files rather than as pieces, oldest first."""
@@ -201,7 +201,7 @@ class Archiver:
             last_success=self._last_success,
             error="; ".join(dict.fromkeys(self._failures.values())),
             errors=self._errors,
-            files_missing=self._missing(),
+            files_missing=self._count_missing_files(),
             damaged=[*self._catalogue.damaged.values(), *self._catalogue.corrupt.values()],
         )
 
@@ -232,7 +232,7 @@ class Archiver:
                 self._quiet_since = (end.ordinal, end.position), quiet_at
         metrics.ARCHIVE_RECOVERABLE_UNTIL.set(self.recoverable()[0] or 0)
 
-    def _missing(self) -> int:
+    def _count_missing_files(self) -> int:
         """Count the files after the oldest archived file that are neither in the archive nor on
         this node.
         """
@@ -260,7 +260,7 @@ class Archiver:
             try:
                 is_there_more = await step()
             except Exception as error:  # noqa: BLE001 - nothing of an archive ends the node
-                self._note(what, error, backoff.delay)
+                self._record_failure(what, error, backoff.delay)
                 await trio.sleep(backoff.next())
             else:
                 self._failures.pop(what, None)
@@ -282,21 +282,23 @@ class Archiver:
         at = self._catalogue.read_at
         if at is None or trio.current_time() - at >= REFRESH_SECONDS:
             await self.refresh()
-        following = await self._following(*last) if last is not None and self._leads() else None
+        following = (
+            await self._next_backlog_file(*last) if last is not None and self._leads() else None
+        )
         if following is not None:
             await self._archive(following)
             return True
-        behind = self._due() if self._leads() else []
+        behind = self._files_to_upload() if self._leads() else []
         if not behind:
             return self._leads() and await self._join_pieces()
         if at is not None:
             await self.refresh()  # an earlier leader may have archived the file by now
-            behind = self._due()
+            behind = self._files_to_upload()
         if behind:
             await self._archive(behind[0])
         return bool(behind)
 
-    async def _following(self, ordinal: int, readings: int) -> FileRow | None:
+    async def _next_backlog_file(self, ordinal: int, readings: int) -> FileRow | None:
         """Find the next file of a backlog without listing the catalogue or iterating over all
         files.
 
@@ -364,7 +366,7 @@ class Archiver:
             self._catalogue.read_at = trio.current_time()
         self._readings_ended = self._readings_begun
 
-    def _note(self, what: str, error: Exception, delay: float) -> None:
+    def _record_failure(self, what: str, error: Exception, delay: float) -> None:
         metrics.ARCHIVE_ERRORS.inc()
         self._errors += 1
         self._lacking_key.discard(what)
@@ -419,12 +421,12 @@ class Archiver:
         if file is None:
             return
         file = replace(file, origin=Origin.of(self._log.state, row), notes=notes)
-        await self._enter(file)
+        await self._write_catalogue_entry(file)
         self._last_success = time.time()
         metrics.ARCHIVE_LAST_SUCCESS.set(self._last_success)
         _log.info("archived a file", file=file.row.served_name, bytes=file.size)
 
-    async def _enter(self, file: ArchivedFile) -> None:
+    async def _write_catalogue_entry(self, file: ArchivedFile) -> None:
         entry = file.encode()
         file = ArchivedFile.decode(entry, file.entry_key)  # as other members will read the entry
         try:
@@ -441,7 +443,7 @@ class Archiver:
         self._catalogue.take([(file.entry_key, file)])
 
 
-def _is_same(file: ArchivedFile, row: FileRow) -> bool:
+def _is_same_file(file: ArchivedFile, row: FileRow) -> bool:
     """Return whether an archived file and a row of the log describe the same binlog file of the
     source.
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 from zlib import crc32
 
-from kingbus.archive.archived_file import NOT_AN_ENTRY
+from kingbus.archive.archived_file import ENTRY_PARSE_ERRORS
 from kingbus.archive.chunks import read_twice
 from kingbus.archive.errors import DamagedError, FormerKeyError, StoreError
 from kingbus.archive.store import Store
@@ -24,13 +24,13 @@ from kingbus.state.backups import BACKUPS_BYTES_MAX, Backup
 from kingbus.state.choice import decoded, encoded
 
 BACKUPS: Final = "backups/"
-UNKNOWN: Final = "unknown-before-restore"
+UNKNOWN_BACKUPS_NAME: Final = "unknown-before-restore"
 """The name of a placeholder backup that a restore registers if the real backups are unknown. It
 prevents the deletion of any archived file.
 """
 UNKNOWN_TEXT: Final = (
     "the archive did not say which backups need its files, so none is deleted: register them again "
-    f"with kingbus backup note, then run kingbus backup forget {UNKNOWN}"
+    f"with kingbus backup note, then run kingbus backup forget {UNKNOWN_BACKUPS_NAME}"
 )
 LIST_BYTES_MAX: Final = 8 * BACKUPS_BYTES_MAX
 """The size limit for a list. GTID sets are stored as text here, which is longer than their binary
@@ -64,14 +64,14 @@ class BackupList:
         }
         if self.filtered:
             fields["filtered_replicas"] = [_fields_of(each) for each in self.filtered]
-        return (json.dumps({**fields, "crc": _sum(fields)}, indent=1) + "\n").encode()
+        return (json.dumps({**fields, "crc": _checksum(fields)}, indent=1) + "\n").encode()
 
     @classmethod
     def decode(cls, data: bytes, key: str) -> Self:
         """Parse a stored list and verify its checksum. Raises DamagedError."""
         try:
             fields = json.loads(data)
-            if fields.pop("crc") != _sum(fields):
+            if fields.pop("crc") != _checksum(fields):
                 raise ValueError("its checksum is wrong")
             return cls(
                 backups={
@@ -82,7 +82,7 @@ class BackupList:
                 is_kept_current=bool(fields["kept_current"]),
                 filtered=tuple(map(_replica_of, fields.get("filtered_replicas", ()))),
             )
-        except NOT_AN_ENTRY as error:
+        except ENTRY_PARSE_ERRORS as error:
             raise DamagedError(f"{key}: not a list of backups: {error}") from None
 
 
@@ -104,7 +104,7 @@ def _replica_of(fields: Mapping[str, Any]) -> FilteredReplica:
     )
 
 
-def _sum(fields: Mapping[str, object]) -> str:
+def _checksum(fields: Mapping[str, object]) -> str:
     return f"{crc32(json.dumps(fields, sort_keys=True).encode()):08x}"
 
 

@@ -19,7 +19,7 @@ from kingbus.relay.log_end import LogEnd, last_commit_second
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SeenPieces:
+class LoadedPieces:
     """The result of reading a file's pieces. `file` is the new description, and `known` is the
     description that the node had before the read.
     """
@@ -29,7 +29,7 @@ class SeenPieces:
     known: ArchivedFile | None
 
 
-Found = tuple[str, ArchivedFile | SeenPieces | DamagedError | FormerKeyError | None]
+LoadedObject = tuple[str, ArchivedFile | LoadedPieces | DamagedError | FormerKeyError | None]
 """One result of `Catalogue.load`: an object's key with its decoded content, its error, or None if
 the object was removed.
 """
@@ -62,11 +62,11 @@ class Catalogue:
         upload as a whole is still pending.
         """
 
-    def load(self) -> list[Found]:
+    def load(self) -> list[LoadedObject]:
         """Read the objects that are new, changed or removed, and retry those that were unreadable.
         Raises StoreError.
         """
-        found: list[Found] = []
+        found: list[LoadedObject] = []
         used = set(self._keys)
         locked = dict(self.locked)
         known = used.union(self.damaged, locked)
@@ -106,7 +106,7 @@ class Catalogue:
         read = partial(self.store.get, key, 0, ENTRY_BYTES_MAX)
         return read_twice(read, partial(ArchivedFile.decode, key=key))
 
-    def _load_pieces(self, entered: Collection[int]) -> list[Found]:
+    def _load_pieces(self, entered: Collection[int]) -> list[LoadedObject]:
         """Find the files that exist only as pieces, starting at the first file without an entry."""
         last = min(entered, default=0)
         while last + 1 in entered:
@@ -114,7 +114,7 @@ class Catalogue:
         before = dict(self._in_pieces)
         listed = find_pieces(self.store.names(PIECES, after_file(last)))
         now = {pieces.ordinal: pieces for pieces in listed}
-        found: list[Found] = []
+        found: list[LoadedObject] = []
         for ordinal in sorted({*before, *now}):
             known, pieces = before.get(ordinal), now.get(ordinal)
             if known is not None and known.pieces is not None and ordinal > last:
@@ -124,7 +124,7 @@ class Catalogue:
             key = f"{PIECES}{ordinal:010}"
             try:
                 file = ArchivedFile.of_pieces(self.store, pieces, known) if pieces else None
-                found.append((key, SeenPieces(ordinal=ordinal, file=file, known=known)))
+                found.append((key, LoadedPieces(ordinal=ordinal, file=file, known=known)))
             except (DamagedError, FormerKeyError) as error:
                 found.append((key, error))
         return found
@@ -141,7 +141,7 @@ class Catalogue:
         there = [each for each in needed if self.store.size(known.key(each)) is not None]
         return Pieces(known.ordinal, known.name, {*listed.all, *there}) if there else listed
 
-    def take(self, found: Sequence[Found]) -> None:
+    def take(self, found: Sequence[LoadedObject]) -> None:
         """Update the cached view with objects that `load` has read or that this node has
         written.
         """
@@ -155,7 +155,7 @@ class Catalogue:
                 continue
             self.damaged.pop(key, None)
             self.corrupt.pop(key, None)
-            if isinstance(file, SeenPieces):
+            if isinstance(file, LoadedPieces):
                 # If the description has changed, this node wrote more pieces during the read, and
                 # the result is stale.
                 if self._in_pieces.get(file.ordinal) is file.known:

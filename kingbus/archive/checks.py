@@ -27,7 +27,7 @@ exceed this time.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Checked:
+class PartCheckResult:
     """The result of one verification request. `next_chunk` is where the next request continues, or
     None at the end of the file.
     """
@@ -80,7 +80,7 @@ class ArchiveChecks:
             files = self._catalogue.files()
             return files, [*faults, *gap_to_log(files, self._log.state.files)]
 
-    async def check(self, name: str, chunk: int) -> Checked | None:
+    async def check(self, name: str, chunk: int) -> PartCheckResult | None:
         """Verify part of a file, starting at this chunk; return None if the file or chunk does not
         exist.
 
@@ -95,7 +95,7 @@ class ArchiveChecks:
                 running = self._running = FileCheck(file, next_chunk=chunk)
             return await self._check(running)
 
-    async def _check(self, running: FileCheck) -> Checked:
+    async def _check(self, running: FileCheck) -> PartCheckResult:
         size, end = 0, trio.current_time() + PART_SECONDS
         try:
             while not running.is_done and (not size or trio.current_time() < end):
@@ -105,13 +105,15 @@ class ArchiveChecks:
             await self._refresh()
             if is_changed(self._catalogue, running.file):
                 is_there = running.file.row.served_name in by_name(self._catalogue.files())
-                return Checked(size=size, next_chunk=0 if is_there else None)
+                return PartCheckResult(size=size, next_chunk=0 if is_there else None)
             if isinstance(error, StoreError):
                 raise
             if running.file.pieces is None:  # pieces are soon replaced by the whole file
                 key = running.file.entry_key
                 self._catalogue.corrupt[key] = f"{error} (its entry is {key})"
-            return Checked(size=size, problem=str(error))
+            return PartCheckResult(size=size, problem=str(error))
         if running.is_done:
             self._catalogue.corrupt.pop(running.file.entry_key, None)
-        return Checked(size=size, next_chunk=None if running.is_done else running.next_chunk)
+        return PartCheckResult(
+            size=size, next_chunk=None if running.is_done else running.next_chunk
+        )

@@ -61,7 +61,7 @@ def _is_intact(start: bytes) -> bool:
     return start[_CRC_AT:HEADER_BYTES] == crc32(start[:_CRC_AT]).to_bytes(4)
 
 
-def _derived(key: ClusterSecret, purpose: bytes, size: int) -> bytes:
+def _derive_key(key: ClusterSecret, purpose: bytes, size: int) -> bytes:
     return HKDF(SHA256(), size, salt=None, info=b"kingbus archive " + purpose).derive(key.key)
 
 
@@ -71,7 +71,7 @@ class ObjectCipher:
     def __init__(self, key: ClusterSecret, name: str, header: bytes) -> None:
         self.header = header
         self._name = name
-        self._siv = AESSIV(_derived(key, b"blocks " + header, 64))
+        self._siv = AESSIV(_derive_key(key, b"blocks " + header, 64))
 
     @classmethod
     def for_content(cls, key: ClusterSecret, name: str, start: bytes) -> Self:
@@ -79,14 +79,14 @@ class ObjectCipher:
         first block.
         """
         named = name.encode() + b"\0" + start[:BLOCK_BYTES]
-        object_id = hmac.digest(_derived(key, b"object id", 32), named, "sha256")[:16]
+        object_id = hmac.digest(_derive_key(key, b"object id", 32), named, "sha256")[:16]
         fields = MAGIC + bytes.fromhex(key.key_id) + object_id
         return cls(key, name, fields + crc32(fields).to_bytes(4))
 
     def encrypt(self, number: int, content: bytes) -> bytes:
         """Encrypt one block. A block shorter than `BLOCK_BYTES` is marked as the object's last."""
         is_last = len(content) < BLOCK_BYTES
-        return self._siv.encrypt(bytes([is_last]) + content, self._place(number))
+        return self._siv.encrypt(bytes([is_last]) + content, self._associated_data(number))
 
     def decrypt(self, numbers: range, stored: bytes) -> bytes:
         """Decrypt the blocks with these numbers, stopping after the object's last block. Raises
@@ -98,7 +98,7 @@ class ObjectCipher:
             if len(block) < _ADDED_BYTES:
                 raise DamagedError(f"{self._name} is cut off before block {number}")
             try:
-                opened = self._siv.decrypt(block, self._place(number))
+                opened = self._siv.decrypt(block, self._associated_data(number))
             except InvalidTag:
                 raise DamagedError(
                     f"{self._name}: block {number} is not what was archived"
@@ -108,7 +108,7 @@ class ObjectCipher:
                 break
         return b"".join(found)
 
-    def _place(self, number: int) -> list[bytes]:
+    def _associated_data(self, number: int) -> list[bytes]:
         return [self._name.encode(), number.to_bytes(8)]
 
 

@@ -19,17 +19,17 @@ import trio
 from kingbus import metrics
 from kingbus.archive.archived_file import CATALOGUE, FILES, ArchivedFile, entry_key
 from kingbus.archive.archiver import REFRESH_SECONDS
-from kingbus.archive.backup_lists import UNKNOWN, UNKNOWN_TEXT
+from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_TEXT
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.chunks import SUFFIXES
-from kingbus.archive.keep_policy import Excess, Keep, Reason, excess, outdated
+from kingbus.archive.keep_policy import Excess, Reason, RetentionLimits, excess, outdated
 from kingbus.archive.pieces import PIECES, find_pieces
 from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.state.recoveries import needs_of_recoveries
-from kingbus.state.retention import Calendar
+from kingbus.state.retention import RetentionClock
 
 POLL_SECONDS: Final = 5.0
 OBJECTS_AFTER_SECONDS: Final = 2 * REFRESH_SECONDS + 5
@@ -99,7 +99,7 @@ class Housekeeping:
         refresh: Callable[[], Awaitable[None]],
         read: Callable[[], Awaitable[set[str] | None]],
         require_own: Callable[[], Awaitable[None]],
-        keep: Keep,
+        keep: RetentionLimits,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._log = log
@@ -112,7 +112,7 @@ class Housekeeping:
         self._require_own = require_own
         self._keep = keep
         self._clock = clock
-        self._calendar = Calendar()
+        self._calendar = RetentionClock()
         self._has_warned_of_unknown = False
         self._excess: Excess | None = None
         self._excess_since = 0.0
@@ -150,14 +150,15 @@ class Housekeeping:
         now = self._calendar.now(self._clock(), trio.current_time())
         is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
         if is_known and not self._keep.is_all:
-            self._note_oldest()  # also on followers, so that a new leader need not wait again
+            # also on followers, so that a new leader need not wait again
+            self._update_grace_periods()
         if not is_known or not self._leads():
             self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
             return False
         await self._abort_uploads()
         if self._keep.is_all:
             return False
-        has_unknown_backups = UNKNOWN in self._log.state.backups
+        has_unknown_backups = UNKNOWN_BACKUPS_NAME in self._log.state.backups
         if has_unknown_backups and not self._has_warned_of_unknown:
             _log.warning(UNKNOWN_TEXT)
         self._has_warned_of_unknown = has_unknown_backups
@@ -172,16 +173,16 @@ class Housekeeping:
         if await self._outdated(now):
             await self._require_own()
             await self._refresh()  # an earlier leader may have deleted the files by now
-            names = await self._names_read()
+            names = await self._files_being_read()
             files = await self._outdated(now, names) if names is not None else []
             await self._delete_entries(files)
-            self._note_oldest()
+            self._update_grace_periods()
             is_held_up = not files
         await self._note_excess(now, names)
         is_due = self._grace.over_before > self._swept_before
         pause = SWEEP_PAUSE_SECONDS if is_due else TIDY_SECONDS
         if self._grace.over_before and trio.current_time() >= self._swept_at + pause:
-            await self._sweep()
+            await self._delete_orphaned_objects()
         return is_held_up
 
     async def _abort_uploads(self) -> None:
@@ -194,7 +195,7 @@ class Housekeeping:
         if dropped:
             _log.info("aborted uploads that nobody finished", uploads=dropped)
 
-    async def _names_read(self) -> set[str] | None:
+    async def _files_being_read(self) -> set[str] | None:
         """Return the names of the files that any member is reading; None if they are unknown at the
         moment.
         """
@@ -205,7 +206,7 @@ class Housekeeping:
 
     async def _outdated(self, now: float, read: Collection[str] = ()) -> list[ArchivedFile]:
         state, files = self._log.state, self._catalogue.entries()
-        if self._needing_recovery(files):
+        if self._recovery_needing_oldest(files):
             return []
         decide = partial(
             outdated,
@@ -219,20 +220,20 @@ class Housekeeping:
         )
         return await self._runner(decide)
 
-    def _needing_recovery(self, files: list[ArchivedFile]) -> str:
+    def _recovery_needing_oldest(self, files: list[ArchivedFile]) -> str:
         """Return the name of a recovery that needs the oldest file; "" if there is none."""
         needs = needs_of_recoveries(self._log.state.users, [each.row for each in files[:1]], 0)
         return next((need.replica for need in needs), "")
 
     async def _note_excess(self, now: float, read: Collection[str] | None) -> None:
         """Record the reason why the archive is over its limit, if it is. `read` is the result of
-        `_names_read`.
+        `_files_being_read`.
         """
         state, files = self._log.state, self._catalogue.entries()
         obstacle: tuple[Reason, str] | None = None
         if self._catalogue.locked:
             obstacle = "key", ""
-        elif recovery := self._needing_recovery(files):
+        elif recovery := self._recovery_needing_oldest(files):
             obstacle = "recovery", recovery
         elif read is None:
             obstacle = "member", ""
@@ -263,22 +264,22 @@ class Housekeeping:
 
     # -- objects without an entry -----------------------------------------------------------
 
-    def _note_oldest(self) -> None:
+    def _update_grace_periods(self) -> None:
         """Begin the grace period of the files that have lost their entries since the last call."""
         files = self._catalogue.entries()
         oldest = min(files[0].row.ordinal, self._log.state.files[0].ordinal) if files else 0
         self._grace.note(oldest, trio.current_time())
 
-    async def _sweep(self) -> None:
+    async def _delete_orphaned_objects(self) -> None:
         await self._require_own()
         await self._refresh()
-        names = await self._names_read()
+        names = await self._files_being_read()
         if names is None:
             return
         objects = await self._runner(self._objects)
-        self._note_oldest()
+        self._update_grace_periods()
         swept_before = self._grace.over_before
-        for key, row in self._left_behind(objects):
+        for key, row in self._orphaned_objects(objects):
             if not self._leads():
                 return
             if row.served_name in names:
@@ -296,7 +297,7 @@ class Housekeeping:
             found |= {pieces.key(piece): pieces.name for piece in pieces.all}
         return found
 
-    def _left_behind(self, objects: Mapping[str, str]) -> Iterator[tuple[str, FileRow]]:
+    def _orphaned_objects(self, objects: Mapping[str, str]) -> Iterator[tuple[str, FileRow]]:
         """Yield the key of each object whose grace period is over, with a row that has the file's
         name and ordinal.
 

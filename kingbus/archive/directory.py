@@ -40,10 +40,10 @@ class DirectoryStore:
         try:
             return self._file(key).stat().st_size
         except FileNotFoundError:
-            self._require()  # with an unmounted disk, all objects would count as deleted
+            self._require_mounted()  # with an unmounted disk, all objects would count as deleted
             return None
         except OSError as error:
-            raise _failed(self._file(key), error) from error
+            raise _store_error(self._file(key), error) from error
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
         path = self._file(key)
@@ -53,7 +53,7 @@ class DirectoryStore:
                 data = opened.read(size_max)
                 expected = min(size_max, max(0, os.fstat(opened.fileno()).st_size - start))
         except OSError as error:
-            raise _failed(path, error) from error
+            raise _store_error(path, error) from error
         if len(data) < expected:
             raise StoreError(f"{path}: reading ended after {len(data)} of {expected} bytes")
         return data
@@ -66,30 +66,30 @@ class DirectoryStore:
     def upload(self, key: str) -> "DirectoryUpload":
         path = self._file(key)
         try:
-            self._require()
+            self._require_mounted()
             # Members that run as different users share the directory through its group.
             make_directory(path.parent, mode=0o770)
             return DirectoryUpload(path, path.with_name(path.name + self._suffix))
         except OSError as error:
-            raise _failed(path, error) from error
+            raise _store_error(path, error) from error
 
     def names(self, prefix: str, after: str = "") -> list[str]:
         folder = self._file(prefix)
         try:
-            self._require()
+            self._require_mounted()
             if not folder.is_dir():
                 return []
             self._seen.add(prefix)
             found = (prefix + each.name for each in folder.iterdir() if each.suffix != _PARTIAL)
             return sorted(key for key in found if key > after)
         except OSError as error:
-            raise _failed(folder, error) from error
+            raise _store_error(folder, error) from error
 
     def delete(self, key: str) -> None:
         try:
             self._file(key).unlink(missing_ok=True)
         except OSError as error:
-            raise _failed(self._file(key), error) from error
+            raise _store_error(self._file(key), error) from error
 
     def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
         folder, oldest = self._file(prefix), time.time() - older_than_seconds
@@ -102,10 +102,10 @@ class DirectoryStore:
                     each.unlink()
                     dropped += 1
         except OSError as error:
-            raise _failed(folder, error) from error
+            raise _store_error(folder, error) from error
         return dropped
 
-    def _require(self) -> None:
+    def _require_mounted(self) -> None:
         """Raise StoreError if the archive's directory or a known folder in it has disappeared.
 
         They are not created again: if the archive's disk is not mounted, that would write to the
@@ -151,7 +151,7 @@ class DirectoryUpload:
                     opened.flush()
                     os.fsync(opened.fileno())
         except OSError as error:
-            raise _failed(self._partial, error) from error
+            raise _store_error(self._partial, error) from error
         self._at = end
         self._present = max(self._present, end) if is_there else end
         return not is_there
@@ -173,7 +173,7 @@ class DirectoryUpload:
             self._partial.unlink(missing_ok=True)
             raise ConflictError(f"{self._path} exists already") from None
         except OSError as error:
-            raise _failed(self._path, error) from error
+            raise _store_error(self._path, error) from error
 
     def _name(self) -> None:
         """Give the `.partial` file its final name. Raises FileExistsError if that name is taken."""
@@ -189,5 +189,5 @@ class DirectoryUpload:
             self._partial.unlink()
 
 
-def _failed(path: Path, error: OSError) -> StoreError:
+def _store_error(path: Path, error: OSError) -> StoreError:
     return StoreError(f"{path}: {error.strerror or error}")

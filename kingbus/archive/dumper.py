@@ -33,11 +33,11 @@ from kingbus.replicas.dump.dump import run_dump
 from kingbus.replicas.dump.mariadb_start import begins_after
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.start import Begin
+from kingbus.replicas.dump.start import DumpStart
 from kingbus.replicas.dump.start_search import ServedIdentity
 from kingbus.replicas.server.context import Dumper
 from kingbus.replicas.wire.streams import SendingSink
-from kingbus.state.gaps import before_files
+from kingbus.state.gaps import purged_before_first_file
 
 DUMPS_MAX: Final = 16
 """The maximum number of simultaneous dumps from the archive. Each keeps a chunk and a few batches
@@ -102,7 +102,7 @@ class ArchiveDumper:
         self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
     ) -> None:
         if request.tables is not None:
-            request = replace(request, second_reader=partial(self._extended, request))
+            request = replace(request, second_reader=partial(self._extended_log, request))
         if not await self._needs_archive(request):
             with self._as_refusals():
                 await self._dumper(request, sink=sink, progress=progress)
@@ -122,11 +122,11 @@ class ArchiveDumper:
             progress.is_outside_log = False
 
         progress.is_outside_log = True
-        log = self._extended(request, passed)
+        log = self._extended_log(request, passed)
         with self._as_refusals():
             await run_dump(log, request, sink=sink, identity=self._identity, progress=progress)
 
-    def _extended(
+    def _extended_log(
         self, request: DumpRequest, passed: Callable[[], None] = lambda: None
     ) -> ExtendedLog:
         return ExtendedLog(
@@ -171,7 +171,7 @@ class ArchiveDumper:
         """
         if not self._lies_before_log(request):
             return False
-        if self._begins_archived(request):
+        if self._starts_in_archive(request):
             return True
         # The store's listing may be stale or incomplete, so read it twice. A replica stops
         # permanently if its file is found neither in the log nor in the archive.
@@ -180,7 +180,7 @@ class ArchiveDumper:
                 await self._with_retries(self._refresh, request)
             except StoreError as error:
                 raise _retry_later(f"the archive cannot be reached: {error}") from error
-            if self._begins_archived(request):
+            if self._starts_in_archive(request):
                 return True
         if request.file_name or request.gtid_set is not None:
             with self._as_refusals():
@@ -204,13 +204,13 @@ class ArchiveDumper:
         given_up = state.given_up if request.end is None else GtidSet()
         if isinstance(request.gtid_set, Position):
             return begins_after(request.gtid_set, state.files[0], state, given_up)
-        return not request.gtid_set.contains(before_files(state).subtract(given_up))
+        return not request.gtid_set.contains(purged_before_first_file(state).subtract(given_up))
 
     def _is_fresh(self) -> bool:
         at = self._catalogue.read_at
         return at is not None and trio.current_time() - at < FRESH_SECONDS
 
-    def _begins_archived(self, request: DumpRequest) -> bool:
+    def _starts_in_archive(self, request: DumpRequest) -> bool:
         session = DumpSession(request, server_id=self._identity.server_id)
         end = request.end
         try:
@@ -222,7 +222,7 @@ class ArchiveDumper:
             # not name it.
             return error.stop is errors.DumpStop.GAP_REACHED
         held = self._log.state.files
-        return isinstance(found, Begin) and found.file.ordinal < held[0].ordinal
+        return isinstance(found, DumpStart) and found.file.ordinal < held[0].ordinal
 
     # -- the store --------------------------------------------------------------------------
 

@@ -149,10 +149,10 @@ class EncryptingStore:
         if keys is not None and (found := keys.chosen(key_id)) is not None:
             return found
         if keys is not None and self.current_key_id() in keys.key_ids:
-            raise FormerKeyError(str(self.lack_of(key_id)), key_id)
-        raise self.lack_of(key_id)
+            raise FormerKeyError(str(self.missing_key_error(key_id)), key_id)
+        raise self.missing_key_error(key_id)
 
-    def lack_of(self, key_id: str) -> ArchiveKeyError:
+    def missing_key_error(self, key_id: str) -> ArchiveKeyError:
         """Build the error for an encryption key that is not among `keys`."""
         keys = self.keys
         has = "is not set" if keys is None else f"has only {', '.join(keys.key_ids)}"
@@ -202,10 +202,10 @@ class EncryptingStore:
             if start or not is_encrypted(found):
                 return found
         # Headers are not cached, because an object may be deleted and archived again.
-        read = partial(self._stored, key, start, size_max)
-        return read_twice(read, partial(self._content, key, start, size_max))
+        read = partial(self._read_stored_range, key, start, size_max)
+        return read_twice(read, partial(self._decrypt_range, key, start, size_max))
 
-    def _stored(self, key: str, start: int, size_max: int) -> bytes:
+    def _read_stored_range(self, key: str, start: int, size_max: int) -> bytes:
         """Read an object's header, followed by the stored bytes that cover this plaintext range."""
         blocks = _blocks(start, size_max)
         size = len(blocks) * STORED_BLOCK_BYTES
@@ -216,7 +216,7 @@ class EncryptingStore:
             return header + self._store.get(key, start, size_max)
         return header + self._store.get(key, HEADER_BYTES + blocks.start * STORED_BLOCK_BYTES, size)
 
-    def _content(self, key: str, start: int, size_max: int, stored: bytes) -> bytes:
+    def _decrypt_range(self, key: str, start: int, size_max: int, stored: bytes) -> bytes:
         header, blocks = stored[:HEADER_BYTES], _blocks(start, size_max)
         if not is_encrypted(header):
             self._allow_clear(key)

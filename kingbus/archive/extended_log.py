@@ -20,7 +20,7 @@ from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.file_stream import FileStream, ordinal_at, served_row
-from kingbus.binlog.gtid import GtidSet, GtidsHad
+from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
@@ -136,7 +136,7 @@ class ExtendedState:
     def previous_gtids(self, row: FileRow) -> bytes:
         return row.previous_gtids or self._live().previous_gtids(row)
 
-    def file_before(self, gtids: GtidsHad) -> FileRow | None:
+    def file_before(self, gtids: ReplicaGtids) -> FileRow | None:
         row = self._live().file_before(gtids)
         if row is not None:
             return row
@@ -213,7 +213,7 @@ class ExtendedLog:
     async def in_thread(self, function: Callable[[], _T]) -> _T:
         return await self._live.in_thread(function)
 
-    def _is_held(self, ordinal: int) -> bool:
+    def _is_in_log(self, ordinal: int) -> bool:
         return self._live.state.file(ordinal) is not None
 
     # -- rows -------------------------------------------------------------------------------
@@ -245,20 +245,20 @@ class ExtendedLog:
             # the next file.
             if len(rows) >= ROWS_MIN or (rows and join_after == after_index):
                 return rows
-            following = await self._following()
+            following = await self._next_archived_file()
             if following is not None:
                 self._continue_with(following)
                 continue
-            held_rows = await self._first_held(limit)
+            held_rows = await self._first_rows_in_log(limit)
             if held_rows:
                 return rows + held_rows
 
-    async def _following(self) -> ArchivedFile | None:
+    async def _next_archived_file(self) -> ArchivedFile | None:
         """Return the next archived file, or None if the next file is in the node's log."""
         assert self._file is not None
         ordinal = self._file.row.ordinal + 1
         for fresh in (False, True):
-            if self._is_held(ordinal):
+            if self._is_in_log(ordinal):
                 return None
             if fresh:
                 await self._refresh()
@@ -267,7 +267,7 @@ class ExtendedLog:
                 return found
         raise PurgedWhileReadingError(f"file {ordinal} is neither in the log nor in the archive")
 
-    async def _first_held(self, limit: int) -> list[Row]:
+    async def _first_rows_in_log(self, limit: int) -> list[Row]:
         """Return the first rows of the file in the log that follows the archived files; an empty
         list if that file is being purged.
         """
@@ -279,7 +279,7 @@ class ExtendedLog:
         return rows if rows and rows[0].row.file == row.ordinal else []
 
     async def find_row(self, file: FileRow, position: int, *, joined: bool = False) -> Row | None:
-        if self._is_held(file.ordinal):
+        if self._is_in_log(file.ordinal):
             return await self._live.find_row(file, position, joined=joined)
         archived = self._catalogue.file(file.ordinal)
         if archived is None:
@@ -304,7 +304,7 @@ class ExtendedLog:
     async def read_batch(self, row: Row) -> ServedBatch:
         if row.index < INDEX_BASE:
             return await self._live.read_batch(row)
-        found = self._found(row.index)
+        found = self._batch_in_window(row.index)
         if found is None:
             assert row.row.start_position == FIRST_POSITION, "rows of the window are asked for"
             found = await self._first_batch(row.index)
@@ -313,14 +313,14 @@ class ExtendedLog:
     async def read_start(self, file: FileRow) -> ServedBatch:
         if file.first_index < INDEX_BASE:
             return await self._live.read_start(file)
-        return self._found(file.first_index) or await self._first_batch(file.first_index)
+        return self._batch_in_window(file.first_index) or await self._first_batch(file.first_index)
 
     async def _first_batch(self, index: int) -> ServedBatch:
         self._open_at(index)
         await self._fill()
         return self._window[0][1]
 
-    def _found(self, index: int) -> ServedBatch | None:
+    def _batch_in_window(self, index: int) -> ServedBatch | None:
         return next((batch for row, batch in self._window if row.index == index), None)
 
     def _open_at(self, index: int) -> None:
@@ -334,7 +334,7 @@ class ExtendedLog:
         """Start reading a file from its beginning, unless the window already starts with the file's
         first batch.
         """
-        if self._window and _begins(self._window[0][0], file):
+        if self._window and _is_first_row(self._window[0][0], file):
             return
         self._window.clear()
         self._continue_with(file)
@@ -371,6 +371,6 @@ class ExtendedLog:
         return True
 
 
-def _begins(row: Row, file: ArchivedFile) -> bool:
+def _is_first_row(row: Row, file: ArchivedFile) -> bool:
     """Return whether this row is the first row of the file."""
     return (row.row.file, row.row.start_position) == (file.row.ordinal, FIRST_POSITION)

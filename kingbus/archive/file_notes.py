@@ -17,7 +17,7 @@ from kingbus.relay.contents import Contents, contents_of
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.relay.walk import FileWalk
 
-_OPENED_BYTES_MAX: Final = 1 << 20
+_DECOMPRESSED_BYTES_MAX: Final = 1 << 20
 
 
 def notes_text(contents: Contents) -> str:
@@ -32,7 +32,7 @@ def contents_in(notes: str) -> Contents | None:
     """
     try:
         frame = b64decode(notes, validate=True)
-        if not 0 <= zstandard.frame_content_size(frame) <= _OPENED_BYTES_MAX:
+        if not 0 <= zstandard.frame_content_size(frame) <= _DECOMPRESSED_BYTES_MAX:
             return None
         return Contents.decode(zstandard.ZstdDecompressor().decompress(frame))
     except (ValueError, zstandard.ZstdError):
@@ -48,7 +48,7 @@ async def contents_of_file(log: Readable, file: FileRow) -> Contents:
     walk, whole = FileWalk(log, file), Contents()
     of_batch = partial(contents_of, has_checksums=bool(file.start.checksum_algorithm))
     while rows := await walk.rows():
-        whole, unnoted = await log.in_thread(partial(_with_noted, whole, list(rows)))
+        whole, unnoted = await log.in_thread(partial(_merge_row_notes, whole, list(rows)))
         rows.clear()
         for row in unnoted:
             own = await log.in_thread(partial(of_batch, await walk.batch(row), row.row.packets))
@@ -56,7 +56,7 @@ async def contents_of_file(log: Readable, file: FileRow) -> Contents:
     return whole
 
 
-def _with_noted(whole: Contents, rows: list[Row]) -> tuple[Contents, list[Row]]:
+def _merge_row_notes(whole: Contents, rows: list[Row]) -> tuple[Contents, list[Row]]:
     """Add the contents of all rows that have a note to `whole`. Return the result and the rows
     without a note.
     """

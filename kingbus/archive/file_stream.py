@@ -105,24 +105,26 @@ class FileStream:
                 self._stream.receive(packets)
             return self._rows(self._stream.take(idle=False), is_last=False)
         except SourceError as error:
-            raise self._damaged(str(error)) from error
+            raise self._damage_error(str(error)) from error
 
     def finish(self) -> list[tuple[Row, ServedBatch]]:
         """Return the remaining batches after all bytes have been fed. Raises DamagedError."""
         try:
             if self._packets.is_inside:
-                raise self._damaged("ends inside an event")
+                raise self._damage_error("ends inside an event")
             self._stream.receive(self._packets.ending())
             rows = self._rows(self._stream.take(idle=True), is_last=True)
         except SourceError as error:
-            raise self._damaged(str(error)) from error
+            raise self._damage_error(str(error)) from error
         if not rows or rows[-1][0].row.end_position + self._packets.gap_left != (
             self._file.row.end_position
         ):
-            raise self._damaged("does not end at the position that its catalogue entry records")
+            raise self._damage_error(
+                "does not end at the position that its catalogue entry records"
+            )
         return rows
 
-    def _damaged(self, why: str) -> DamagedError:
+    def _damage_error(self, why: str) -> DamagedError:
         return DamagedError(f"{self._file.key}: {why}")
 
     def _rows(
@@ -188,14 +190,14 @@ class FilePackets:
         at = 0
         if self._position < 0:
             if unread[:FIRST_POSITION] != FILE_MAGIC:
-                raise self._damaged("is not a binlog file")
+                raise self._damage_error("is not a binlog file")
             at = self._position = FIRST_POSITION
             yield self._packet(fake_rotate(self._row.name, FIRST_POSITION, server_id=1, crc=False))
         while True:
             while self._packet_left and at < len(unread):
                 piece = bytes(unread[at : at + self._packet_left])
                 at += len(piece)
-                yield piece + self._passed(len(piece))
+                yield piece + self._advance_in_packet(len(piece))
             gathered: list[bytes] = []
             at = self._whole_events(at, gathered)
             yield b"".join(gathered)
@@ -214,7 +216,7 @@ class FilePackets:
         following = f"after {self._row.name}"
         return self._packet(fake_rotate(following, FIRST_POSITION, server_id=1, crc=self._crc))
 
-    def _damaged(self, why: str) -> DamagedError:
+    def _damage_error(self, why: str) -> DamagedError:
         return DamagedError(f"{self._shown} {why}")
 
     def _whole_events(self, at: int, gathered: list[bytes]) -> int:
@@ -225,7 +227,7 @@ class FilePackets:
         while not self._packet_left and len(unread) - at >= HEADER_BYTES:
             size = int.from_bytes(unread[at + EVENT_SIZE_AT : at + EVENT_SIZE_AT + 4], "little")
             if size < HEADER_BYTES:
-                raise self._damaged(f"has an event of {size} bytes at {self._position}")
+                raise self._damage_error(f"has an event of {size} bytes at {self._position}")
             is_large = size + 1 >= PACKET_PAYLOAD_MAX
             if not is_large and len(unread) - at < size:
                 break
@@ -258,7 +260,7 @@ class FilePackets:
         self._sequence += 1
         return size.to_bytes(3, "little") + bytes(((self._sequence - 1) & 0xFF,))
 
-    def _passed(self, size: int) -> bytes:
+    def _advance_in_packet(self, size: int) -> bytes:
         """Count `size` bytes of the current packet as sent, and return the next packet's header if
         one is due.
 

@@ -30,7 +30,7 @@ entries is missing.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Keep:
+class RetentionLimits:
     """The archive's retention limits: the maximum age of a file in seconds, and the total stored
     size in bytes. None means no limit.
     """
@@ -45,7 +45,7 @@ class Keep:
 
 def outdated(
     files: Sequence[ArchivedFile],
-    keep: Keep,
+    keep: RetentionLimits,
     *,
     first_held: int,
     read: Collection[str] = (),
@@ -67,7 +67,9 @@ def outdated(
         is_too_much = keep.size is not None and size > keep.size
         if not (is_old or is_too_much) or file.row.ordinal >= first_held:
             break
-        if file.row.served_name in read or not _is_in_all(file, following, backups, given_up):
+        if file.row.served_name in read or not _is_in_all_backups(
+            file, following, backups, given_up
+        ):
             break
         size -= stored_bytes(file)
         found.append(file)
@@ -92,7 +94,7 @@ class Excess:
 
 def excess(
     files: Sequence[ArchivedFile],
-    keep: Keep,
+    keep: RetentionLimits,
     *,
     first_held: int,
     read: Collection[str] = (),
@@ -115,7 +117,7 @@ def excess(
             if file.row.ordinal >= first_held:
                 return "log", file.row.served_name
             for name, backup in backups.items():
-                if not _is_in_all(file, following, [backup], given_up):
+                if not _is_in_all_backups(file, following, [backup], given_up):
                     return "backup", name
             if file.row.served_name in read:
                 return "reader", file.row.served_name
@@ -135,7 +137,7 @@ def stored_bytes(file: ArchivedFile) -> int:
     return sum(file.chunks)
 
 
-def _is_in_all(
+def _is_in_all_backups(
     file: ArchivedFile, following: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None
 ) -> bool:
     """Return whether every backup contains all transactions of the file, so that no backup needs

@@ -21,7 +21,7 @@ number means that the entry is damaged.
 """
 _NUMBERED: Final = re.compile(r"(.*\.)(\d{1,18})")
 
-Names = tuple[str, int, int]
+NameRun = tuple[str, int, int]
 """A run of consecutively numbered file names, as (first name, count, epoch)."""
 
 
@@ -35,7 +35,7 @@ class Origin:
     """The source's properties, without the fields specific to one session; None if the relay
     already had another source when the file was archived.
     """
-    names: tuple[Names, ...] = ()
+    names: tuple[NameRun, ...] = ()
     given_up: str = ""
     """The transactions that an operator had given up when the entry was written, as a GTID set."""
     identity: int = 0
@@ -75,7 +75,7 @@ class Origin:
 
     @classmethod
     def decode(cls, fields: Mapping[str, Any]) -> Self:
-        """Decode an entry's fields. Raises one of `archived_file.NOT_AN_ENTRY` if damaged."""
+        """Decode an entry's fields. Raises one of `archived_file.ENTRY_PARSE_ERRORS` if damaged."""
         names = tuple(
             (str(n), int(count), int(e)) for n, count, e in fields.get("names_before", ())
         )
@@ -108,7 +108,9 @@ def _without_session(session: ReceiverSession) -> ReceiverSession:
     return bare
 
 
-def packed(names: Iterable[tuple[str, int]], before: Iterable[Names] = ()) -> tuple[Names, ...]:
+def pack_name_runs(
+    names: Iterable[tuple[str, int]], before: Iterable[NameRun] = ()
+) -> tuple[NameRun, ...]:
     """Compress ordered (name, epoch) pairs into runs of consecutive numbers, appended to the runs
     in `before`.
     """
@@ -124,7 +126,7 @@ def packed(names: Iterable[tuple[str, int]], before: Iterable[Names] = ()) -> tu
     return tuple(runs)
 
 
-def unpacked(runs: Iterable[Names]) -> list[tuple[str, int]]:
+def unpacked(runs: Iterable[NameRun]) -> list[tuple[str, int]]:
     """Expand runs of file names into (name, epoch) pairs."""
     return [(numbered(first, at), epoch) for first, count, epoch in runs for at in range(count)]
 

@@ -54,7 +54,7 @@ _log = get_logger("archive")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Held:
+class _FileSnapshot:
     """A snapshot of the description of a file in the log, up to its last complete transaction."""
 
     row: FileRow
@@ -87,18 +87,18 @@ class _Held:
         return ArchivedFile.in_pieces(self.row, pieces, self.before, self.after, origin=self.origin)
 
 
-def _bytes_ever(row: FileRow) -> int:
+def _bytes_received(row: FileRow) -> int:
     """Return the number of bytes ever received of a file, including any that were since cut off its
     beginning.
     """
     return row.end_position - sum(gap.end - gap.start for gap in row.gaps)
 
 
-def _first_held(row: FileRow) -> int:
+def _first_stored_offset(row: FileRow) -> int:
     """Return the offset of the file's first byte that the log still stores: 0 unless the file's
     beginning was cut off.
     """
-    cut = _bytes_ever(row) - content_bytes(row)
+    cut = _bytes_received(row) - content_bytes(row)
     return cut + FIRST_POSITION if row.cut_position else 0
 
 
@@ -154,7 +154,7 @@ class PieceWriter:
             self._is_current = True
         if self._every is not None:
             await self._write_due(self._every)
-        await self._tidy()
+        await self._delete_superseded_pieces()
 
     # -- writing ----------------------------------------------------------------------------
 
@@ -162,7 +162,7 @@ class PieceWriter:
         follows = False
         for row in [row for row in self._log.state.files if not self._has(row)]:
             known = self._catalogue.in_pieces(row.ordinal)
-            if _first_held(row) > (known.size if known is not None else 0):
+            if _first_stored_offset(row) > (known.size if known is not None else 0):
                 continue  # the unarchived part has been cut off the log
             if row.closed and known is None and not follows:
                 return  # this file will be the next one to be archived as a whole
@@ -177,19 +177,19 @@ class PieceWriter:
         """Write the unarchived part of a file if a piece is due. Return whether the pieces now
         cover all that was received of the file.
         """
-        if known is not None and not await self._is_ours(known, row):
+        if known is not None and not await self._pieces_match_log(known, row):
             return False
         pieces = Pieces(row.ordinal, row.served_name)
         if known is not None and known.pieces is not None:
             pieces = known.pieces
         there = pieces.last.end if pieces.last is not None else 0
-        missing = _bytes_ever(row) - there
+        missing = _bytes_received(row) - there
         if not missing and known is not None and known.row.closed == row.closed:
             return True
         if not self._is_due(row, missing):
             return False
         began = trio.current_time()
-        held = _Held.now(self._log.state, row, known)
+        held = _FileSnapshot.now(self._log.state, row, known)
         # Write from the last complete transaction on. Existing pieces of an unfinished transaction
         # are compared with the log.
         written = await self._write_from(there, held, pieces)
@@ -201,7 +201,7 @@ class PieceWriter:
         self._catalogue.take_pieces(row.ordinal, held.in_pieces(written))
         return True
 
-    async def _is_ours(self, known: ArchivedFile, row: FileRow) -> bool:
+    async def _pieces_match_log(self, known: ArchivedFile, row: FileRow) -> bool:
         """Return whether the file's existing pieces match this node's log.
 
         Returns False if the pieces reach further than the log, which must first receive those bytes
@@ -213,12 +213,12 @@ class PieceWriter:
             row.served_name,
             row.start.created,
         )
-        size = _bytes_ever(row)
+        size = _bytes_received(row)
         if is_same and known.size > size and not row.closed:
             return False
         if is_same and known.size <= size:
             there = await self._runner(known.chunk, self._store, len(known.chunks) - 1)
-            start = max(known.size - len(there), _first_held(row))
+            start = max(known.size - len(there), _first_stored_offset(row))
             own = await self._read(row, start, known.size)
             is_same = there.endswith(own)
         if not is_same:
@@ -234,7 +234,7 @@ class PieceWriter:
             return missing <= REST_BYTES_MAX
         return missing >= AT_ONCE_BYTES or trio.current_time() >= self._next_at
 
-    async def _write_from(self, start: int, held: _Held, pieces: Pieces) -> Pieces | None:
+    async def _write_from(self, start: int, held: _FileSnapshot, pieces: Pieces) -> Pieces | None:
         """Write the file's bytes from `start` on as pieces, and return all its pieces. Return None
         if writing stopped because it is no longer needed.
         """
@@ -252,20 +252,20 @@ class PieceWriter:
             piece = Piece(held.size, held.size)
             await self._put(piece, held, pieces)
             return pieces.with_piece(piece)
-        first = _first_held(self._log.state.file(held.row.ordinal) or held.row)
+        first = _first_stored_offset(self._log.state.file(held.row.ordinal) or held.row)
         while (joined := pieces.to_join(CHUNK_BYTES)) is not None and joined.start >= first:
             await self._put(joined, held, pieces)
             pieces = pieces.with_piece(joined)
         return pieces
 
-    def _is_needed(self, held: _Held, missing: int) -> bool:
+    def _is_needed(self, held: _FileSnapshot, missing: int) -> bool:
         """Return whether to keep writing pieces: this node must still be the leader, and the file
         must not have closed with much left to write.
         """
         has_closed = self._log.state.files[-1].ordinal != held.row.ordinal
         return self._leads() and not (has_closed and missing > REST_BYTES_MAX)
 
-    async def _put(self, piece: Piece, held: _Held, pieces: Pieces) -> bool:
+    async def _put(self, piece: Piece, held: _FileSnapshot, pieces: Pieces) -> bool:
         """Write a piece to the store. Return False if an identical piece already existed."""
         key, file = pieces.key(piece), held.in_pieces(pieces)
         data = await self._read(held.row, piece.start, piece.end)
@@ -290,9 +290,9 @@ class PieceWriter:
             return b""
         purged = PurgedWhileReadingError(f"{row.served_name} has been purged")
         now = self._log.state.file(row.ordinal)
-        if now is None or start < _first_held(now):
+        if now is None or start < _first_stored_offset(now):
             raise purged
-        cut = _bytes_ever(now) - content_bytes(now)
+        cut = _bytes_received(now) - content_bytes(now)
         try:
             found = await read_chunk(self._log, row.served_name, start - cut, end - start)
         except PurgedWhileReadingError:
@@ -305,7 +305,7 @@ class PieceWriter:
 
     # -- tidying ----------------------------------------------------------------------------
 
-    async def _tidy(self) -> None:
+    async def _delete_superseded_pieces(self) -> None:
         """Delete the pieces that are superseded now and already were at the previous pass."""
         if trio.current_time() < self._next_tidying_at:
             return

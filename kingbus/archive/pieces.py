@@ -30,7 +30,7 @@ line longer.
 LINE_BYTES_MAX: Final = 64 << 20
 OBJECT_BYTES_MAX: Final = LINE_BYTES_MAX + 2 * CHUNK_BYTES
 PART: Final = -1
-JOINED: Final = 16
+PIECES_PER_JOIN: Final = 16
 """The number of consecutive small pieces that are joined into one. Each level of joining uploads
 every byte again: with a piece every 30 s, that happens three times in a day and a half.
 """
@@ -121,11 +121,15 @@ class Pieces:
         return Pieces(self.ordinal, self.name, {*self.all, piece})
 
     def to_join(self, bytes_max: int) -> Piece | None:
-        """Return the piece that should replace the last `JOINED` pieces; None if they are too few,
-        too large or of different levels.
+        """Return the piece that should replace the last `PIECES_PER_JOIN` pieces; None if they are
+        too few, too large or of different levels.
         """
-        last = [piece for piece, _ in self.parts[-JOINED:]]
-        if len(last) < JOINED or len({piece.level for piece in last}) > 1 or not last[0].is_whole:
+        last = [piece for piece, _ in self.parts[-PIECES_PER_JOIN:]]
+        if (
+            len(last) < PIECES_PER_JOIN
+            or len({piece.level for piece in last}) > 1
+            or not last[0].is_whole
+        ):
             return None
         joined = Piece(last[0].start, last[-1].end, last[0].level + 1)
         return joined if joined.size <= bytes_max else None

@@ -28,7 +28,7 @@ SILENT_SECONDS: Final = 3600.0
 _log = get_logger("archive")
 
 
-class NotedStore:
+class ReadTrackingStore:
     """A store that records which files are read from it."""
 
     def __init__(self, store: Store, clock: Callable[[], float] = time.monotonic) -> None:
@@ -82,7 +82,7 @@ class ArchiveReads:
     def __init__(
         self,
         *,
-        store: NotedStore,
+        store: ReadTrackingStore,
         dumped: Callable[[], Iterable[str]],
         transport: MemberCalls,
         others: Callable[[], Sequence[int]],

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.backup_lists import UNKNOWN, BackupList, list_keys, newest_list
+from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, BackupList, list_keys, newest_list
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError
 from kingbus.archive.origin import numbered, unpacked
@@ -21,7 +21,7 @@ from kingbus.mysql.versions import flavor_of
 from kingbus.pb.command_pb2 import FilteredReplica, ReceiverSession
 from kingbus.servers.server_info import GTID
 from kingbus.state.backups import Backup
-from kingbus.state.by_position import has_only_gtids, passed_on
+from kingbus.state.by_position import has_only_gtids, inherited_settings
 from kingbus.texts import counted, shell_word
 
 LOG_SHARE: Final = 1.2
@@ -56,8 +56,8 @@ class Plan:
     identity: int
     """The number from which the relay's server id and UUID are derived; see `Origin.identity`."""
     backups: Mapping[str, Backup]
-    """The registered backups by name. They include the placeholder `UNKNOWN` if the archive's list
-    is missing or may be incomplete.
+    """The registered backups by name. They include the placeholder `UNKNOWN_BACKUPS_NAME` if the
+    archive's list is missing or may be incomplete.
     """
     filtered: Sequence[FilteredReplica] | None = None
     """The replicas that receive only some tables; None if the archive does not record them."""
@@ -87,19 +87,19 @@ def plan_restore(
     raises RestoreError or StoreError.
     """
     shown, files = catalogue.store.shown, catalogue.files()
-    chosen = _chosen(files, shown, first=first, last=last)
+    chosen = _files_in_range(files, shown, first=first, last=last)
     _check_damaged(catalogue, chosen, begins=bool(first), ends=bool(last))
     if not chosen:
         raise RestoreError(
             f"{shown} has no archived file",
             hint="Check that this is the location in the lost cluster's archive.to.",
         )
-    _check_whole(chosen, shown)
-    fitting = _fitting(chosen, room)
+    _check_no_gaps(chosen, shown)
+    fitting = _newest_files_that_fit(chosen, room)
     listed = _own_list(catalogue)
     backups = dict(listed.backups) if listed is not None else {}
     if listed is None or not listed.is_kept_current:
-        backups[UNKNOWN] = Backup(files[0].before.copy(), int(time.time()))
+        backups[UNKNOWN_BACKUPS_NAME] = Backup(files[0].before.copy(), int(time.time()))
     return Plan(
         files=fitting,
         left=chosen[: len(chosen) - len(fitting)],
@@ -108,11 +108,15 @@ def plan_restore(
         index=max(1, *(file.row.last_index for file in files)),
         identity=listed.identity if listed is not None else fitting[-1].origin.identity,
         backups=backups,
-        filtered=listed.filtered if listed is not None else _unlisted(catalogue, files[-1]),
+        filtered=listed.filtered
+        if listed is not None
+        else _filtered_without_list(catalogue, files[-1]),
     )
 
 
-def _unlisted(catalogue: Catalogue, newest: ArchivedFile) -> Sequence[FilteredReplica] | None:
+def _filtered_without_list(
+    catalogue: Catalogue, newest: ArchivedFile
+) -> Sequence[FilteredReplica] | None:
     """Return the filtered replicas of an archive without a usable list: () if no list is expected,
     or None if a list may have been lost.
 
@@ -154,7 +158,7 @@ def renewed(catalogue: Catalogue, file: ArchivedFile) -> ArchivedFile:
     return found if found.size >= file.size else file
 
 
-def _chosen(
+def _files_in_range(
     files: Sequence[ArchivedFile], shown: str, *, first: str, last: str
 ) -> Sequence[ArchivedFile]:
     names = [file.row.served_name for file in files]
@@ -190,7 +194,7 @@ def _check_damaged(
         )
 
 
-def _check_whole(files: Sequence[ArchivedFile], shown: str) -> None:
+def _check_no_gaps(files: Sequence[ArchivedFile], shown: str) -> None:
     """Raise RestoreError if any file does not continue the previous file. The error names the
     newest gap.
     """
@@ -234,7 +238,7 @@ def damage_hint(plan: Plan, file: ArchivedFile) -> str:
     )
 
 
-def _fitting(files: Sequence[ArchivedFile], room: int) -> Sequence[ArchivedFile]:
+def _newest_files_that_fit(files: Sequence[ArchivedFile], room: int) -> Sequence[ArchivedFile]:
     """Return the newest files that fit into `room` bytes. Raises RestoreError if not even one file
     fits.
     """
@@ -268,7 +272,7 @@ def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSess
         if file.origin.source is not None:
             found.setdefault(file.row.epoch, file.origin.source)
     modes = [source.mode for _, source in sorted(found.items()) if source.mode]
-    kept = passed_on(found[max(found)]) if found else {}
+    kept = inherited_settings(found[max(found)]) if found else {}
     for file in files:
         version = file.row.start.server_version
         found.setdefault(

@@ -43,12 +43,12 @@ from kingbus.state.relay_state import RelayState
 from kingbus.state.used_names import UsedNames
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.snapshot_files import keep_start, pack_snapshot
+from kingbus.storage.snapshot_files import pack_snapshot, write_start_file
 from kingbus.storage.state_store import StateStore
 
 TERM: Final = 1
 """The Raft term of all restored entries. The node starts the next term when it elects itself."""
-AHEAD: Final = 4
+READ_AHEAD_CHUNKS: Final = 4
 """The number of chunks that are read ahead while one chunk is being written."""
 RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0, *([60.0] * 9))
 """The pauses in seconds before a chunk is requested again. They add up to ten minutes, because
@@ -121,7 +121,7 @@ class RestoredLog:
         write = LogWrite(snapshot=snapshot, hard_state=HardState(TERM, self._member.id, index))
         self._log.write(write)
         self._log.publish(write)
-        keep_start(directory, snapshot)
+        write_start_file(directory, snapshot)
         self._database.finish_install(snapshot, state=record, members=cluster.to_record())
 
     def write(
@@ -146,7 +146,7 @@ class RestoredLog:
                 report(f"{error}; trying again in {seconds:.0f} s")
             return (pause or has_ended.wait)(seconds)
 
-        with ThreadPoolExecutor(AHEAD) as threads:
+        with ThreadPoolExecutor(READ_AHEAD_CHUNKS) as threads:
             try:
                 files = (_with_retries(partial(renewed, file), wait) for file in self._plan.files)
                 chunks = _read_ahead(threads, store, files, wait)
@@ -276,7 +276,7 @@ def _read_ahead(
         for number in range(len(file.chunks)):
             read = partial(_chunk_of, store, file, number)
             reading.append((file, threads.submit(_with_retries, read, pause)))
-            if len(reading) > AHEAD:
+            if len(reading) > READ_AHEAD_CHUNKS:
                 yield next_read()
     while reading:
         yield next_read()

@@ -68,7 +68,7 @@ class S3Store:
     ) -> None:
         self._bucket = bucket
         self._prefix = f"{prefix.strip('/')}/" if prefix.strip("/") else ""
-        self._unfinished: dict[str, _Unfinished] = {}
+        self._unfinished: dict[str, _UnfinishedUpload] = {}
         """Uploads that this process began or continued, by key."""
         self._says_denied = True
         self._connection = Connection(endpoint, region, access_key, secret_key)
@@ -92,19 +92,19 @@ class S3Store:
         return self._connection.uploader()
 
     def size(self, key: str) -> int | None:
-        with self._asking("HEAD", key):
+        with self._as_store_errors("HEAD", key):
             try:
-                return int(self._client.head_object(**self._place(key))["ContentLength"])
+                return int(self._client.head_object(**self._bucket_and_key(key))["ContentLength"])
             except ClientError as error:
                 if _code(error) in _MISSING:
                     return None
-                if _code(error) in _DENIED and key not in self._listed(key):
+                if _code(error) in _DENIED and key not in self._list_keys(key):
                     return None
                 raise
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
         data, deadline = bytearray(), time.monotonic() + READ_SECONDS_MAX
-        with self._asking("GET", key):
+        with self._as_store_errors("GET", key):
             for left in reversed(range(READS_MAX)):
                 try:
                     self._read(key, start, size_max, data)
@@ -121,7 +121,7 @@ class S3Store:
         at, size_left = start + len(data), size_max - len(data)
         try:
             reply = self._client.get_object(
-                **self._place(key), Range=f"bytes={at}-{at + size_left - 1}"
+                **self._bucket_and_key(key), Range=f"bytes={at}-{at + size_left - 1}"
             )
         except ClientError as error:
             if _code(error) in _BEYOND_END:
@@ -138,10 +138,12 @@ class S3Store:
                 raise ValueError(f"the answer ended {end - len(data)} bytes before its end")
 
     def put(self, key: str, data: bytes) -> None:
-        with self._asking("PUT", key):
+        with self._as_store_errors("PUT", key):
             for left in reversed(range(PUTS_MAX)):
                 try:
-                    self._once(self._uploader.put_object, key, Body=data, ContentMD5=_md5(data))
+                    self._write_if_absent(
+                        self._uploader.put_object, key, Body=data, ContentMD5=_md5(data)
+                    )
                     break
                 except ClientError as error:
                     if not left or _code(error) not in _BEING_WRITTEN:
@@ -149,10 +151,10 @@ class S3Store:
                     time.sleep(PUT_PAUSE_SECONDS)
 
     def names(self, prefix: str, after: str = "") -> list[str]:
-        with self._asking("LIST", prefix):
-            return self._listed(prefix, after)
+        with self._as_store_errors("LIST", prefix):
+            return self._list_keys(prefix, after)
 
-    def _listed(self, prefix: str, after: str = "") -> list[str]:
+    def _list_keys(self, prefix: str, after: str = "") -> list[str]:
         found: list[str] = []
         start = {"StartAfter": self._prefix + after} if after else {}
         pages = self._client.get_paginator("list_objects_v2")
@@ -162,21 +164,21 @@ class S3Store:
         return sorted(key for each in found if (key := each.removeprefix(self._prefix)) > after)
 
     def delete(self, key: str) -> None:
-        with self._asking("DELETE", key):
-            self._client.delete_object(**self._place(key))
+        with self._as_store_errors("DELETE", key):
+            self._client.delete_object(**self._bucket_and_key(key))
 
     # -- large uploads ----------------------------------------------------------------------
 
     def upload(self, key: str) -> "S3Upload":
-        with self._asking("upload", key):
-            known = self._unfinished.get(key) or self._found(key)
+        with self._as_store_errors("upload", key):
+            known = self._unfinished.get(key) or self._find_unfinished_upload(key)
             if known is None:
-                begun = self._client.create_multipart_upload(**self._place(key))
-                known = _Unfinished(begun["UploadId"])
+                begun = self._client.create_multipart_upload(**self._bucket_and_key(key))
+                known = _UnfinishedUpload(begun["UploadId"])
             self._unfinished[key] = known
             return S3Upload(self, key, known)
 
-    def _found(self, key: str) -> "_Unfinished | None":
+    def _find_unfinished_upload(self, key: str) -> "_UnfinishedUpload | None":
         """Find the newest unfinished upload of this key, left by an earlier process or another
         member.
         """
@@ -185,7 +187,7 @@ class S3Store:
         for each in found:
             parts = self._parts(key, each["UploadId"])
             if parts is not None:
-                return _Unfinished(each["UploadId"], parts)
+                return _UnfinishedUpload(each["UploadId"], parts)
         return None
 
     def _uploads(self, prefix: str) -> list[dict[str, Any]]:
@@ -218,7 +220,7 @@ class S3Store:
         parts: dict[int, _Part] = {}
         try:
             pages = self._client.get_paginator("list_parts")
-            for page in pages.paginate(**self._place(key), UploadId=upload):
+            for page in pages.paginate(**self._bucket_and_key(key), UploadId=upload):
                 for each in page.get("Parts", ()):
                     tag = each["ETag"]
                     parts[each["PartNumber"]] = _Part(md5=tag.strip('"'), tag=tag)
@@ -233,7 +235,7 @@ class S3Store:
         number.
         """
         dropped = 0
-        with self._asking("abort uploads in", prefix):
+        with self._as_store_errors("abort uploads in", prefix):
             oldest = time.time() - older_than_seconds
             for each in self._uploads(prefix):
                 begun = each.get("Initiated")
@@ -247,17 +249,17 @@ class S3Store:
         if known is not None and known.upload == upload:
             del self._unfinished[key]
         try:
-            self._client.abort_multipart_upload(**self._place(key), UploadId=upload)
+            self._client.abort_multipart_upload(**self._bucket_and_key(key), UploadId=upload)
         except ClientError as error:
             if _code(error) not in _MISSING | _DENIED:
                 raise
 
-    def send_part(self, key: str, known: "_Unfinished", number: int, data: bytes) -> str:
+    def send_part(self, key: str, known: "_UnfinishedUpload", number: int, data: bytes) -> str:
         """Upload one part for `S3Upload`, and return the part's ETag."""
-        with self._asking("upload", key):
+        with self._as_store_errors("upload", key):
             try:
                 reply = self._uploader.upload_part(
-                    **self._place(key),
+                    **self._bucket_and_key(key),
                     UploadId=known.upload,
                     PartNumber=number,
                     Body=data,
@@ -270,12 +272,12 @@ class S3Store:
                 raise
             return str(reply["ETag"])
 
-    def complete(self, key: str, known: "_Unfinished", tags: list[str]) -> None:
+    def complete(self, key: str, known: "_UnfinishedUpload", tags: list[str]) -> None:
         """Complete a multipart upload for `S3Upload`, from the parts with these ETags."""
         parts = [{"PartNumber": at, "ETag": tag} for at, tag in enumerate(tags, start=1)]
-        with self._asking("upload", key):
+        with self._as_store_errors("upload", key):
             try:
-                self._once(
+                self._write_if_absent(
                     self._uploader.complete_multipart_upload,
                     key,
                     UploadId=known.upload,
@@ -290,7 +292,7 @@ class S3Store:
                 raise
         self._unfinished.pop(key, None)
 
-    def _begin_again(self, key: str, known: "_Unfinished", error: ClientError) -> None:
+    def _begin_again(self, key: str, known: "_UnfinishedUpload", error: ClientError) -> None:
         self._abort(key, known.upload)
         raise StoreError(
             f"{self.shown}{key}: {_error_text(error)}; restarting the upload"
@@ -298,26 +300,26 @@ class S3Store:
 
     # -- calls ------------------------------------------------------------------------------
 
-    def _place(self, key: str) -> dict[str, str]:
+    def _bucket_and_key(self, key: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": self._prefix + key}
 
-    def _once(self, call: Callable[..., Any], key: str, **options: Any) -> None:
+    def _write_if_absent(self, call: Callable[..., Any], key: str, **options: Any) -> None:
         """Write an object, or raise ConflictError if it exists. Existence is checked first, because
         not every store supports If-None-Match.
         """
         if self.size(key) is not None:
             raise ConflictError(f"{self.shown}{key} exists already")
         try:
-            call(**self._place(key), **options, IfNoneMatch="*")
+            call(**self._bucket_and_key(key), **options, IfNoneMatch="*")
         except ClientError as error:
             if _code(error) in _EXISTS:
                 raise ConflictError(f"{self.shown}{key} exists already") from None
             if _code(error) not in _NOT_KNOWN:
                 raise
-            call(**self._place(key), **options)
+            call(**self._bucket_and_key(key), **options)
 
     @contextmanager
-    def _asking(self, what: str, key: str) -> Iterator[None]:
+    def _as_store_errors(self, what: str, key: str) -> Iterator[None]:
         place = f"{what} {self.shown}{key}"
         try:
             yield
@@ -347,7 +349,7 @@ class S3Upload:
     has.
     """
 
-    def __init__(self, store: S3Store, key: str, known: "_Unfinished") -> None:
+    def __init__(self, store: S3Store, key: str, known: "_UnfinishedUpload") -> None:
         self._store = store
         self._key = key
         self._known = known
@@ -381,7 +383,7 @@ class _Part:
 
 
 @dataclass(slots=True)
-class _Unfinished:
+class _UnfinishedUpload:
     """An unfinished multipart upload: its upload id, and its parts by number."""
 
     upload: str

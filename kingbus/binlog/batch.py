@@ -23,7 +23,7 @@ class Run:
 
 
 @dataclass(slots=True, kw_only=True)
-class Visible:
+class VisiblePart:
     """The size of a batch's visible part, up to the last event after which no transaction is
     open.
     """
@@ -57,7 +57,7 @@ class BatchBuilder:
     """
     closes_transaction: bool = False
     last_transaction: LastTransaction | None = None
-    visible: Visible = field(default_factory=Visible)
+    visible: VisiblePart = field(default_factory=VisiblePart)
     runs: list[Run] = field(default_factory=list)
     _offsets: list[NDArray[np.uint32]] = field(default_factory=list)
     _transaction_packets: list[NDArray[np.uint32]] = field(default_factory=list)
@@ -87,7 +87,7 @@ class BatchBuilder:
             else:
                 self.runs.append(run)
 
-    def close_carried(self) -> None:
+    def close_open_transaction(self) -> None:
         """Record that the open transaction ends in the packets that are being added.
 
         Call this before adding the transactions that start in those packets.
@@ -128,11 +128,11 @@ class BatchBuilder:
         runs = self.closed_runs() if visible_only else self.runs
         return EventBatch(
             start_position=self.start_position,
-            packet_offsets=_joined(self._offsets, packets),
+            packet_offsets=_concatenate_u32(self._offsets, packets),
             gtid_runs=[
                 GtidRun(uuid=run.uuid, tag=run.tag, first=run.first, last=run.last) for run in runs
             ],
-            transaction_packets=_joined(self._transaction_packets, starts),
+            transaction_packets=_concatenate_u32(self._transaction_packets, starts),
             begins_in_transaction=self.begins_in_transaction,
             begins_in_event=self.begins_in_event,
             visible_packets=self.visible.packets,
@@ -147,7 +147,7 @@ class BatchBuilder:
         )
 
 
-def _joined(parts: list[NDArray[np.uint32]], count: int) -> bytes:
+def _concatenate_u32(parts: list[NDArray[np.uint32]], count: int) -> bytes:
     """Concatenate the arrays, and return the first `count` numbers as little-endian 32-bit
     words.
     """

@@ -86,7 +86,7 @@ def _table(*classes: EventClass) -> NDArray[np.bool_]:
     return table
 
 
-_DECIDES: Final = _table(
+_DECIDES_TRANSACTION_KIND: Final = _table(
     EventClass.BEGIN,
     EventClass.END,
     EventClass.END_XA,
@@ -206,7 +206,7 @@ def split_by_length(
     open_after = None
     if closed < len(stop_positions):
         open_after = OpenTransaction(stop=int(stop_positions[-1]))
-    return _checked(codes, starts, stops, carried=carried, open_after=open_after)
+    return _validated_split(codes, starts, stops, carried=carried, open_after=open_after)
 
 
 def split_by_rules(codes: Codes, *, carried: OpenTransaction | None) -> Split:
@@ -221,7 +221,7 @@ def split_by_rules(codes: Codes, *, carried: OpenTransaction | None) -> Split:
     begins = starts + (codes[starts] == EventClass.GTID)
     if carried is not None:
         begins = np.concatenate(([0], begins))
-    deciders = np.append(np.flatnonzero(_DECIDES[codes]), size)
+    deciders = np.append(np.flatnonzero(_DECIDES_TRANSACTION_KIND[codes]), size)
     ends = np.append(np.flatnonzero(_ENDS[codes]), size)
     deciding = deciders[np.searchsorted(deciders, begins)]
     is_begun = _BEGINS[np.append(codes, np.uint8(EventClass.FILE))[deciding]]
@@ -238,10 +238,10 @@ def split_by_rules(codes: Codes, *, carried: OpenTransaction | None) -> Split:
     if closed < len(stops):
         inside = bool(is_begun[-1])
         open_after = OpenTransaction(phase=Phase.INSIDE if inside else Phase.BEFORE_STATEMENT)
-    return _checked(codes, starts, stops[:closed], carried=carried, open_after=open_after)
+    return _validated_split(codes, starts, stops[:closed], carried=carried, open_after=open_after)
 
 
-def _checked(
+def _validated_split(
     codes: Codes,
     starts: Indexes,
     stops: Indexes,

@@ -46,7 +46,7 @@ _PACKET_HEADER: Final = 5
 """The bytes before each event: the packet's length, its sequence number, and the OK byte, which is
 always 0 here.
 """
-_FEW: Final = 64
+_SINGLE_CHECKS_MAX: Final = 64
 """Up to this many events are checked one by one, at 0.2 us each. Checking a whole run at once costs
 at least 20 us.
 """
@@ -86,7 +86,7 @@ def are_intact(
     little-endian u32 at each byte of `data`, and are changed temporarily during the call. Every
     event must have at least four bytes before its checksum.
     """
-    if len(packets) <= _FEW:
+    if len(packets) <= _SINGLE_CHECKS_MAX:
         ends = [*packets[1:].tolist(), stop]
         begins = (packets + _PACKET_HEADER).tolist()
         return all(is_intact(data[begin:end]) for begin, end in zip(begins, ends, strict=True))

@@ -149,7 +149,7 @@ class HalfTransactionError(InconsistentTransactionError):
 
 
 _SAME_REPLICA = 4052  # MariaDB's error for a duplicate server id
-_BROKEN = (
+_BROKEN_FILE_TEXTS = (
     "truncated in the middle of event",
     "bogus data in log event",
     "event entry exceeded max_allowed_packet",
@@ -157,7 +157,7 @@ _BROKEN = (
 )
 """Parts of the messages with which a source reports that it cannot read an event from its file."""
 
-PASSING_CODES: Final = frozenset(
+TEMPORARY_ERROR_CODES: Final = frozenset(
     (
         1021,  # disk full; the server waits for space
         1037,  # out of memory
@@ -251,7 +251,7 @@ def error_packet(code: int, sqlstate: str, message: str) -> SourceError:
         if "cannot replicate anonymous transaction" in lowered:
             hint = _SWITCHED_TOO_EARLY if "gtid_mode = on" in lowered else ""
             return AnonymousTransactionError(f"error {code} ({sqlstate}): {message}", hint=hint)
-        if any(text in lowered for text in _BROKEN):
+        if any(text in lowered for text in _BROKEN_FILE_TEXTS):
             return BrokenFileError(code, sqlstate, message)
     if code == _SAME_REPLICA:
         return ReplacedAtSourceError(code, sqlstate, message)

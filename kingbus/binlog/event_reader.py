@@ -49,8 +49,8 @@ _INTEGER_BYTES[[0xFB, 0xFC, 0xFD, 0xFE, 0xFF]] = 1 << 32, 3, 4, 9, 1 << 32
 _BEGIN: Final = int.from_bytes(b"BEGI", "little")
 _COMMIT: Final = int.from_bytes(b"COMM", "little")
 _COMMIT_END: Final = int.from_bytes(b"IT", "little")
-_MAY_MATTER: Final = np.zeros(256, dtype=np.bool_)
-_MAY_MATTER[list(b"BCRXbcrx")] = True
+_MAY_START_BOUNDARY: Final = np.zeros(256, dtype=np.bool_)
+_MAY_START_BOUNDARY[list(b"BCRXbcrx")] = True
 
 
 class EventReader:
@@ -260,7 +260,7 @@ class EventReader:
         classes[is_begin] = EventClass.BEGIN
         classes[is_commit] = EventClass.END
         # The other relevant statements start with one of a few letters, in either case.
-        rest = _MAY_MATTER[bytes8[texts]] & ~is_begin & ~is_commit
+        rest = _MAY_START_BOUNDARY[bytes8[texts]] & ~is_begin & ~is_commit
         for query in np.flatnonzero(rest).tolist():
             start, stop = int(texts[query]), int(stops[query])
             classes[query] = classify_query(

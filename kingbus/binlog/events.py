@@ -345,7 +345,7 @@ class QueryHead:
         end = len(event) - crc_bytes - statement - 1
         begin = end - event[QUERY_SCHEMA_LENGTH]
         variables = bytes(event[QUERY_POST_HEADER:begin])
-        places = status_places(variables)
+        places = status_variable_offsets(variables)
         xid, charsets = places.get(_DDL_XID), places.get(_CHARSETS)
         return cls(
             schema=bytes(event[begin:end]),
@@ -356,7 +356,7 @@ class QueryHead:
         )
 
 
-def status_places(variables: bytes) -> dict[int, int]:
+def status_variable_offsets(variables: bytes) -> dict[int, int]:
     """Return the offset of each status variable's value, keyed by the variable's number.
 
     Parsing stops at the first unknown or truncated variable, since the event does not contain their

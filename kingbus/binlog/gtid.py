@@ -20,7 +20,7 @@ from uuid import UUID
 import numpy as np
 import numpy.typing as npt
 
-from kingbus.binlog.mariadb_gtid import Position, Window, is_key, key_of, parse_gtid, split_key
+from kingbus.binlog.mariadb_gtid import Position, SkipWindow, is_key, key_of, parse_gtid, split_key
 from kingbus.errors import KingbusError
 
 GTID_NUMBER_MAX: Final = (1 << 63) - 2
@@ -191,10 +191,13 @@ class _Intervals:
         start, and ends in the same way. As no two pieces touch, the starts and ends form pairs.
         """
         mine, my_ends = self._in_numpy()
-        begins = _merged(mine[_are_in(mine, starts, ends)], starts[_are_in(starts, mine, my_ends)])
-        stops = _merged(
-            my_ends[_are_in(my_ends - _ONE, starts, ends)],
-            ends[_are_in(ends - _ONE, mine, my_ends)],
+        begins = _merge_sorted(
+            mine[_are_in_intervals(mine, starts, ends)],
+            starts[_are_in_intervals(starts, mine, my_ends)],
+        )
+        stops = _merge_sorted(
+            my_ends[_are_in_intervals(my_ends - _ONE, starts, ends)],
+            ends[_are_in_intervals(ends - _ONE, mine, my_ends)],
         )
         return self.from_numpy(begins, stops)
 
@@ -262,7 +265,7 @@ _ONE: Final = np.uint64(1)
 _NUMBERS_END: Final = np.uint64(1 << 63)
 
 
-def _merged(one: _Numbers, two: _Numbers) -> _Numbers:
+def _merge_sorted(one: _Numbers, two: _Numbers) -> _Numbers:
     """Merge two sorted arrays without duplicates."""
     both = np.concatenate((one, two))
     both.sort(kind="stable")  # merges two sorted runs
@@ -270,7 +273,7 @@ def _merged(one: _Numbers, two: _Numbers) -> _Numbers:
     return single
 
 
-def _are_in(numbers: _Numbers, starts: _Numbers, ends: _Numbers) -> npt.NDArray[np.bool_]:
+def _are_in_intervals(numbers: _Numbers, starts: _Numbers, ends: _Numbers) -> npt.NDArray[np.bool_]:
     """Return for each number whether it is in any of the intervals."""
     at = np.searchsorted(starts, numbers, side="right")
     found: npt.NDArray[np.bool_] = at > 0
@@ -597,12 +600,12 @@ class GtidSet:
     __hash__ = None  # type: ignore[assignment]  # mutable
 
 
-GtidsHad: TypeAlias = GtidSet | Position
+ReplicaGtids: TypeAlias = GtidSet | Position
 """The transactions that a replica has. A MariaDB replica sends only the last GTID of each
 domain.
 """
 
-GtidsLeftOut: TypeAlias = GtidsHad | Window
+SkippedGtids: TypeAlias = ReplicaGtids | SkipWindow
 """The transactions that a dump skips: those that the replica has, and those after the end that it
 asked for.
 """

@@ -114,7 +114,7 @@ class IngestStream:
         return self._state.incident
 
     @property
-    def is_going_on(self) -> bool:
+    def continues_stored_log(self) -> bool:
         """Whether the stream has been verified to continue where the relay's log ends."""
         state = self._state
         return bool(state.file) and not state.expects_description and state.cursor >= state.held_end
@@ -131,7 +131,7 @@ class IngestStream:
         if (
             is_between
             and state.large is None
-            and self.is_going_on
+            and self.continues_stored_log
             and state.cursor > state.batched_end
         ):
             return state.file, state.batched_end, state.cursor
@@ -200,11 +200,15 @@ class IngestStream:
             if idle:
                 self._batches.emit_visible()
         except SourceError as error:
-            self._fail(self._explained(error))
+            self._fail(self._explain_first_event_error(error))
         except MalformedEventError as error:
-            self._fail(self._explained(MalformedStreamError(f"{error}, {self._state.place()}")))
+            self._fail(
+                self._explain_first_event_error(
+                    MalformedStreamError(f"{error}, {self._state.place()}")
+                )
+            )
 
-    def _explained(self, error: SourceError) -> SourceError:
+    def _explain_first_event_error(self, error: SourceError) -> SourceError:
         """Report a malformed first event as a sign that the source's file differs from the relay's.
 
         A source that is asked for a position at which no event begins may send any bytes as an

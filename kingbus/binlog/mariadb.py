@@ -87,17 +87,17 @@ def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
     Raises MalformedEventError.
     """
     gtids = GtidSet()
-    for run in _listed(event, crc_bytes):
+    for run in _gtid_list_runs(event, crc_bytes):
         gtids.add(*run)
     return gtids
 
 
 def position_in_gtid_list(event: BytesLike, *, crc_bytes: int) -> Position:
     """Return the last entry of each domain in a GTID_LIST. Raises MalformedEventError."""
-    return Position({}).after(_listed(event, crc_bytes))
+    return Position({}).after(_gtid_list_runs(event, crc_bytes))
 
 
-def _listed(event: BytesLike, crc_bytes: int) -> Iterator[Run]:
+def _gtid_list_runs(event: BytesLike, crc_bytes: int) -> Iterator[Run]:
     end = len(event) - crc_bytes
     if end < HEADER_BYTES + _COUNT.size:
         raise MalformedEventError(f"a GTID_LIST event of {len(event)} bytes is too short")

@@ -68,10 +68,10 @@ def replacement(event: BytesLike, capability: int, *, crc: bool) -> bytes | None
             return _begin(event, crc=crc)
     if capability >= TOLERATE_HOLES:
         return None
-    return _dummy(event, crc=crc)
+    return _dummy_event(event, crc=crc)
 
 
-def _changed(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
+def _copy_with_type(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
     """Copy an event without its checksum, and give it another type and a replacement's flags."""
     changed = bytearray(event[: len(event) - CRC_BYTES] if crc else event)
     flags = int.from_bytes(changed[_FLAGS:HEADER_BYTES], "little")
@@ -83,7 +83,7 @@ def _changed(event: BytesLike, type_: int, *, crc: bool) -> bytearray:
 
 def _begin(event: BytesLike, *, crc: bool) -> bytes:
     """Build a QUERY event with BEGIN that has the same length as the GTID event it replaces."""
-    changed = _changed(event, EventType.QUERY, crc=crc)
+    changed = _copy_with_type(event, EventType.QUERY, crc=crc)
     more = len(changed) - _GTID_BYTES
     if more < 0 or more == 1 or more > _TIME_ZONE_BYTES_MAX:
         raise MalformedEventError(f"a GTID event of {len(event)} bytes cannot be replaced by BEGIN")
@@ -91,15 +91,15 @@ def _begin(event: BytesLike, *, crc: bool) -> bytes:
     status = bytes((_TIME_ZONE, more - 2)) + bytes(more - 2) if more else b""
     body = bytes(11) + len(status).to_bytes(2, "little") + status + b"\0BEGIN"
     changed[HEADER_BYTES:] = body
-    return _whole(changed, crc=crc)
+    return _with_optional_crc(changed, crc=crc)
 
 
-def _dummy(event: BytesLike, *, crc: bool) -> bytes:
+def _dummy_event(event: BytesLike, *, crc: bool) -> bytes:
     """Build a replacement of the same length that has no effect: a comment or an unused
     variable.
     """
     old_type = event[_TYPE]
-    changed = _changed(event, EventType.QUERY, crc=crc)
+    changed = _copy_with_type(event, EventType.QUERY, crc=crc)
     size = len(changed)
     if size < _USER_VAR_BYTES_MIN:
         raise MalformedEventError(f"an event of {len(event)} bytes cannot be replaced")
@@ -112,8 +112,8 @@ def _dummy(event: BytesLike, *, crc: bool) -> bytes:
         text = f"# Dummy event replacing event type {old_type} that slave cannot handle."
         changed[HEADER_BYTES:] = bytes(14) + text.encode()[:room].ljust(room)
     assert len(changed) == size
-    return _whole(changed, crc=crc)
+    return _with_optional_crc(changed, crc=crc)
 
 
-def _whole(event: bytearray, *, crc: bool) -> bytes:
+def _with_optional_crc(event: bytearray, *, crc: bool) -> bytes:
     return with_crc(event) if crc else bytes(event)

@@ -5,8 +5,8 @@ and the sequence number is the transaction number.
 
 A *position* is the last GTID of each domain. It includes everything before it in that domain, from
 any server. `Position` compares numbers, which is exact while they rise in a domain. Without
-`gtid_strict_mode` they need not: `mariadb_order` has the order of such a log, and `Window` finds a
-position in it.
+`gtid_strict_mode` they need not: `mariadb_order` has the order of such a log, and `SkipWindow`
+finds a position in it.
 """
 
 import re
@@ -169,7 +169,7 @@ class Position:
         return first <= self.end_of(uuid)
 
 
-class Sought:
+class PositionTracker:
     """Tracks whether a reader of the log has reached a MariaDB position, domain by domain.
 
     As in MariaDB's `send_event_to_slave`, all transactions of a domain are before the position
@@ -232,14 +232,14 @@ class Sought:
                 self._ends |= {key: end for key, _, _, end in runs if split_key(key)[0] == domain}
 
 
-class _Set(Protocol):
-    """The methods of `gtid.GtidSet` that `Window` calls."""
+class _GtidSetQueries(Protocol):
+    """The methods of `gtid.GtidSet` that `SkipWindow` calls."""
 
     def contains_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
     def overlaps_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
 
 
-class Window:
+class SkipWindow:
     """The transactions that a MariaDB dump skips: those up to `had`, and those after `until`.
 
     A domain that is not in `until` is skipped completely. The answers are valid for transactions
@@ -250,10 +250,10 @@ class Window:
     __slots__ = ("given_up", "had", "places", "until")
 
     def __init__(self, had: Position, until: Position | None = None) -> None:
-        self.given_up: _Set | None = None
+        self.given_up: _GtidSetQueries | None = None
         """Transactions that were given up, and are skipped wherever they are in the log."""
-        self.had = Sought(had)
-        self.until = None if until is None else Sought(until)
+        self.had = PositionTracker(had)
+        self.until = None if until is None else PositionTracker(until)
         self.places = (self.had,) if self.until is None else (self.had, self.until)
 
     def _last_of(self, uuid: bytes) -> int:

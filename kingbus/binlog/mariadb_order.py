@@ -27,7 +27,7 @@ def position_of(gtids: GtidSet, fallen: str) -> Position:
     return Position({**highest.last, **Position.parse(fallen).last}) if fallen else highest
 
 
-def _above(gtids: GtidSet, position: Position) -> set[bytes]:
+def _servers_above(gtids: GtidSet, position: Position) -> set[bytes]:
     """Return the keys of other servers whose last numbers are at or above the domain's position."""
     found = set()
     for key, end in server_ends(gtids).items():
@@ -40,7 +40,7 @@ def _above(gtids: GtidSet, position: Position) -> set[bytes]:
 
 def fallen_of(gtids: GtidSet, position: Position) -> str:
     """Return, as text, the domains of `position` whose last number is not above all others."""
-    domains = {split_key(key)[0] for key in _above(gtids, position)}
+    domains = {split_key(key)[0] for key in _servers_above(gtids, position)}
     return str(Position({domain: position.last[domain] for domain in domains}))
 
 
@@ -54,7 +54,7 @@ def ending_at(gtids: GtidSet, position: Position) -> GtidSet:
 
     `Position.of` the result is then `position`, which is all that a replica tells its source.
     """
-    above = _above(gtids, position)
+    above = _servers_above(gtids, position)
     return gtids.only(gtids.uuids() - above) if above else gtids
 
 

@@ -72,13 +72,13 @@ class PayloadReader:
         boundaries.
         """
         if self._compression is None:
-            part = self._opened(self._kept + part)
+            part = self._read_header(self._kept + part)
         for at in range(0, len(part), _STEP_BYTES):
             step = part[at : at + _STEP_BYTES]
-            if data := step if self._compression == _NONE else self._unpacked(step):
+            if data := step if self._compression == _NONE else self._decompress_step(step):
                 yield data
 
-    def _opened(self, start: bytes) -> bytes:
+    def _read_header(self, start: bytes) -> bytes:
         """Read the payload's header, and return the bytes after it; b"" if it is still
         incomplete.
         """
@@ -103,7 +103,7 @@ class PayloadReader:
         self._kept = start
         return b""
 
-    def _unpacked(self, step: bytes) -> bytes:
+    def _decompress_step(self, step: bytes) -> bytes:
         """Decompress a step. What follows the last compressed frame is the event's checksum."""
         unpacked = b""
         while step:

@@ -22,7 +22,7 @@ PACKET_LENGTH_MAX: Final = 0xFF_FFFF
 READ_BYTES_MIN: Final = 256 << 10
 """The least free memory for a read. At 500 MB/s a read returns about this much."""
 
-_SLACK: Final = 64
+_SPARE_BYTES: Final = 64
 """Spare bytes at the end of the buffer, so that the header fields of many packets can be read at
 once without checking for short packets.
 """
@@ -35,7 +35,7 @@ as a walk over packets of 210 bytes, and after a wrong guess the walk is needed 
 _GUESS_BYTES_MIN: Final = 16 << 10
 """Below this many bytes, walking from packet to packet is faster than guessing the boundaries."""
 
-_SIZE: Final = PACKET_HEADER + 1 + 9
+_EVENT_SIZE_AT: Final = PACKET_HEADER + 1 + 9
 """The offset of the event's size in its packet."""
 
 _NONE: Final = np.zeros(0, dtype=np.int64)
@@ -66,8 +66,8 @@ class ReceiveBuffer:
         event.
         """
         self._prefix = prefix_bytes
-        self._capacity_usual = bytes_usual + READ_BYTES_MIN + _SLACK
-        self._capacity_max = max(bytes_max, bytes_usual) + READ_BYTES_MIN + _SLACK
+        self._capacity_usual = bytes_usual + READ_BYTES_MIN + _SPARE_BYTES
+        self._capacity_max = max(bytes_max, bytes_usual) + READ_BYTES_MIN + _SPARE_BYTES
         self._is_dense = False
         self.base = 0
         self.end = 0
@@ -97,22 +97,22 @@ class ReceiveBuffer:
         held, capacity = len(self), len(self.data)
         if not held:
             self.base = self.end = 0
-        is_at_end = capacity - _SLACK - self.end < READ_BYTES_MIN
-        fits_usual = held + READ_BYTES_MIN + _SLACK <= self._capacity_usual
+        is_at_end = capacity - _SPARE_BYTES - self.end < READ_BYTES_MIN
+        fits_usual = held + READ_BYTES_MIN + _SPARE_BYTES <= self._capacity_usual
         if capacity > self._capacity_usual and fits_usual and (is_at_end or not held):
             self._allocate(self._capacity_usual)
         elif is_at_end:
             self.view[:held] = self.view[self.base : self.end]
             self.base, self.end = 0, held
-            if capacity - _SLACK - held < READ_BYTES_MIN:
+            if capacity - _SPARE_BYTES - held < READ_BYTES_MIN:
                 if capacity >= self._capacity_max:
                     raise BufferError("the receive buffer is full")
                 self._allocate(self._capacity_max)
-        return self.view[self.end : len(self.data) - _SLACK]
+        return self.view[self.end : len(self.data) - _SPARE_BYTES]
 
     def wrote(self, count: int) -> None:
         self.end += count
-        assert self.end <= len(self.data) - _SLACK
+        assert self.end <= len(self.data) - _SPARE_BYTES
 
     def walk(self, at: int, until: int) -> tuple[NDArray[np.int64], int]:
         """Return the offsets of the complete packets that start from `at` and before `until`.
@@ -144,7 +144,7 @@ class ReceiveBuffer:
         """
         low, words = self.bytes8, self.unaligned("<u4")
         # Comparing two bytes excludes most offsets; only the others are compared completely.
-        more, size = 1 + self._prefix, _SIZE + self._prefix
+        more, size = 1 + self._prefix, _EVENT_SIZE_AT + self._prefix
         may_be = low[at:limit] - np.uint8(more) == low[at + size : limit + size]
         may_be &= low[at + 2 : limit + 2] == low[at + size + 2 : limit + size + 2]
         places = np.flatnonzero(may_be) + at

@@ -69,7 +69,7 @@ class ResumePoint:
         return self.mariadb_position or Position.of(self.executed)
 
 
-class HeldPart:
+class StoredPartChecker:
     """Checks the events that the source sends from the part of a file that is already stored.
 
     In a dump by position, the last stored transaction arrives again and is compared. In a dump by

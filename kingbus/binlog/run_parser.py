@@ -69,7 +69,7 @@ class RunParser:
             raise error
         taken = len(offsets)
         if state.cursor < state.held_end:
-            count = self._skip_held(offsets, stops, sizes, ends)
+            count = self._skip_stored_events(offsets, stops, sizes, ends)
             offsets, stops, ends = offsets[count:], stops[count:], ends[count:]
         if len(offsets):
             if state.cursor == state.held_end:
@@ -139,7 +139,9 @@ class RunParser:
             f"{state.file} is wrong"
         )
 
-    def _skip_held(self, offsets: Indexes, stops: Indexes, sizes: Indexes, ends: Indexes) -> int:
+    def _skip_stored_events(
+        self, offsets: Indexes, stops: Indexes, sizes: Indexes, ends: Indexes
+    ) -> int:
         """Check and discard the events before the stored end, and return how many there were."""
         state = self._state
         starts = ends - sizes

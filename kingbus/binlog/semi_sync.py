@@ -37,11 +37,11 @@ copied at once."""
 _MARK_AT: Final = PACKET_HEADER + 1  # after the OK byte
 _NEEDS_ACK_AT: Final = _MARK_AT + 1
 _SIZE_AT: Final = PACKET_HEADER + 1 + MARK_BYTES + 9  # the event's own size
-_FEW_PACKETS: Final = 16 << 10
+_LARGE_AVERAGE_BYTES: Final = 16 << 10
 """From this average packet size on, the bytes between two semi-sync headers are passed on piece by
 piece. For smaller packets a single copy of everything is faster.
 """
-_SMALLEST: Final = _SIZE_AT + 4 - PACKET_HEADER
+_PACKET_BYTES_MIN: Final = _SIZE_AT + 4 - PACKET_HEADER
 """The shortest packet that contains an event's size; no event is shorter."""
 _ACKNOWLEDGEMENT: Final = Struct("<IBQ")
 """Length and number (0) of the packet, the mark and the position; the file's name follows."""
@@ -90,7 +90,7 @@ class SemiSyncStream:
             prefix_bytes=MARK_BYTES,
         )
         self._sent = 1  # the number of the next packet to pass on
-        self._large: _Large | None = None
+        self._large: _LargeEventSplitter | None = None
         self._left = 0  # bytes still to come of a packet that is passed on in parts
         self._is_last = False  # whether that packet ends its event
 
@@ -106,7 +106,7 @@ class SemiSyncStream:
             self._plain.wrote(count)
             return
         self._buffer.wrote(count)
-        if self.is_active is None and not self._find_out():
+        if self.is_active is None and not self._detect_semi_sync():
             return
         if not self.is_active:
             self._hand_over()
@@ -118,7 +118,7 @@ class SemiSyncStream:
             self._buffer.base = self._buffer.end
             self._large, self._left = None, 0
 
-    def _find_out(self) -> bool:
+    def _detect_semi_sync(self) -> bool:
         """Detect from the first packet whether the source uses semi-sync. Return False if too
         early.
         """
@@ -183,7 +183,7 @@ class SemiSyncStream:
         bytes8 = self._buffer.bytes8
         lengths = np.diff(offsets, append=stop) - PACKET_HEADER
         is_event = bytes8[offsets + PACKET_HEADER] == 0
-        marked = is_event & (lengths >= _SMALLEST)
+        marked = is_event & (lengths >= _PACKET_BYTES_MIN)
         # An ERR or EOF packet ends the stream and has no header.
         wrong = is_event & ~(marked & (bytes8[offsets + _MARK_AT] == MARK))
         requests = np.flatnonzero(marked & (bytes8[offsets + _NEEDS_ACK_AT] != 0))
@@ -199,7 +199,7 @@ class SemiSyncStream:
             self._note_asked(len(requests))
         self._write_headers(offsets, lengths - MARK_BYTES * marked)
         first = int(offsets[0])
-        if stop - first >= _FEW_PACKETS * len(offsets):
+        if stop - first >= _LARGE_AVERAGE_BYTES * len(offsets):
             for mark in (offsets[marked] + _MARK_AT).tolist():
                 self._plain.receive(self._buffer.view[first:mark])
                 first = mark + MARK_BYTES
@@ -298,13 +298,13 @@ class SemiSyncStream:
         self._is_last = length < self._length_max
         return at
 
-    def _begin_large(self, start: int) -> "_Large":
+    def _begin_large(self, start: int) -> "_LargeEventSplitter":
         data = self._buffer.data
         if data[start + PACKET_HEADER] != 0 or data[start + _MARK_AT] != MARK:
             self._refuse(start, data[start + 3])
         size = int.from_bytes(self._buffer.view[start + _SIZE_AT : start + _SIZE_AT + 4], "little")
         needs_ack = data[start + _NEEDS_ACK_AT] != 0
-        return _Large(size=size, needs_ack=needs_ack, length_max=self._length_max)
+        return _LargeEventSplitter(size=size, needs_ack=needs_ack, length_max=self._length_max)
 
     def _pass_on(self, part: memoryview) -> None:
         """Pass on the next bytes of a large event, split into packets without semi-sync headers."""
@@ -326,7 +326,7 @@ class SemiSyncStream:
         return length.to_bytes(3, "little") + bytes((number,))
 
 
-class _Large:
+class _LargeEventSplitter:
     """Splits a multi-packet event into new packets after its semi-sync header was removed."""
 
     def __init__(self, *, size: int, needs_ack: bool, length_max: int) -> None:

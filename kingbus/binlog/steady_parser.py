@@ -72,7 +72,7 @@ _CLASS_WITHIN: Final = bytes(
 )
 """By type, the class of an event that is usual after a GTID event; 0 for the others."""
 _LENGTH_AT: Final = GTID_TIMESTAMP + GTID_TIMESTAMP_BYTES
-_ALONE: Final = mariadb.STANDALONE | mariadb.COMPLETED_XA
+_SINGLE_STATEMENT_FLAGS: Final = mariadb.STANDALONE | mariadb.COMPLETED_XA
 
 
 @dataclass(slots=True, kw_only=True)
@@ -180,7 +180,10 @@ class SteadyParser:
                     if kind != _MARIADB or body_end < mariadb.GTID_BYTES_MIN:
                         return None
                     server, gtid, domain, gtid_flags = _mariadb_gtid(event)
-                    uuid, is_begun = key_of(domain, server), not gtid_flags & _ALONE
+                    uuid, is_begun = (
+                        key_of(domain, server),
+                        not gtid_flags & _SINGLE_STATEMENT_FLAGS,
+                    )
                 elif kind == _TAGGED:
                     try:
                         found = Gtid.decode(event, crc_bytes=crc_bytes)

@@ -11,7 +11,7 @@ from kingbus.binlog.header import FIRST_POSITION
 from kingbus.binlog.large_event import LargeEvent
 from kingbus.binlog.mariadb_domains import Domains
 from kingbus.binlog.receive_buffer import ReceiveBuffer
-from kingbus.binlog.resume import HeldPart, ResumePoint
+from kingbus.binlog.resume import ResumePoint, StoredPartChecker
 from kingbus.binlog.transactions import Transactions
 
 
@@ -36,7 +36,7 @@ class StreamState:
         self.packet_length_max = packet_length_max
         self.is_numbered = is_numbered
         self.reader = EventReader(buffer, crc_bytes=CRC_BYTES if first_rotate_has_crc else 0)
-        self.held = HeldPart(resume)
+        self.held = StoredPartChecker(resume)
         self.domains = Domains(resume)
         self.transactions = Transactions(resume.executed, self.domains, gtid_mode=resume.gtid_mode)
 

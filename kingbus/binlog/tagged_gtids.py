@@ -24,13 +24,13 @@ _FIELDS_MAX: Final = 32
 
 # For each possible first byte of a variable-length integer: how many bytes follow it (its trailing
 # 1 bits), and which bits belong to the integer if it fits in eight bytes.
-_MORE: Final = np.array(
+_EXTRA_BYTES: Final = np.array(
     [((~first & (first + 1)).bit_length() - 1) for first in range(256)], dtype=np.int64
 )
 _BITS: Final = np.array(
-    [(1 << (8 * min(more + 1, 8))) - 1 for more in _MORE.tolist()], dtype=np.uint64
+    [(1 << (8 * min(more + 1, 8))) - 1 for more in _EXTRA_BYTES.tolist()], dtype=np.uint64
 )
-_PARTS: Final = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64)
+_BYTE_MASKS: Final = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64)
 """The mask for the first n bytes of a word."""
 
 
@@ -45,7 +45,7 @@ class TaggedGtids:
     lengths: Words
 
 
-class _Reader:
+class _FieldReader:
     """Reads the same field of all events, each at its own offset."""
 
     def __init__(self, buffer: ReceiveBuffer, at: Indexes) -> None:
@@ -57,7 +57,7 @@ class _Reader:
     def unsigned(self) -> Words:
         at = np.minimum(self.at, self._last)
         first = self._bytes8[at]
-        more = _MORE[first]
+        more = _EXTRA_BYTES[first]
         short = (self._words[at] & _BITS[first]) >> (more + 1).astype(np.uint64)
         self.at = self.at + 1 + more
         return np.where(more == 8, self._words[at + 1], short)
@@ -72,7 +72,7 @@ class _Reader:
         words = np.empty((len(self.at), TAG_WORDS), dtype=np.uint64)
         for word in range(TAG_WORDS):
             at = np.minimum(self.at + 8 * word, self._last)
-            words[:, word] = self._words[at] & _PARTS[np.clip(lengths - 8 * word, 0, 8)]
+            words[:, word] = self._words[at] & _BYTE_MASKS[np.clip(lengths - 8 * word, 0, 8)]
         self.at = self.at + lengths
         return words
 
@@ -82,7 +82,7 @@ def read_tagged(buffer: ReceiveBuffer, places: Indexes, stops: Indexes) -> Tagge
 
     `stops` are the offsets at which the events end, without their checksums.
     """
-    reader = _Reader(buffer, places + HEADER_BYTES)
+    reader = _FieldReader(buffer, places + HEADER_BYTES)
     if (reader.unsigned() != 1).any():
         return None
     reader.unsigned()  # size

@@ -125,7 +125,7 @@ class Transactions:
         """Record the transactions of a run of events in which each event is one packet."""
         start, final = self._open_start, -1
         if split.carried_stop >= 0:
-            builder.close_carried()
+            builder.close_open_transaction()
             final = split.carried_stop - 1
         if len(split.starts):
             builder.add_transactions(split.starts + first_packet, runs)
@@ -139,7 +139,7 @@ class Transactions:
         if closed:
             start, final = start_of(closed - 1), int(split.stops[-1]) - 1
         if final >= 0:
-            builder.last_transaction = _last(start, int(ends[final]), crc_of(final))
+            builder.last_transaction = _last_transaction(start, int(ends[final]), crc_of(final))
         if len(split.starts) > closed:
             self._open_start = start_of(closed)
         self.open = split.open
@@ -166,8 +166,8 @@ class Transactions:
         if len(split.starts):
             self._open_start.crc = crc
         if len(split.stops) or split.carried_stop >= 0:
-            builder.close_carried()
-            builder.last_transaction = _last(self._open_start, end, crc)
+            builder.close_open_transaction()
+            builder.last_transaction = _last_transaction(self._open_start, end, crc)
         self.open = split.open
 
     def count(self, builder: BatchBuilder, *, goes_on: bool, place: str) -> bool:
@@ -226,7 +226,7 @@ def _overlap(runs: list[Run]) -> bool:
     return any(one[:2] == two[:2] and one[3] >= two[2] for one, two in pairwise(ordered))
 
 
-def _last(start: _Start, end: int, crc: int) -> LastTransaction:
+def _last_transaction(start: _Start, end: int, crc: int) -> LastTransaction:
     return LastTransaction(
         start_position=start.position,
         end_position=end,

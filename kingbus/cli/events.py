@@ -62,10 +62,10 @@ def _follow(api: "AdminClient", found: Sequence[JournalData], *, as_json: bool) 
             _show(found)
         last = max([last, *(each["id"] for each in found)])
         time.sleep(FOLLOW_SECONDS)
-        found, problem = _next(api, last, problem)
+        found, problem = _fetch_new_events(api, last, problem)
 
 
-def _next(api: "AdminClient", last: int, problem: str) -> tuple[list[JournalData], str]:
+def _fetch_new_events(api: "AdminClient", last: int, problem: str) -> tuple[list[JournalData], str]:
     """Fetch the events after the id `last`, and return them with an error text or "".
 
     If the node does not answer, the error is printed unless it equals the previous `problem`.

@@ -61,15 +61,17 @@ def add(
     keeps working as before.
     """
     from kingbus.procedures.adoption.runner import Adoption
-    from kingbus.procedures.readiness.notes import about_server
+    from kingbus.procedures.readiness.notes import server_warnings
 
-    options = _adding(server, user, relay_ca, replica_user, listener, target_password_file, channel)
+    options = _rejoin_options(
+        server, user, relay_ca, replica_user, listener, target_password_file, channel
+    )
     with working(channel) as stack:
         member = AnyMember(stack, admin, token_file)
         work = Adoption(member, replace(options, may_promote=not no_promote), _say_now)
         work.run(is_dry=dry_run)
         if not no_promote:
-            work.notes += about_server(member, channel, options.account, options.address)
+            work.notes += server_warnings(member, channel, options.account, options.address)
     show_notes(work.notes, channel)
 
 
@@ -115,7 +117,9 @@ def seed(
     from kingbus.procedures.rejoin.runner import Rejoin, isolate
     from kingbus.procedures.seed.runner import Seed, SeedOptions
 
-    adding = _adding(server, user, relay_ca, replica_user, listener, target_password_file, channel)
+    adding = _rejoin_options(
+        server, user, relay_ca, replica_user, listener, target_password_file, channel
+    )
     options = SeedOptions(
         address=adding.address,
         account=adding.account,
@@ -153,7 +157,7 @@ def _say_now(line: str) -> None:
     sys.stdout.flush()
 
 
-def _adding(
+def _rejoin_options(
     server: str,
     user: str,
     relay_ca: str,

@@ -17,7 +17,7 @@ from kingbus.cli.source.roles import OtherServer, working
 if TYPE_CHECKING:
     from kingbus.procedures.verify.runner import Report
 
-_LEFT_OUT = "views, stored programs, and the schemas mysql and sys are not compared"
+_NOT_COMPARED_NOTE = "views, stored programs, and the schemas mysql and sys are not compared"
 
 
 def verify(
@@ -66,7 +66,7 @@ def verify(
     with working(channel) as stack, progress_bar(counts_bytes=False) as bar:
         report = Verification(AnyMember(stack, admin, token_file), options, bar).run()
     if as_json:
-        show_json({"equal": report.is_equal, **asdict(report), "note": _LEFT_OUT})
+        show_json({"equal": report.is_equal, **asdict(report), "note": _NOT_COMPARED_NOTE})
     else:
         _show(report)
     if report.error:
@@ -84,4 +84,4 @@ def _show(report: "Report") -> None:
     summary = ", ".join(f"{count:,} {verdict}" for verdict, count in sorted(counts.items()))
     rows = sum(each.rows for each in report.tables)
     say(f"tables of {report.address} against {report.against}: {summary or 'none'}")
-    say(f"{rows:,} rows were found equal; {_LEFT_OUT}", report.recorded)
+    say(f"{rows:,} rows were found equal; {_NOT_COMPARED_NOTE}", report.recorded)

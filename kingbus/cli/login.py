@@ -62,15 +62,15 @@ def login(
     tls = None
     if url.startswith("https:"):
         if found is not None:
-            tls = _trusted_on_member(url, found, fingerprint)
+            tls = _trust_by_cluster_key(url, found, fingerprint)
         else:
-            tls = _trusted(url, trust_for(None), fingerprint)
-    entry = _checked(url, tls, token.reveal() if token is not None else "")
+            tls = _establish_trust(url, trust_for(None), fingerprint)
+    entry = _verified_login(url, tls, token.reveal() if token is not None else "")
     file = logins.store(logins.load().with_login(entry))
     say(f"logged in to {url}; stored in {file}")
 
 
-def _trusted_on_member(url: str, config: "Config", fingerprint: str) -> "ClientTls":
+def _trust_by_cluster_key(url: str, config: "Config", fingerprint: str) -> "ClientTls":
     """Return the TLS settings that verify the node, using the CA derived from this machine's
     cluster key.
 
@@ -86,7 +86,7 @@ def _trusted_on_member(url: str, config: "Config", fingerprint: str) -> "ClientT
             if not key_file.exists():
                 with AdminClient(url, tls=ClientTls(verifies=False)) as api:
                     api.get_authority()
-            return _trusted(url, trust_for(None, [key_file]), fingerprint)
+            return _establish_trust(url, trust_for(None, [key_file]), fingerprint)
         except AdminApiError as error:
             if isinstance(error, UntrustedError) and config.admin_tls.cert is not None:
                 hint = f"--ca must name the authority that signed {config.admin_tls.cert}"
@@ -97,7 +97,7 @@ def _trusted_on_member(url: str, config: "Config", fingerprint: str) -> "ClientT
         time.sleep(0.2)
 
 
-def _trusted(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
+def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
     """Return the TLS settings that will verify the node from now on, asking the user to confirm an
     unknown CA. No credentials are sent.
     """
@@ -106,34 +106,36 @@ def _trusted(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
     if not fingerprint:
         try:
             with AdminClient(url, tls=tls) as api:
-                return _with_own(tls, api.get_authority())
+                return _trust_cluster_ca(tls, api.get_authority())
         except UntrustedError:
             if tls.authorities:
                 raise
     open_tls = replace(tls, verifies=False)
     with AdminClient(url, tls=open_tls) as api:
         reply = api.get_authority()
-    each_first = (next(_certificates(each)) for each in (reply["certificate"], *_former(reply)))
+    each_first = (
+        next(_certificates(each)) for each in (reply["certificate"], *_former_authorities(reply))
+    )
     known = dict(each_first)
-    found = _check(url, list(known), fingerprint)
+    found = _confirm_fingerprint(url, list(known), fingerprint)
     tls = replace(tls, authorities=known[found], origin="the authority with this fingerprint")
     with AdminClient(url, tls=tls) as api:
-        return _with_own(tls, api.get_authority())
+        return _trust_cluster_ca(tls, api.get_authority())
 
 
-def _former(reply: AuthorityData) -> list[str]:
+def _former_authorities(reply: AuthorityData) -> list[str]:
     """Return the cluster's former CA certificates. A node of an earlier version reports none."""
     return list(reply.get("former", ()))
 
 
-def _with_own(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
+def _trust_cluster_ca(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
     """Replace the trusted CA by the cluster's current CA if it is a generation of that CA;
     otherwise add the cluster's CA.
 
     Settings that name no CA are returned unchanged.
     """
     known = {fingerprint for fingerprint, _ in _certificates(tls.authorities)}
-    own = {fingerprint for fingerprint, _ in _certificates("".join(_former(reply)))}
+    own = {fingerprint for fingerprint, _ in _certificates("".join(_former_authorities(reply)))}
     if not known:
         return tls
     if known.isdisjoint({reply["fingerprint"], *own}):
@@ -142,7 +144,7 @@ def _with_own(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
     return replace(tls, authorities=reply["certificate"], also_system=False)
 
 
-def _check(url: str, found: list[str], fingerprint: str) -> str:
+def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
     """Return the fingerprint that the user trusts, from --fingerprint or after a prompt.
 
     `found` has the current CA's fingerprint first, followed by those of former CAs. Raises
@@ -168,7 +170,7 @@ def _check(url: str, found: list[str], fingerprint: str) -> str:
     return found[0]
 
 
-def _checked(url: str, tls: "ClientTls | None", token: str) -> logins.Login:
+def _verified_login(url: str, tls: "ClientTls | None", token: str) -> logins.Login:
     """Try the credentials at the node, prompting for them on a terminal if necessary, and return
     the login to store.
     """

@@ -131,13 +131,13 @@ def invoke(arguments: list[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
     except Exception as error:  # noqa: BLE001 - one line instead of a traceback
-        return _unexpected(error)
+        return _report_other_error(error)
     finally:
         forget_options()
     return int(code or 0)
 
 
-def _unexpected(error: Exception) -> int:
+def _report_other_error(error: Exception) -> int:
     # typer's usage errors have no public class, so recognize them by their message and exit code.
     message = getattr(error, "format_message", None)
     code = getattr(error, "exit_code", 1)

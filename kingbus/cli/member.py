@@ -96,7 +96,7 @@ def add(
     confirm(f"added {name} as a {'learner' if learner else 'voter'}", as_json=as_json)
     if not as_json:
         listen = f"start its listener, unless its configuration does: {START_LISTENER}"
-        steps = [_start_added(name), listen]
+        steps = [_start_new_member_step(name), listen]
         if learner:
             promotion = f"kingbus member promote {shell_arguments(name)}"
             steps.append(f"if it is to vote, once it has caught up: `{promotion}`")
@@ -194,7 +194,7 @@ def _after_replacing(
         address = f", but with peer-url {peer_url}" if peer_url else ""
         yield f"start its node on an empty data directory, configured as before{address}"
     elif found is None or not found["isUp"]:
-        yield _start_added(new_name)
+        yield _start_new_member_step(new_name)
     # A replacement inherits the listener only if it has the same name and the old member was not
     # removed first.
     if found is None:
@@ -206,7 +206,7 @@ def _after_replacing(
     yield f"wait until {successor} is up and has caught up: `kingbus status`"
 
 
-def _start_added(name: str) -> str:
+def _start_new_member_step(name: str) -> str:
     return (
         f"start {name} at once, on an empty data directory, with `initial-cluster-state: existing` "
         "and all members in `initial-cluster`"

@@ -71,9 +71,9 @@ def sql(
     with client(admin, token_file) as api:
         sources = api.get_binlog_server_nodes(channel=channel)
         source = _source(api, channel)
-    from kingbus.procedures.attachment import best_first
+    from kingbus.procedures.attachment import nodes_by_preference
 
-    nodes = best_first(sources)
+    nodes = nodes_by_preference(sources)
     if not nodes:
         raise UsageError(
             "no node listens for replicas", hint="kingbus server start on each node, or server.addr"

@@ -29,10 +29,16 @@ from kingbus.cli.common.output import say, show_fields, show_json, show_table
 from kingbus.cli.recover.recoveries import COLUMNS as RECOVERY_COLUMNS
 from kingbus.errors import KingbusError
 from kingbus.health import first_screen
-from kingbus.health.checks.examination import examined
+from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.failed_requests import unanswered
 from kingbus.health.checks.finding import Finding
-from kingbus.health.report import Report, SourceStatus, UnknownSource, as_of, attached_replicas
+from kingbus.health.report import (
+    Report,
+    SourceStatus,
+    UnknownSource,
+    attached_replicas,
+    updated_members,
+)
 from kingbus.health.site import Site, sites_of
 from kingbus.health.status_rows import (
     MEMBER_COLUMNS,
@@ -155,7 +161,7 @@ def _show_or_complain(admin: str, token_file: "Path | None", *, verbose: bool) -
 def fetch_report(admin: str, token_file: "Path | None") -> Report:
     """Ask one node for everything that `status` and `doctor` need."""
     from kingbus.admin.api.client import AdminApiError
-    from kingbus.admin.status.admin_ports import of_lost_members
+    from kingbus.admin.status.admin_ports import probe_down_members
 
     with client(admin, token_file) as api:
         report: Report = {
@@ -173,7 +179,7 @@ def fetch_report(admin: str, token_file: "Path | None") -> Report:
             report["channels"] = api.get_channels()
         with _noting_failure(report, "/cluster/status"):
             report["cluster_status"] = api.get_cluster_status()
-        report["cluster"] = as_of(report["cluster_status"], report["cluster"])
+        report["cluster"] = updated_members(report["cluster_status"], report["cluster"])
         named = [each["name"] for each in report["channels"] if each["name"]]
         for name in named if report["source"]["status"] else ():  # skipped without a leader
             try:
@@ -181,7 +187,7 @@ def fetch_report(admin: str, token_file: "Path | None") -> Report:
             except AdminApiError as error:
                 if error.status not in _NO_FAULT:
                     report["named_sources"][name] = {"status": None, "error": str(error)}
-    report["admin_ports"] = of_lost_members(report["cluster"])
+    report["admin_ports"] = probe_down_members(report["cluster"])
     return report
 
 
@@ -223,7 +229,7 @@ def findings_of(
         options["admin"] = shell_word(admin)
     if token_file is not None and str(token_file) != os.environ.get(TOKEN_FILE_VARIABLE):
         options["token_file"] = shell_word(token_file)
-    return [each.with_options(**options) for each in (*examined(report, time.time()), *more)]
+    return [each.with_options(**options) for each in (*find_problems(report, time.time()), *more)]
 
 
 def _show(report: Report, findings: Sequence[Finding], *, verbose: bool) -> None:

@@ -98,13 +98,13 @@ def create(
     """
     body: CreateUser = {"name": name, "role": role}
     _set_host(body, host)
-    _set_capture(body, tables, queries_as, queries_password_file)
+    _set_tables_and_queries(body, tables, queries_as, queries_password_file)
     if password_file is not None:
         body["password"] = password(password_file, "")
     with _password_file(to) as opened, client(admin, token_file) as api:
         account = api.post_users(body, channel=channel)
     _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
-    confirm(f"created {_described(account, to)}", as_json=as_json)
+    confirm(f"created {_describe_account(account, to)}", as_json=as_json)
     _warn(account)
 
 
@@ -134,7 +134,7 @@ def change(
     if no_queries and (queries_as is not None or queries_password_file is not None):
         raise UsageError("--no-queries excludes --queries-as and --queries-password-file")
     body: ChangeUser = {"name": name}
-    _set_capture(body, tables, queries_as, queries_password_file)
+    _set_tables_and_queries(body, tables, queries_as, queries_password_file)
     if all_tables:
         body["all_tables"] = True
     if no_queries:
@@ -153,7 +153,7 @@ def change(
     with _password_file(to) as opened, client(admin, token_file) as api:
         account = api.put_users(body, channel=channel)
     _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
-    confirm(f"changed {_described(account, to)}", as_json=as_json)
+    confirm(f"changed {_describe_account(account, to)}", as_json=as_json)
     _warn(account)
     if tables or all_tables:
         complain(
@@ -167,7 +167,7 @@ def change(
         )
 
 
-def _set_capture(
+def _set_tables_and_queries(
     body: CreateUser | ChangeUser, tables: list[str] | None, account: str | None, file: Path | None
 ) -> None:
     """Add --tables and --queries-as to the request body. An empty value is an error, so that an
@@ -199,7 +199,7 @@ def _warn(account: NewUserData) -> None:
         complain(f"kingbus: {warning}")
 
 
-def _described(account: NewUserData, to: Path | None) -> str:
+def _describe_account(account: NewUserData, to: Path | None) -> str:
     stored = f"; its password is in {to}" if to is not None else ""
     return f"user {account['name']}@{account['host']} with the role {account['role']}{stored}"
 

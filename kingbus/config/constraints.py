@@ -38,11 +38,11 @@ def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
                 got=config.reserve_data_size,
             ),
         )
-    yield from _cluster_together(config)
-    yield from _at_rest_together(config)
+    yield from _check_initial_cluster(config)
+    yield from _check_at_rest(config)
     if config.source is not None:
-        yield from _source_together(config, config.source)
-    yield from _channels_together(config)
+        yield from _check_source(config, config.source)
+    yield from _check_channels(config)
     files = {"ca": config.peer_tls.ca, "cert": config.peer_tls.cert, "key": config.peer_tls.key}
     missing = [name for name, path in files.items() if path is None]
     for name in missing if len(missing) < len(files) else ():
@@ -53,8 +53,8 @@ def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     if config.peer_tls.mode == "required" and config.cluster_key_file is None:
         message = "needs cluster-key-file: until there is a key, members cannot prove who they are"
         yield ("tls", "cluster-key-file"), Problem(key="tls.peer.mode", message=message)
-    yield from _server_tls_together(config.server_tls)
-    yield from _admin_tls_together(config)
+    yield from _check_server_tls(config.server_tls)
+    yield from _check_admin_tls(config)
     if config.server is not None and config.server.addr is not None and not config.server.user:
         yield (
             ("server",),
@@ -72,10 +72,10 @@ def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
             ("auth",),
             Problem(key="auth.token-file", message="is needed with auth.read-token-file"),
         )
-    yield from _ports_together(config)
+    yield from _check_distinct_ports(config)
 
 
-def _cluster_together(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     if not config.initial_cluster:
         return
     members = dict(config.initial_cluster)
@@ -96,7 +96,7 @@ def _cluster_together(config: Config) -> Iterator[tuple[tuple[str, ...], Problem
         )
 
 
-def _at_rest_together(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_at_rest(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     changed = config.at_rest.level not in {None, ZSTD_LEVEL_DEFAULT}
     if changed and config.at_rest.compress == "none":
         yield (
@@ -127,7 +127,7 @@ def _at_rest_together(config: Config) -> Iterator[tuple[tuple[str, ...], Problem
         )
 
 
-def _channels_together(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     names = [channel.name for channel in config.channels]
     for number, channel in enumerate(config.channels):
         if channel.name in names[:number]:
@@ -136,12 +136,12 @@ def _channels_together(config: Config) -> Iterator[tuple[tuple[str, ...], Proble
             )
             yield ("channels",), problem
         if channel.source is not None:
-            for _, found in _source_together(config, channel.source):
+            for _, found in _check_source(config, channel.source):
                 key = f"channels.{number}.{found.key}"
                 yield ("channels", "tls"), Problem(key=key, message=found.message, got=found.got)
 
 
-def _source_together(
+def _check_source(
     config: Config, source: SourceSection
 ) -> Iterator[tuple[tuple[str, ...], Problem]]:
     if not source.addresses:
@@ -162,7 +162,7 @@ def _source_together(
         yield ("source", "tls"), Problem(key="source.tls.ca", message=f"is needed by {tls.mode}")
 
 
-def _server_tls_together(tls: ServerTls) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_server_tls(tls: ServerTls) -> Iterator[tuple[tuple[str, ...], Problem]]:
     if (tls.cert is None) != (tls.key is None):
         missing, given = ("cert", "key") if tls.cert is None else ("key", "cert")
         message = f"is required with tls.server.{given}"
@@ -173,7 +173,7 @@ def _server_tls_together(tls: ServerTls) -> Iterator[tuple[tuple[str, ...], Prob
         yield ("tls",), Problem(key="tls.server.ca", message="contradicts mode: disabled")
 
 
-def _admin_tls_together(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_admin_tls(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     tls, keys = config.admin_tls, ("tls", "admin-url")
     if (tls.cert is None) != (tls.key is None):
         missing, given = ("cert", "key") if tls.cert is None else ("key", "cert")
@@ -191,7 +191,7 @@ def _admin_tls_together(config: Config) -> Iterator[tuple[tuple[str, ...], Probl
         yield keys, Problem(key="tls.admin", message=message)
 
 
-def _ports_together(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_distinct_ports(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     taken: dict[str, str] = {}
     listeners = [
         ("peer-url", config.peer_url.address),

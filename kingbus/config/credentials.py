@@ -18,12 +18,12 @@ from kingbus.mysql import auth
 from kingbus.security.certificate_files import (
     Authorities,
     CertificateError,
-    Pair,
+    CertificatePair,
     read_authorities,
     read_authorities_of_clients,
     read_pair,
 )
-from kingbus.security.reloaded_files import KeptFiles
+from kingbus.security.reloaded_files import ReloadedFiles
 from kingbus.security.secrets import (
     ClusterSecret,
     KeyFormatError,
@@ -61,17 +61,17 @@ class Credentials:
     archive_secret_key: Secret | None = None
     archive_keys: ClusterSecret | None = None
     events_token: Secret | None = None
-    server_pair: KeptFiles[Pair] | None = field(default=None, repr=False)
+    server_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that the listeners present to replicas."""
-    server_clients: KeptFiles[Authorities] | None = field(default=None, repr=False)
+    server_clients: ReloadedFiles[Authorities] | None = field(default=None, repr=False)
     """The authorities that sign the certificates of replicas and tools."""
-    admin_pair: KeptFiles[Pair] | None = field(default=None, repr=False)
+    admin_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that the admin API presents to its clients."""
-    admin_clients: KeptFiles[Authorities] | None = field(default=None, repr=False)
+    admin_clients: ReloadedFiles[Authorities] | None = field(default=None, repr=False)
     """The authorities that sign the certificates of admin API clients, if clients need one."""
-    peer_pair: KeptFiles[Pair] | None = field(default=None, repr=False)
+    peer_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that this node presents to other members."""
-    peer_authorities: KeptFiles[Authorities] | None = field(default=None, repr=False)
+    peer_authorities: ReloadedFiles[Authorities] | None = field(default=None, repr=False)
     """The authorities that sign the certificates of other members."""
     channels: Mapping[str, "ChannelCredentials"] = field(default_factory=dict)
     password_warnings: tuple[str, ...] = ()
@@ -112,7 +112,7 @@ def read_credentials(
         except SecretError as error:
             problems.append(Problem(key=key, message=error.explain()))
             return None
-        if oddity := _oddity(found.reveal()):
+        if oddity := _password_warning(found.reveal()):
             warnings.append(f"{key}: {path} {oddity}")
         return found
 
@@ -177,13 +177,15 @@ def read_credentials(
         events_token=(
             token("events.token-file", config.events.token_file) if config.events else None
         ),
-        server_pair=_pair("tls.server", config.server_tls, problems),
+        server_pair=_load_certificate_pair("tls.server", config.server_tls, problems),
         server_clients=_authorities("tls.server.ca", config.server_tls.ca, problems),
-        admin_pair=_pair(
+        admin_pair=_load_certificate_pair(
             "tls.admin", config.admin_tls, problems, host=config.admin_url.address.host
         ),
         admin_clients=_authorities("tls.admin.client-ca", config.admin_tls.client_ca, problems),
-        peer_pair=_pair("tls.peer", config.peer_tls, problems, host=_peer_host(config)),
+        peer_pair=_load_certificate_pair(
+            "tls.peer", config.peer_tls, problems, host=_peer_host(config)
+        ),
         peer_authorities=_authorities(
             "tls.peer.ca", config.peer_tls.ca, problems, read=read_authorities
         ),
@@ -208,7 +210,7 @@ def _archive_keys(config: Config, problems: list[Problem]) -> ClusterSecret | No
         return None
 
 
-def _oddity(secret: str) -> str:
+def _password_warning(secret: str) -> str:
     """Describe anything in a password that is allowed but probably unintended, or return ""."""
     if not secret:
         return "is empty, so no password is used"
@@ -278,7 +280,7 @@ def secret_problems(config: Config, environment: Mapping[str, str]) -> list[Prob
     credentials, problems = read_credentials(config, environment)
     now = datetime.now(UTC)
     problems += stored_key_problems(config)
-    problems += _outdated(credentials, now)
+    problems += _expiry_problems(credentials, now)
     problems += _source_tls_problems(config, now)
     if config.cluster_key_file is not None:
         try:
@@ -288,25 +290,25 @@ def secret_problems(config: Config, environment: Mapping[str, str]) -> list[Prob
     return problems
 
 
-def _pair(
+def _load_certificate_pair(
     key: str, tls: ServerTls | AdminTls | PeerTlsOptions, problems: list[Problem], *, host: str = ""
-) -> KeptFiles[Pair] | None:
+) -> ReloadedFiles[CertificatePair] | None:
     """Load a section's certificate and key, if it names any. They must be valid for `host`."""
     if tls.cert is None or tls.key is None:
         return None
     cert, private = tls.cert, tls.key
 
-    def read() -> Pair:
+    def read() -> CertificatePair:
         pair = read_pair(cert, private)
         if host:
             pair.check_host(host)
         return pair
 
-    def invalid(pair: Pair, now: datetime) -> str:
+    def invalid(pair: CertificatePair, now: datetime) -> str:
         return pair.outdated(now) or pair.unfit_for_servers()
 
     try:
-        return KeptFiles(key, (cert, private), read, invalid)
+        return ReloadedFiles(key, (cert, private), read, invalid)
     except CertificateError as error:
         problems.append(_certificate_problem(key, error))
         return None
@@ -324,12 +326,12 @@ def _authorities(
     problems: list[Problem],
     *,
     read: Callable[[Path], Authorities] = read_authorities_of_clients,
-) -> KeptFiles[Authorities] | None:
+) -> ReloadedFiles[Authorities] | None:
     """Load the CA file at `path`, if one is configured, and add any error to `problems`."""
     if path is None:
         return None
     try:
-        return KeptFiles(key, (path,), partial(read, path), Authorities.outdated)
+        return ReloadedFiles(key, (path,), partial(read, path), Authorities.outdated)
     except CertificateError as error:
         problems.append(Problem(key=key, message=str(error)))
         return None
@@ -339,12 +341,12 @@ def _certificate_problem(key: str, error: CertificateError) -> Problem:
     return Problem(key=f"{key}.{error.part}" if error.part else key, message=str(error))
 
 
-def _outdated(credentials: Credentials, now: datetime) -> Iterator[Problem]:
+def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[Problem]:
     """Yield a problem for each certificate that is not valid now.
 
     A node starts despite these problems, because it has other work.
     """
-    kept: tuple[KeptFiles[Pair] | KeptFiles[Authorities] | None, ...] = (
+    kept: tuple[ReloadedFiles[CertificatePair] | ReloadedFiles[Authorities] | None, ...] = (
         credentials.server_pair,
         credentials.server_clients,
         credentials.admin_pair,
@@ -369,7 +371,7 @@ def _source_tls_problems(config: Config, now: datetime) -> Iterator[Problem]:
         tls = config.tls_of(section)
         key = f"{name}.tls" if section.tls is not None else "tls.source"
         try:
-            found: list[Pair | Authorities] = []
+            found: list[CertificatePair | Authorities] = []
             if tls.ca is not None:
                 found.append(read_authorities(tls.ca))
             if tls.cert is not None and tls.key is not None:

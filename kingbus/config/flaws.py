@@ -33,18 +33,18 @@ _LINE_FLAWS = (
 
 def flaw_of(value: str) -> str:
     """Return what is wrong with a value that would otherwise be taken literally, or ""."""
-    return UNEXPANDED if has_variable(value) else _first(_VALUE_FLAWS, value)
+    return UNEXPANDED if has_variable(value) else _first_flaw(_VALUE_FLAWS, value)
 
 
 def flaw_of_key(key: str) -> str:
     """Return what is wrong with a key that looks right in an editor, or ""."""
-    return _first(_KEY_FLAWS, key)
+    return _first_flaw(_KEY_FLAWS, key)
 
 
 def flaw_of_line(line: str) -> str:
     """Return the likely cause of a YAML syntax error in this line, or ""."""
-    return _first(_LINE_FLAWS, line)
+    return _first_flaw(_LINE_FLAWS, line)
 
 
-def _first(flaws: tuple[tuple[re.Pattern[str], str], ...], text: str) -> str:
+def _first_flaw(flaws: tuple[tuple[re.Pattern[str], str], ...], text: str) -> str:
     return next((message for pattern, message in flaws if pattern.search(text[:4096])), "")

@@ -23,11 +23,13 @@ def problems_of(error: ValidationError) -> Iterator[Problem]:
         key = ".".join(path)
         match detail["type"]:
             case "extra_forbidden":
-                yield _unknown(path[:-1], path[-1], has_value=detail["input"] is not None)
+                yield _unknown_key_problem(
+                    path[:-1], path[-1], has_value=detail["input"] is not None
+                )
             case "model_type" | "model_attributes_type":
                 yield Problem(key=key, message="must be a section of keys and values")
             case _:
-                got = _shown(key, detail["input"])
+                got = _value_to_show(key, detail["input"])
                 yield Problem(key=key, message=invalid_value(detail), got=got)
 
 
@@ -40,7 +42,7 @@ def shown_key(key: str) -> str:
     return key if name[0] == key else f"{name[0]}..."
 
 
-def _unknown(section: list[str], name: str, *, has_value: bool) -> Problem:
+def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> Problem:
     """Build the problem for an unknown key, with a suggestion if a similar key exists.
 
     The value is never shown, because a password may stand under any name.
@@ -65,7 +67,7 @@ def _unknown(section: list[str], name: str, *, has_value: bool) -> Problem:
     return Problem(key=".".join([*section, shown_key(name)]), message=f"unknown key{hint}")
 
 
-def _shown(key: str, value: object) -> object:
+def _value_to_show(key: str, value: object) -> object:
     """Return the value to show in a problem, or None if it is no scalar or may be a secret."""
     if _SECRET_KEY.search(key) or not isinstance(value, (str, int, float)):
         return None

@@ -51,7 +51,7 @@ from kingbus.config.values import (
     read_url,
     read_webhook,
 )
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST, Address, Url, is_possible
+from kingbus.inputs.addresses import IMPOSSIBLE_HOST, Address, Url, is_valid_host
 from kingbus.inputs.values import parse_boolean, parse_choice
 from kingbus.problems import OTHER, Problem
 from kingbus.state.configuration import CHANNELS_MAX
@@ -417,7 +417,7 @@ class Config(_Model):
             yield Problem(code=OTHER, text=text)
         for source in filter(None, (self.source, *(each.source for each in self.channels))):
             for address in source.addrs:
-                if not is_possible(address.host):
+                if not is_valid_host(address.host):
                     yield Problem(code=OTHER, text=f"source.addrs: {address}: {IMPOSSIBLE_HOST}")
         if self.peer_tls.mode == "disabled":
             text = "tls.peer: what the members send each other is not encrypted"

@@ -20,7 +20,7 @@ from kingbus.inputs.addresses import (
     Address,
     Url,
     check_host,
-    is_possible,
+    is_valid_host,
 )
 from kingbus.inputs.units import format_size, parse_duration, parse_size
 from kingbus.inputs.values import (
@@ -149,20 +149,24 @@ def read_advertised(value: object) -> Address | None:
     return address
 
 
-def _possible(url: Url) -> Url:
+def _with_valid_host(url: Url) -> Url:
     check_host(url.address.host)
     return url
 
 
 def read_url(value: object) -> Url:
-    return value if isinstance(value, Url) else _possible(Url.parse(read_text(value), secure=True))
+    return (
+        value
+        if isinstance(value, Url)
+        else _with_valid_host(Url.parse(read_text(value), secure=True))
+    )
 
 
 def read_hosts(value: object) -> tuple[str, ...]:
     """Read host names and addresses from a list, or from one text with commas between them."""
     hosts = tuple(parse_list(value))
     for host in hosts:
-        if not re.fullmatch(_HOST, host) or not is_possible(host):
+        if not re.fullmatch(_HOST, host) or not is_valid_host(host):
             raise ValueError(f"{quoted(host)} is not a host name or an address")
     return hosts
 
@@ -171,7 +175,9 @@ def read_peer_url(value: object, info: ValidationInfo) -> Url:
     """Read `peer-url`. A joining node may give a wildcard, since the cluster sees its address."""
     if isinstance(value, Url):
         return value
-    return _possible(Url.parse(read_text(value), wildcard=bool((info.context or {}).get("joins"))))
+    return _with_valid_host(
+        Url.parse(read_text(value), wildcard=bool((info.context or {}).get("joins")))
+    )
 
 
 def read_size(bare_unit: int, size_max: int = SIZE_BYTES_MAX) -> Callable[[object], int]:
@@ -233,7 +239,7 @@ def read_initial_cluster(value: object) -> Members:
         )
         raise ValueError("; ".join(problems)) from None
     for url in (url for _, urls in members for url in urls):
-        if not is_possible(Url.parse(url).address.host):
+        if not is_valid_host(Url.parse(url).address.host):
             raise ValueError(f"{url}: {IMPOSSIBLE_HOST}")
     return members
 

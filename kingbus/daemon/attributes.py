@@ -51,7 +51,7 @@ class OwnAttributes:
 
         Raises a KingbusError if the attributes cannot be replicated.
         """
-        current = self._current()
+        current = self._current_attributes()
         if not self._new_voter.has_passed:
             return  # that check looks for this member's earlier entries, so write none yet
         if self._view.state().members.get(current.member_id) == current:
@@ -59,7 +59,7 @@ class OwnAttributes:
         if self._node.status().leader_id and self._node.cluster.get(current.member_id) is not None:
             await self._store(current)
 
-    def _current(self) -> MemberAttributes:
+    def _current_attributes(self) -> MemberAttributes:
         """Build this member's attributes, leaving out fields that some member cannot read yet."""
         version = self._view.lowest_version()
         attributes = MemberAttributes(

@@ -25,7 +25,7 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.pb.command_pb2 import Authentication
 from kingbus.problems import Problem
-from kingbus.state.authentication import AUTHENTICATION_VERSION, of_cluster, to_announce
+from kingbus.state.authentication import AUTHENTICATION_VERSION, cluster_authentication, to_announce
 from kingbus.transport.call import CallReply
 
 _log = log.get_logger("admin")
@@ -86,7 +86,7 @@ class ClusterAuthentication:
 
         Returns None until all members are known to understand that field.
         """
-        state, present = self._view.state(), self._present()
+        state, present = self._view.state(), self._member_ids()
         own = state.members.get(self._id)
         if own is None:
             return None  # before its own entry, it may not know its peers' versions
@@ -101,7 +101,9 @@ class ClusterAuthentication:
         """
         if self._heard[0] > self._view.applied():
             return self._heard
-        return self._view.applied(), of_cluster(self._view.state().members, self._present())
+        return self._view.applied(), cluster_authentication(
+            self._view.state().members, self._member_ids()
+        )
 
     async def required(self) -> Authentication:
         """Return the credentials that the cluster requires.
@@ -187,7 +189,7 @@ class ClusterAuthentication:
         self._news.set()
         self._news = trio.Event()
 
-    def _present(self) -> set[int]:
+    def _member_ids(self) -> set[int]:
         return {each.id for each in self._view.cluster()}
 
     def _others(self) -> list[Member]:
@@ -198,7 +200,7 @@ class ClusterAuthentication:
 
     @property
     def _is_upgrading(self) -> bool:
-        return self._view.state().lowest_version(self._present()) < AUTHENTICATION_VERSION
+        return self._view.state().lowest_version(self._member_ids()) < AUTHENTICATION_VERSION
 
     @property
     def _is_undecided(self) -> bool:
@@ -210,7 +212,9 @@ class ClusterAuthentication:
         if not self._is_known:
             return True
         announced = self._view.state().members
-        versions = [announced[each].command_version for each in self._present() & announced.keys()]
+        versions = [
+            announced[each].command_version for each in self._member_ids() & announced.keys()
+        ]
         if (
             self._has_met_older
             or min(versions, default=AUTHENTICATION_VERSION) < AUTHENTICATION_VERSION

@@ -1,7 +1,7 @@
 """Tells whether this node can store more transactions, and gives the reason if it cannot."""
 
 from kingbus.daemon.disk import NodeDisk
-from kingbus.daemon.full_disk import Room
+from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.health.member_warnings import stalled_disk
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.retention.purger import Purger
@@ -10,7 +10,9 @@ from kingbus.retention.purger import Purger
 class Capacity:
     """Decides whether more data fits, from the disk, the reserve and the writes in progress."""
 
-    def __init__(self, *, node: RaftDriver, room: Room, disk: NodeDisk, purger: Purger) -> None:
+    def __init__(
+        self, *, node: RaftDriver, room: DiskSpaceMonitor, disk: NodeDisk, purger: Purger
+    ) -> None:
         self._node = node
         self._room = room
         self._disk = disk

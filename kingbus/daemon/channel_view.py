@@ -101,6 +101,6 @@ class ChannelView:
         unused: list[str] = []
         for channel in self.all():
             channel.give_passwords(credentials)
-            await channel.take_passwords()
+            await channel.store_changed_passwords()
             unused += channel.password_differences()
         return unused

@@ -50,7 +50,7 @@ class NodeDisk:
         starts, sizes = self._store.segment_sizes()
         self._caught_up_at = starts[-1], sizes[-1]
 
-    def _passing_bytes(self, usage: Usage) -> int:
+    def _temporary_bytes(self, usage: Usage) -> int:
         """Return how many bytes the log occupies only temporarily, because the member catches up.
 
         During the catch-up, the whole log counts as temporary. Afterwards the member's segments end
@@ -81,7 +81,7 @@ class NodeDisk:
             index_used=int(self._most),
             saved=store.saved_bytes,
         )
-        passing = self._passing_bytes(usage)
+        passing = self._temporary_bytes(usage)
         return replace(usage, passing_bytes=passing) if passing else usage
 
     def held_bytes(self) -> int:

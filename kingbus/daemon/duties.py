@@ -12,7 +12,7 @@ import trio
 
 from kingbus.admin.channels.reach import SourceReach
 from kingbus.daemon.channel_view import ChannelView
-from kingbus.daemon.full_disk import Room
+from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.errors import KingbusError
 from kingbus.node.fitness import Access, Fitness
 from kingbus.storage.damage import Damages
@@ -29,7 +29,12 @@ class Duties:
     """Reports this node's and its peers' fitness to lead. Implements `node.handover.Duties`."""
 
     def __init__(
-        self, *, transport: Transport, room: Room, channels: ChannelView, damages: Damages
+        self,
+        *,
+        transport: Transport,
+        room: DiskSpaceMonitor,
+        channels: ChannelView,
+        damages: Damages,
     ) -> None:
         self._damages = damages
         self._transport = transport
@@ -38,7 +43,9 @@ class Duties:
         transport.register(CALL_METHOD, self._handle_call)
 
     def troubles(self) -> set[str]:
-        found = {f"channel {name}" for name, each in self._pulled().items() if each.is_in_doubt()}
+        found = {
+            f"channel {name}" for name, each in self._active_sources().items() if each.is_in_doubt()
+        }
         if self._damages.persist():
             found.add("damage")
         return found | {"space"} if self._room.reason else found
@@ -53,10 +60,12 @@ class Duties:
             async with trio.open_nursery() as nursery:
                 for member_id in voters:
                     nursery.start_soon(ask, member_id)
-                nursery.start_soon(self._access)
+                nursery.start_soon(self._check_source_access)
         # Check our own access again after the peers answered: the source may have come back.
-        access = await self._access()
-        semi_sync = frozenset(name for name, each in self._pulled().items() if each.has_semi_sync)
+        access = await self._check_source_access()
+        semi_sync = frozenset(
+            name for name, each in self._active_sources().items() if each.has_semi_sync
+        )
         own = Fitness(
             is_full=bool(self._room.reason),
             is_damaged=self._damages.persist(),
@@ -65,11 +74,11 @@ class Duties:
         )
         return own, others
 
-    def _pulled(self) -> dict[str, SourceReach]:
+    def _active_sources(self) -> dict[str, SourceReach]:
         reaches = {name: each.source.reach for name, each in self._channels.by_name().items()}
         return {name: each for name, each in reaches.items() if each.is_pulled}
 
-    async def _access(self, member_id: int | None = None) -> dict[str, Access]:
+    async def _check_source_access(self, member_id: int | None = None) -> dict[str, Access]:
         """Check this member's access to each source, and return the results by channel name.
 
         With `member_id`, check the access of that peer, whose version is too old for CALL_METHOD.
@@ -83,7 +92,7 @@ class Duties:
                 found[name] = await reach.access_of(member_id, ANSWER_SECONDS)
 
         async with trio.open_nursery() as nursery:
-            for name, reach in self._pulled().items():
+            for name, reach in self._active_sources().items():
                 nursery.start_soon(ask, name, reach)
         return found
 
@@ -93,7 +102,7 @@ class Duties:
         except KingbusError:
             return Fitness()
         if reply.status != 200:
-            return Fitness(access=await self._access(member_id))
+            return Fitness(access=await self._check_source_access(member_id))
         said = json.loads(reply.body)
         access = {name: Access(each) for name, each in said["access"].items()}
         return Fitness(
@@ -101,6 +110,6 @@ class Duties:
         )
 
     async def _handle_call(self, _caller: int, _body: bytes) -> bytes:
-        access = await self._access()
+        access = await self._check_source_access()
         faults = {"is_full": bool(self._room.reason), "is_damaged": self._damages.persist()}
         return json.dumps({**faults, "access": access}).encode()

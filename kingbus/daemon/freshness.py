@@ -31,7 +31,7 @@ CHECK_SECONDS: Final = 0.05
 POLL_SECONDS: Final = 0.5
 
 
-class Freshness:
+class AccountFreshness:
     """Delays logins while this member's accounts are outdated.
 
     Start `run` in the member's nursery. While `is_disk_full` returns true, no entry can be applied.

@@ -26,8 +26,10 @@ POLL_SECONDS = 1.0
 """The time between checks for space: short, so that freed space is noticed soon."""
 
 
-class Room:
-    """Tracks whether the disk is full, and lets writers wait. Implements `node.machine.Room`."""
+class DiskSpaceMonitor:
+    """Tracks whether the disk is full, and lets writers wait. Implements
+    `node.machine.DiskSpaceMonitor`.
+    """
 
     def __init__(self, *, store: LogStore, ballast: Ballast, runner: Threads) -> None:
         self._store = store
@@ -50,7 +52,7 @@ class Room:
         return ""
 
     async def for_log(self, error: NoRoomError) -> None:
-        """Wait until the log may have space; see `node.machine.Room`."""
+        """Wait until the log may have space; see `node.machine.DiskSpaceMonitor`."""
         self._waiting = str(error)
         # Report a full disk for longer than the pause, so that the report covers the retry too.
         self._waiting_until = trio.current_time() + 2 * POLL_SECONDS
@@ -63,7 +65,7 @@ class Room:
         return self._ballast.is_held
 
     async def for_state(self) -> None:
-        """Wait until the state can be written; see `node.machine.Room`."""
+        """Wait until the state can be written; see `node.machine.DiskSpaceMonitor`."""
         while not self.takes_state:
             await self._ballast_checked.wait()
 

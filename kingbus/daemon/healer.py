@@ -28,7 +28,7 @@ _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = (2.0, 120.0)
-PATROL_SECONDS: Final = 600.0
+CHECK_INTERVAL_SECONDS: Final = 600.0
 """The interval at which the ends of all segments are checked. Each time, the record of verified
 entries is cleared, so that readers verify them again.
 """
@@ -75,12 +75,12 @@ class Healer:
         damages, token = self._store.damages, trio.lowlevel.current_trio_token()
         damages.wake = partial(token.run_sync_soon, self._wake)
         retries: dict[Damage, _Retry] = {}
-        patrol_at = trio.current_time() + PATROL_SECONDS
+        patrol_at = trio.current_time() + CHECK_INTERVAL_SECONDS
         try:
             while True:
                 self._work = trio.Event()
                 if trio.current_time() >= patrol_at:
-                    patrol_at = trio.current_time() + PATROL_SECONDS
+                    patrol_at = trio.current_time() + CHECK_INTERVAL_SECONDS
                     self._store.forget_checked()
                     await self._runner(self._store.check_ends)
                 retries = {each: retries.get(each) or _Retry() for each in damages.all()}

@@ -13,7 +13,7 @@ from typing import NoReturn
 import trio
 
 from kingbus.errors import KingbusError
-from kingbus.node.bootstrap import Ask, Prepared, forgotten, mark_forgotten
+from kingbus.node.bootstrap import Ask, BootstrapResult, forgotten, mark_forgotten
 from kingbus.node.errors import NodeError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.relay.relays import Relays
@@ -35,7 +35,7 @@ class NewVoterCheck:
 
     def __init__(
         self,
-        prepared: Prepared,
+        prepared: BootstrapResult,
         directory: DataDirectory,
         *,
         node: RaftDriver,
@@ -69,7 +69,7 @@ class NewVoterCheck:
                 await self._ask_others()
                 await trio.sleep(_RETRY_SECONDS)
         if self._identity.member_id in self._relays.state.members:
-            await self._forgotten("the log")
+            await self._raise_data_lost("the log")
         await self._runner(self._confirm)
         self.has_passed = True
         self._passed()
@@ -94,8 +94,8 @@ class NewVoterCheck:
             except KingbusError:
                 continue
             if answer.requires_tls and own in answer.bootstrapped:
-                await self._forgotten(url)
+                await self._raise_data_lost(url)
 
-    async def _forgotten(self, teller: str) -> NoReturn:
+    async def _raise_data_lost(self, teller: str) -> NoReturn:
         await self._runner(mark_forgotten, self._directory)
         raise forgotten(self._identity.name, teller, took_part_again=True)

@@ -53,22 +53,22 @@ class NodeProblems:
         yield from self.side_tasks.problems()
         if self.webhook is not None:
             yield from self.webhook.problems()
-        yield from self._about_space()
+        yield from self._space_problems()
         is_forced = bool(self.opened.prepared.identity.former_ids)
         if is_forced and (too_few := lost_redundancy(self.view.cluster())):
             yield Problem(code="no-redundancy", text=too_few)
         if self.archiving is not None:
             yield from self.archiving.problems()
-        yield from self._about_clear_archive()
-        yield from self._about_channels()
+        yield from self._clear_archive_problems()
+        yield from self._channel_problems()
 
-    def _about_clear_archive(self) -> Iterator[Problem]:
+    def _clear_archive_problems(self) -> Iterator[Problem]:
         config = self.opened.options.config
         if config.archive and not config.archive.encrypt and config.at_rest.encrypt != "none":
             text = "its log is encrypted, but the archive gets every row in clear text"
             yield Problem(code="archive-clear", text=text)
 
-    def _about_space(self) -> Iterator[Problem]:
+    def _space_problems(self) -> Iterator[Problem]:
         if fault := self.capacity.disk_fault():
             yield Problem(
                 code="disk-full" if self.capacity.is_disk_full else "disk-stalls", text=fault
@@ -82,7 +82,7 @@ class NodeProblems:
         if too_small := small_reserve(self.view.cluster(), self.view.state().members, largest):
             yield Problem(code="reserve-small", text=too_small)
 
-    def _about_channels(self) -> Iterator[Problem]:
+    def _channel_problems(self) -> Iterator[Problem]:
         for text in self.configured_channels.differences():
             yield Problem(code=OTHER, text=text)
         channels = self.channels.all()

@@ -45,9 +45,9 @@ from kingbus.daemon.startup.options import Options
 from kingbus.daemon.startup.signals import Stop
 from kingbus.daemon.startup.sockets import Sockets
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.supervisor import keep_informed
+from kingbus.daemon.supervisor import notify_service_manager
 from kingbus.daemon.tls.peer_tls import PeerTls
-from kingbus.daemon.wiring.parts import Parts
+from kingbus.daemon.wiring.parts import NodeComponents
 from kingbus.errors import KingbusError
 from kingbus.net.sockets import start_listening
 from kingbus.node.invitation import invite_absent
@@ -61,7 +61,7 @@ STOP_SECONDS_MAX = 8.0  # leaves a margin within the promised 10 seconds
 HANDOVER_SECONDS_MAX = 3.0
 
 
-async def _either(*events: trio.Event) -> None:
+async def _wait_for_any(*events: trio.Event) -> None:
     async def wait(event: trio.Event) -> None:
         await event.wait()
         nursery.cancel_scope.cancel()
@@ -87,7 +87,7 @@ class NodeProcess:
         self._reopening = reopening
         self._sockets = sockets
         self._runner = runner
-        self._parts = Parts(opened, sockets, runner, reopening)
+        self._parts = NodeComponents(opened, sockets, runner, reopening)
         self._node = self._parts.consensus.node
         self._transport = self._parts.consensus.transport
 
@@ -117,7 +117,7 @@ class NodeProcess:
         try:
             return await self._run(stop)
         except* DamagedDatabaseError:
-            if not self._reopening.for_damage(self._database):
+            if not self._reopening.request_if_damaged(self._database):
                 raise
         return None
 
@@ -132,7 +132,7 @@ class NodeProcess:
                 removed = await self._node.run()
             except KingbusError as error:
                 is_damage = isinstance(error, DamagedDatabaseError)
-                if not (is_damage and self._reopening.for_damage(self._database)):
+                if not (is_damage and self._reopening.request_if_damaged(self._database)):
                     await self._report_failure(error)
                 raise
             control.operations.node_ended.set()
@@ -168,8 +168,10 @@ class NodeProcess:
             if not self._reopening.was_ready:
                 self._reopening.was_ready = True
                 self._print_ready()
-            nursery.start_soon(tasks.run, "watchdog", partial(keep_informed, stop.requested))
-            await _either(stop.requested, self._reopening.wanted)
+            nursery.start_soon(
+                tasks.run, "watchdog", partial(notify_service_manager, stop.requested)
+            )
+            await _wait_for_any(stop.requested, self._reopening.wanted)
             with trio.move_on_after(STOP_SECONDS_MAX) as timeout:
                 await self._wind_down(removed=removed is not None)
             if timeout.cancelled_caught:
@@ -262,7 +264,7 @@ class NodeProcess:
         await channels.stop_serving()
         await self._parts.control.endpoints.stop()
         for channel in list(channels.all().values()):
-            await channel.receiver.parted()
+            await channel.receiver.wait_for_handoff()
 
     async def _hand_over(self, removed: bool) -> None:
         if self._node.leadership.is_ready and len(self._node.cluster.voters) > 1 and not removed:

@@ -21,7 +21,7 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 2.0
-TURN_SECONDS: Final = 0.2
+ROUND_SECONDS: Final = 0.2
 """The longest stretch of packing in the worker thread. A stop has to wait this long at most."""
 
 
@@ -53,7 +53,7 @@ class SegmentPacker:
             while True:
                 with trio.move_on_at(next_beat(POLL_SECONDS)):
                     await self._hurried.wait()
-                while self._is_due() and await self._take_turn():
+                while self._is_due() and await self._pack_in_thread():
                     pass
                 self._is_stuck = self._is_stuck and self._is_due()
                 self._hurried = trio.Event()
@@ -74,18 +74,18 @@ class SegmentPacker:
             and view.lowest_version() >= PACKED_VERSION
         )
 
-    async def _take_turn(self) -> bool:
+    async def _pack_in_thread(self) -> bool:
         try:
             applied = self._view.applied()
-            has_more = await self._runner(self._turn, applied)
+            has_more = await self._runner(self._pack_one_round, applied)
         except StorageError as error:
             _log.warning("a segment was not packed", reason=error.explain())
             return False
         self._is_stuck = not has_more and self._packing.has_work(applied)
         return has_more
 
-    def _turn(self, applied: int) -> bool:
-        end = time.monotonic() + TURN_SECONDS
+    def _pack_one_round(self, applied: int) -> bool:
+        end = time.monotonic() + ROUND_SECONDS
         while time.monotonic() < end:
             began = time.thread_time()
             if not self._packing.step(applied):

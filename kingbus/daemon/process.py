@@ -19,11 +19,11 @@ from kingbus.daemon.startup.replacement import ReplacedError, is_superseded, rem
 from kingbus.daemon.startup.signals import Stop
 from kingbus.daemon.startup.sockets import Sockets, open_sockets, try_first_listener
 from kingbus.daemon.startup.start import open_node
-from kingbus.daemon.supervisor import is_supervised, keep_informed
-from kingbus.daemon.turns import TurnWatch
+from kingbus.daemon.supervisor import is_supervised, notify_service_manager
+from kingbus.daemon.turns import LoopLatencyWatch
 from kingbus.errors import KingbusError
 from kingbus.net.idle_reads import IdleClock
-from kingbus.net.open_files import REPLICAS_MAX, PortLimits, name_limit, raise_limit
+from kingbus.net.open_files import REPLICAS_MAX, PortLimits, add_open_files_hint, raise_limit
 from kingbus.node.bootstrap import mark_removed
 from kingbus.node.errors import MemberRemovedError
 from kingbus.threads import Threads
@@ -53,13 +53,13 @@ def main(options: Options) -> int:
         raise RefusedError(f"log-dir {config.log_dir}: {error.strerror}") from error
     for warning in (*config.warnings(), *config.retired(), *options.credentials.warnings()):
         _log.warning(warning)
-    stop, watch = Stop(), TurnWatch()
+    stop, watch = Stop(), LoopLatencyWatch()
     with stop.noting_signals():
         try:
             trio.run(_run, options, stop, clock=IdleClock(watch), instruments=[watch])
         except BaseException as error:
-            first = _first(error)
-            name_limit(first)
+            first = _first_error(error)
+            add_open_files_hint(first)
             if isinstance(first, MemberRemovedError):
                 first.hint = removed_hint(config)
                 if is_supervised():
@@ -73,7 +73,7 @@ def main(options: Options) -> int:
     return 0
 
 
-def _first(error: BaseException) -> BaseException:
+def _first_error(error: BaseException) -> BaseException:
     """Return the first error in an exception group, which explains more than the group does."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
@@ -87,7 +87,7 @@ async def _run(options: Options, stop: Stop) -> None:
         nursery.cancel_scope.cancel()
 
 
-def _raise_limit() -> None:
+def _raise_open_files_limit() -> None:
     """Raise the limit of open files, and log if it still restricts the number of replicas."""
     limit = raise_limit()
     replicas = PortLimits.within(limit).replicas.total
@@ -97,7 +97,7 @@ def _raise_limit() -> None:
 
 async def _start_and_run(options: Options, stop: Stop) -> None:
     runner = Threads(32)
-    _raise_limit()
+    _raise_open_files_limit()
     with ExitStack() as stack:
         sockets = open_sockets(options, stack)
         await try_first_listener(options)
@@ -111,18 +111,18 @@ async def _run_once(
 ) -> Options:
     """Open the node, run it and close it. Return the options with which to reopen it."""
     with ExitStack() as stack:
-        with sockets.lent() as lent:
+        with sockets.duplicates() as lent:
             with stop.starting() as starting:
                 async with trio.open_nursery() as nursery:
                     if reopening.was_ready:
-                        nursery.start_soon(keep_informed, stop.requested)
+                        nursery.start_soon(notify_service_manager, stop.requested)
                     if reopening.wanted.is_set():
                         gc.unfreeze()  # so that the closed node's objects can be collected
                         gc.collect()
                         await runner(reopening.switch_files)
                     opened = await open_node(options, runner, stack)
                     nursery.cancel_scope.cancel()
-                reopening.note_opened(opened)
+                reopening.note_made_writable(opened)
                 node = NodeProcess(opened, lent, runner, reopening)
                 stack.callback(node.close)
                 await node.load_keys()

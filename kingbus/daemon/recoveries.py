@@ -19,7 +19,7 @@ from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import Relays
 from kingbus.replicas.dump.request import ALL_SENT
 from kingbus.state.recoveries import recoveries
-from kingbus.state.retention import Calendar
+from kingbus.state.retention import RetentionClock
 
 SERVED_SECONDS: Final = 3600
 """The lease of a recovery whose server has received everything, in case the server reconnects."""
@@ -45,7 +45,7 @@ class RecoveryLeases:
         self._relays = relays
         self._operations = operations
         self._channels = channels
-        self._calendar = Calendar()
+        self._calendar = RetentionClock()
         self._served: set[int] = set()  # ids of dumps that have sent everything
 
     async def step(self) -> None:
@@ -82,7 +82,7 @@ class RecoveryLeases:
         """
         is_served = all(dumps.values())
         is_news = not dumps or not self._served.issuperset(dumps)
-        expires = renewed(user.expires, now, is_served=is_served, is_news=is_news)
+        expires = renewed_expiry(user.expires, now, is_served=is_served, is_news=is_news)
         if expires != user.expires:
             await self._operations.renew(user.name, expires)
         for channel in self._channels().values():
@@ -91,7 +91,7 @@ class RecoveryLeases:
             self._served = self._served.union(dumps)
 
 
-def renewed(expires: int, now: float, *, is_served: bool, is_news: bool) -> int:
+def renewed_expiry(expires: int, now: float, *, is_served: bool, is_news: bool) -> int:
     """Return the new expiry time of a recovery that has connections.
 
     A lease is renewed after half of its time. It is shortened only when a server on this node has

@@ -14,7 +14,7 @@ import trio
 
 from kingbus import log
 from kingbus.beat import next_beat
-from kingbus.daemon.copy.download import Staged
+from kingbus.daemon.copy.download import StagedCopy
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.startup.start import OpenedNode, put_database_aside
 from kingbus.node.raft_driver import RaftDriver
@@ -80,19 +80,19 @@ class Reopening:
         self.damage = ""
         """The damage that was found in the database, kept until the member has caught up again."""
         self._keeps_damage = False
-        self._staged: Staged | None = None
+        self._staged: StagedCopy | None = None
         self._is_damaged = False
         self._donor = ""
         self._copies = CopyCount()
         self._damaged_at: deque[float] = deque(maxlen=DAMAGES_MAX)
 
-    def note_opened(self, opened: OpenedNode) -> None:
+    def note_made_writable(self, opened: OpenedNode) -> None:
         """Record whether the node that was just opened found its database damaged."""
         self._keeps_damage = opened.keeps_damage
         if opened.prepared.path == "restart":
             self.damage = opened.damage or self.damage
 
-    def for_damage(self, database: StateStore) -> bool:
+    def request_if_damaged(self, database: StateStore) -> bool:
         """Request a reopening if the database is damaged and replacing it may help.
 
         Returns whether such a reopening has been requested.
@@ -113,7 +113,7 @@ class Reopening:
 
         Once a replaced database has caught up, `record` is called to add an event.
         """
-        while self._keeps_damage or not self.for_damage(database):
+        while self._keeps_damage or not self.request_if_damaged(database):
             if node.lag.now().has_caught_up and not self._keeps_damage:
                 self._copies = CopyCount()
                 if self.damage:
@@ -143,7 +143,7 @@ class Reopening:
         self._staged, self._is_damaged = None, False
         self.wanted = trio.Event()
 
-    def _install(self, staged: Staged) -> None:
+    def _install(self, staged: StagedCopy) -> None:
         with DataDirectory.open_existing(self._data_dir) as directory:
             try:
                 if staged.needs_trim:

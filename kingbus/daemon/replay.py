@@ -64,7 +64,7 @@ class Replay:
                 await self._disk.measure()
                 has_all = node.lag.now().has_caught_up and not node.intake.waiting
                 if has_all and not packer.will_free_space():
-                    self._set(is_on=False)
+                    self._set_catching_up(is_on=False)
             await trio.sleep_until(next_beat(POLL_SECONDS))
 
     def _check_behind(self) -> bool:
@@ -73,9 +73,9 @@ class Replay:
         if not is_behind or node.leadership.is_ready:
             return False
         if not self._packer.is_catching_up:
-            self._set(is_on=True)
+            self._set_catching_up(is_on=True)
         return True
 
-    def _set(self, *, is_on: bool) -> None:
+    def _set_catching_up(self, *, is_on: bool) -> None:
         self._packer.is_catching_up = is_on
         self._disk.set_catching_up(is_on=is_on)

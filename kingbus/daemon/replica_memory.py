@@ -72,7 +72,7 @@ class ReplicaMemory:
                 "a file cannot be read and will be replaced", file=str(path), reason=str(error)
             )
             return []
-        return [_older(each, passed) for each in needs]
+        return [_with_added_age(each, passed) for each in needs]
 
     async def run(self, table: Callable[[], Sequence[Need]]) -> None:
         """Write the table of replicas to its file whenever it has changed, until cancelled."""
@@ -100,7 +100,7 @@ class ReplicaMemory:
             self._written = content
 
 
-def _older(need: Need, seconds: float) -> Need:
+def _with_added_age(need: Need, seconds: float) -> Need:
     age = need.seen_seconds_ago + seconds
     # A marked entry keeps its exact age, so that it stays newer than the entry that it replaced.
     return replace(need, seen_seconds_ago=age if is_marked(need) else max(age, AWAY_SECONDS_MIN))

@@ -37,7 +37,7 @@ _LOG_AND_STATE: Final = (
     "kingbus.relay.relays",
     "kingbus.relay.channel_log",
 )
-_COPIES: Final = frozenset({"kingbus.storage.packing", "kingbus.storage.packed_writer"})
+_NON_FATAL_MODULES: Final = frozenset({"kingbus.storage.packing", "kingbus.storage.packed_writer"})
 """Modules whose failed assertions are not fatal: they work on a copy, which is discarded."""
 
 
@@ -52,7 +52,7 @@ def is_fatal(error: BaseException) -> bool:
     if isinstance(error, AssertionError):
         frames = traceback.walk_tb(error.__traceback__)
         modules = {frame.f_globals.get("__name__", "") for frame, _ in frames}
-        return any(name.startswith(_LOG_AND_STATE) for name in modules - _COPIES)
+        return any(name.startswith(_LOG_AND_STATE) for name in modules - _NON_FATAL_MODULES)
     return isinstance(error, FatalStorageError | DamagedDatabaseError | SecretError)
 
 
@@ -80,7 +80,7 @@ class SideTasks:
             try:
                 return await task()
             except Exception as error:  # noqa: BLE001 - `_note` raises the fatal ones
-                self._note(name, error)
+                self._record_failure(name, error)
             with trio.move_on_at(self._failures[name].retry_at):
                 await stop.wait()
         return None
@@ -91,13 +91,13 @@ class SideTasks:
         try:
             yield
         except Exception as error:  # noqa: BLE001 - as above
-            self._note(name, error)
+            self._record_failure(name, error)
 
     def is_due(self, name: str) -> bool:
         """Return whether the task `name` may run, because it is not backing off after a failure."""
         return name not in self._failures or trio.current_time() >= self._failures[name].retry_at
 
-    def _note(self, name: str, error: Exception) -> None:
+    def _record_failure(self, name: str, error: Exception) -> None:
         if is_fatal(error):
             raise error
         _log.error("a task failed", task=name, exc_info=error)

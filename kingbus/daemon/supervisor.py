@@ -26,19 +26,19 @@ def is_supervised() -> bool:
     return bool(os.environ.get("NOTIFY_SOCKET"))
 
 
-async def keep_informed(stopping: trio.Event) -> None:
+async def notify_service_manager(stopping: trio.Event) -> None:
     """Notify systemd that the node is ready, feed its watchdog regularly, and report the stop."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if not path:
         return
     address = "\0" + path[1:] if path.startswith("@") else path  # an abstract socket
-    await _tell(address, READY)
+    await _send_state(address, READY)
     while True:
         with trio.move_on_after(_watchdog_seconds() / 3):
             await stopping.wait()
             break
-        await _tell(address, ALIVE)
-    await _tell(address, STOPPING)
+        await _send_state(address, ALIVE)
+    await _send_state(address, STOPPING)
 
 
 def _watchdog_seconds() -> float:
@@ -48,7 +48,7 @@ def _watchdog_seconds() -> float:
     return int(period) / 1e6 if is_meant and period.isdecimal() and int(period) else math.inf
 
 
-async def _tell(address: str, state: str) -> None:
+async def _send_state(address: str, state: str) -> None:
     while True:
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as opened:

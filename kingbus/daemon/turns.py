@@ -11,11 +11,11 @@ import trio
 
 from kingbus import metrics
 
-NOTED_SECONDS = 0.005
+RECORDED_SECONDS_MIN = 0.005
 """Shorter iterations of the event loop delay nothing, and are left out of the histogram."""
 
 
-class TurnWatch(trio.abc.Instrument):
+class LoopLatencyWatch(trio.abc.Instrument):
     """Records long iterations of the event loop in the metrics. `clock` returns seconds."""
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
@@ -30,7 +30,7 @@ class TurnWatch(trio.abc.Instrument):
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
         """Record the duration of the iteration of the event loop that has just ended."""
         seconds = self._clock() - self._began
-        if seconds >= NOTED_SECONDS:
+        if seconds >= RECORDED_SECONDS_MIN:
             metrics.LOOP_TURN_SECONDS.observe(seconds)
         if seconds > self._longest:
             self._longest = seconds

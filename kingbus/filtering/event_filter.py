@@ -29,7 +29,7 @@ _PREPARED_MAX: Final = 10_000
 _XA_START: Final = b"XA START"
 _XID_BYTES: Final = 8
 
-_Held = tuple[bytes, int]
+_HeldEvent = tuple[bytes, int]
 """An event, and the position of its end."""
 
 
@@ -74,16 +74,16 @@ class EventFilter:
         self.emptied: dict[bytes, bool] = {}
         """For prepared XA transactions, whether they were sent as ordinary empty ones."""
         self._begin_end = 0
-        self._xa: list[_Held] | None = None  # from XA START on, until rows are kept
+        self._xa: list[_HeldEvent] | None = None  # from XA START on, until rows are kept
         self._xid = b""
-        self._gtid: _Held | None = None
-        self._context: list[_Held] = []
+        self._gtid: _HeldEvent | None = None
+        self._context: list[_HeldEvent] = []
         self._tables: dict[int, bool] = {}  # by id, which is valid for one statement
-        self._maps: list[_Held] = []
+        self._maps: list[_HeldEvent] = []
         self._savepoints = Savepoints()
         self._maps_sent = 0
         self._held_bytes = 0
-        self._rows: _Held | None = None
+        self._rows: _HeldEvent | None = None
         self._ended_early = False
         self._payload: range | None = None
         self._payload_log_pos = 0
@@ -195,7 +195,7 @@ class EventFilter:
             smallest = HEADER_BYTES + out.crc_bytes
             spare = end - self._begin_end - smallest - len(COMMIT)
             size = len(COMMIT) + spare if out.pads and spare < smallest else 0
-            event = _like(event, EventType.QUERY, bare_query(b"COMMIT", size))
+            event = _event_with_header_of(event, EventType.QUERY, bare_query(b"COMMIT", size))
         out.add(event, end, None if self._payload is None else end)
         if spare < 0 and self._payload is None:
             out.overrun()
@@ -237,7 +237,7 @@ class EventFilter:
                 self._rows = bytes(event), end
             else:
                 # Too large to wait. If more rows are kept, they become a statement of their own.
-                self._add(_as_last(event[:BODY_AT]), end, size)
+                self._add(_with_statement_end(event[:BODY_AT]), end, size)
                 self._out.more(memoryview(event)[BODY_AT:])
                 self._ended_early = True
         if is_last:
@@ -261,7 +261,7 @@ class EventFilter:
 
     def _end_statement(self) -> None:
         if self._rows is not None:
-            self._add(_as_last(self._rows[0]), self._rows[1])
+            self._add(_with_statement_end(self._rows[0]), self._rows[1])
         self._rows, self._tables, self._maps, self._context = None, {}, [], []
         self._maps_sent, self._held_bytes, self._ended_early = 0, 0, False
 
@@ -315,15 +315,17 @@ class EventFilter:
         """
         if self._gtid is not None and self._gtid[0][EVENT_TYPE_AT] == EventType.GTID_MARIADB:
             self._gtid = as_begin(self._gtid[0]), self._gtid[1]
-            self._add_frame(_like(event, EventType.QUERY, COMMIT), end, Frame.ENDS)
+            self._add_frame(_event_with_header_of(event, EventType.QUERY, COMMIT), end, Frame.ENDS)
             return
         self._add_begin(event, end)
-        self._add_frame(_like(event, EventType.XID, bytes(_XID_BYTES)), end, Frame.ENDS)
+        self._add_frame(
+            _event_with_header_of(event, EventType.XID, bytes(_XID_BYTES)), end, Frame.ENDS
+        )
 
     def _add_begin(self, event: BytesLike, end: int) -> None:
         """Add a BEGIN event that takes the position of this event's first bytes."""
         self._release_gtid()
-        begin = _like(event, EventType.QUERY, bare_query(b"BEGIN"))
+        begin = _event_with_header_of(event, EventType.QUERY, bare_query(b"BEGIN"))
         self.is_empty, self._begin_end = True, min(end - len(event) + len(begin), end - 1)
         if self._payload is None:
             self._out.add(begin, self._begin_end, self._begin_end)
@@ -340,13 +342,13 @@ class EventFilter:
             self._out.has_grown = True
 
 
-def _as_last(rows: BytesLike) -> bytearray:
+def _with_statement_end(rows: BytesLike) -> bytearray:
     changed = bytearray(rows)
     changed[ROWS_FLAGS_AT] |= STATEMENT_END
     return changed
 
 
-def _like(event: BytesLike, type_: int, body: bytes) -> bytearray:
+def _event_with_header_of(event: BytesLike, type_: int, body: bytes) -> bytearray:
     """Build an event of another type and body, with the time, server id and position of `event`."""
     head = bytearray(event[: HEADER_BYTES - 2]) + SUPPRESS_USE
     head[EVENT_TYPE_AT] = type_

@@ -198,7 +198,7 @@ class Outbox:
         size = end = 0
         for item in self._with_fillers():
             if run and (size > CHUNK_BYTES or not isinstance(item, tuple)):
-                yield _joined(run, end)
+                yield _join_packets(run, end)
                 run, size = [], 0
             if isinstance(item, tuple):
                 packet, end = item
@@ -207,7 +207,7 @@ class Outbox:
             else:
                 yield item
         if run:
-            yield _joined(run, end)
+            yield _join_packets(run, end)
 
     def _with_fillers(self) -> Iterator[tuple[bytearray, int] | Packets | Overrun]:
         items, self._items, self._whole, self.size = self._items, [], 0, 0
@@ -223,6 +223,6 @@ class Outbox:
                 yield bytearray(_U32.pack(size + 1) + b"\0" + event), at
 
 
-def _joined(packets: list[bytearray], end: int) -> Packets:
+def _join_packets(packets: list[bytearray], end: int) -> Packets:
     offsets = np.fromiter(accumulate(map(len, packets), initial=0), np.int64, len(packets))
     return Packets(memoryview(b"".join(packets)), offsets, end)

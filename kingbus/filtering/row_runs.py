@@ -81,7 +81,7 @@ class RowRuns:
         change.
         """
         sizes = self._sizes[queries] - (_TAIL_AT + self._crc_bytes)
-        tails, which = _distinct(self._data, self._offsets[queries] + _TAIL_AT, sizes)
+        tails, which = _distinct_strings(self._data, self._offsets[queries] + _TAIL_AT, sizes)
         read = [_frame(tail) for tail in tails]
         self._tails = [tail for _, tail in read]
         changes = np.array([new != old for new, old in zip(self._tails, tails, strict=True)], bool)
@@ -141,7 +141,7 @@ class RowRuns:
         lengths[changed] = tail_sizes[tails[changed]] + (_TAIL_AT + self._crc_bytes)
         starts = offsets[kept]
         starts[commits] += sizes[kept[commits]] - lengths[commits]
-        out, places = _gathered(self._data, starts, lengths), np.cumsum(lengths) - lengths
+        out, places = _concatenate_parts(self._data, starts, lengths), np.cumsum(lengths) - lengths
         if len(commits):
             self._write_commits(out, places[commits], offsets[kept[commits]])
         self._write_tails(out, places[changed], lengths[changed], tails[changed])
@@ -168,7 +168,7 @@ class RowRuns:
         lengths += data.take(names_at + lengths - 1, mode="clip")
         if (lengths > sizes[maps] - (EVENT_AT + BODY_AT + self._crc_bytes)).any():
             return None
-        names, which = _distinct(data, names_at, lengths)
+        names, which = _distinct_strings(data, names_at, lengths)
         try:
             wanted = np.array([is_wanted(self._patterns, bytes(BODY_AT) + each) for each in names])
         except UnfilterableError:
@@ -238,7 +238,7 @@ def _groups(numbers: Indexes) -> Iterator[tuple[int, Indexes]]:
         start = last + 1
 
 
-def _distinct(data: Bytes, places: Indexes, sizes: Indexes) -> tuple[list[bytes], Indexes]:
+def _distinct_strings(data: Bytes, places: Indexes, sizes: Indexes) -> tuple[list[bytes], Indexes]:
     """Return the distinct byte strings at these offsets, and for each offset its string's index."""
     found: list[bytes] = []
     which = np.empty(len(places), np.int64)
@@ -256,7 +256,7 @@ def _distinct(data: Bytes, places: Indexes, sizes: Indexes) -> tuple[list[bytes]
     return found, which
 
 
-def _gathered(data: Bytes, starts: Indexes, lengths: Indexes) -> Bytes:
+def _concatenate_parts(data: Bytes, starts: Indexes, lengths: Indexes) -> Bytes:
     """Concatenate the parts of `data` that have these starts and lengths."""
     ends = starts + lengths
     breaks = np.flatnonzero(starts[1:] != ends[:-1])

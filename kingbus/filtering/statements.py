@@ -28,7 +28,7 @@ from kingbus.statements.side_effects import SideEffects
 from kingbus.statements.statement import DDL, parse
 from kingbus.statements.table_definitions import (
     ForeignKey,
-    only_renews,
+    only_recreates_keys,
     read_definition,
     text_without,
 )
@@ -161,15 +161,15 @@ def _alias(name: str) -> bytes:
     return b"`_kingbus_%s`" % hashlib.sha256(ascii(name).encode()).hexdigest()[:16].encode()
 
 
-def _crossing(own: Name, what: str) -> RefusedStatementError:
+def _crosses_filter_error(own: Name, what: str) -> RefusedStatementError:
     name = plain(f"{own.db}.{own.table}")
     return RefusedStatementError(f"it has a statement by which {name} {what} outside {OPTION}")
 
 
-def _tied(own: Name, what: str, patterns: TablePatterns) -> RefusedStatementError:
+def _depends_on_other_error(own: Name, what: str, patterns: TablePatterns) -> RefusedStatementError:
     unexcluded = ", with no ! that matches it," if patterns.exclusions else ""
     advice = f"do not skip it, but add that table to {OPTION}{unexcluded} and copy the tables again"
-    return _LastingError(f"{_crossing(own, what)}; {advice}")
+    return _LastingError(f"{_crosses_filter_error(own, what)}; {advice}")
 
 
 class _Judge:
@@ -189,7 +189,7 @@ class _Judge:
         statement = self.statement
         verb, what = statement.verb, statement.object
         if statement.kind not in {"", DDL} or statement.effect is Effect.CALLS:
-            return self._change(was_not_run, opened)
+            return self._judge_data_change(was_not_run, opened)
         if what in _WITHOUT_ROWS and (verb, what) != ("DROP", "VIEW"):
             return _DROP  # whatever follows these words
         if statement.is_unreadable or (statement.effect is Effect.NONE and verb):
@@ -199,8 +199,14 @@ class _Judge:
         if what == "DATABASE":
             return self._database()
         if verb == "RENAME":
-            return self._moves(self._reader.text(0, statement.names[0].start), statement.renames)
-        return self._table() if verb in {"CREATE", "ALTER"} and what != "INDEX" else self._list()
+            return self._judge_rename(
+                self._reader.text(0, statement.names[0].start), statement.renames
+            )
+        return (
+            self._table()
+            if verb in {"CREATE", "ALTER"} and what != "INDEX"
+            else self._judge_table_list()
+        )
 
     def _is_own(self, name: Name) -> bool:
         if not name.db:
@@ -209,7 +215,7 @@ class _Judge:
             raise _LastingError(message)
         return self._patterns.matches(name.db, name.table)
 
-    def _change(self, was_not_run: bool, opened: Sequence[str]) -> Ruling:
+    def _judge_data_change(self, was_not_run: bool, opened: Sequence[str]) -> Ruling:
         """Leave out a change that is logged as a statement, if it stays among other tables."""
         statement = self.statement
         kind = bookkeeping_of(self._reader, statement, was_not_run=was_not_run)
@@ -221,12 +227,16 @@ class _Judge:
         if kind is Bookkeeping.RDS or (opened and not shared):
             return _DROP
         known, table = self._side_effects, statement.names[0]
-        if kind is Bookkeeping.CHECKSUM and not known.of_writing(table.db, table.table):
+        if kind is Bookkeeping.CHECKSUM and not known.writing_has_side_effects(
+            table.db, table.table
+        ):
             # The tool makes its table without triggers. A database that the statement opens
             # without naming it shows that somebody has added one.
             reach = reach_in(self._reader)
             named = {each.schema.casefold() for each in (*statement.tables, *reach.sources)}
-            reads_view = any(known.of_reading(each.schema, each.name) for each in reach.sources)
+            reads_view = any(
+                known.reading_has_side_effects(each.schema, each.name) for each in reach.sources
+            )
             if not (reach.functions or reads_view) and shared <= named:
                 return replace(_DROP, assumes_no_trigger=True)
         raise RefusedStatementError(_AS_STATEMENT)
@@ -247,7 +257,7 @@ class _Judge:
             return _replacement(b"DROP DATABASE IF EXISTS", reader.text(end - 1, end))
         return _KEEP
 
-    def _list(self) -> Ruling:
+    def _judge_table_list(self) -> Ruling:
         """Judge a statement that does the same to each table of a list."""
         reader, statement = self._reader, self.statement
         is_view, names = statement.object == "VIEW", list(statement.names)
@@ -270,7 +280,7 @@ class _Judge:
             reader.text(names[-1].end, reader.index),
         )
 
-    def _moves(self, head: bytes, pairs: Sequence[tuple[Name, Name]]) -> Ruling:
+    def _judge_rename(self, head: bytes, pairs: Sequence[tuple[Name, Name]]) -> Ruling:
         """Judge a rename by following the user's tables through its steps, as a swap may use any
         name.
         """
@@ -284,7 +294,7 @@ class _Judge:
             here = old if self._is_own(old) else away.pop((old.db, old.table), None)
             if self._is_own(new):
                 if here is None:
-                    refusal = _refusal(_crossing(new, "takes over the rows of a table"))
+                    refusal = _refusal(_crosses_filter_error(new, "takes over the rows of a table"))
                     return replace(refusal, other_names=others)
                 steps.append((here, new))
             elif here is old:
@@ -301,7 +311,11 @@ class _Judge:
             gone = _replacement(drop, b",".join(old.written for old, _ in steps))
             return replace(gone, other_names=others)
         if away:  # foreign keys follow a table, and its cascades would go unseen
-            refusal = _refusal(_tied(next(iter(away.values())), "becomes a table", self._patterns))
+            refusal = _refusal(
+                _depends_on_other_error(
+                    next(iter(away.values())), "becomes a table", self._patterns
+                )
+            )
             return replace(refusal, other_names=others)
         return _replacement(head, b", ".join(a.written + b" TO " + b.written for a, b in steps))
 
@@ -315,15 +329,17 @@ class _Judge:
             raise RefusedStatementError(_AS_STATEMENT)
         for other in (*found.merged, *others):
             if other not in new_names and self._is_own(other) != is_own:
-                raise _tied(table if is_own else other, "trades rows with a table", self._patterns)
+                raise _depends_on_other_error(
+                    table if is_own else other, "trades rows with a table", self._patterns
+                )
         if any(self._is_own(name) != is_own for name in new_names):
             if len(new_names) > 1:
                 raise unreadable()
-            return self._moves(b"RENAME TABLE", statement.renames)
+            return self._judge_rename(b"RENAME TABLE", statement.renames)
         if not is_own:
             return _DROP
         if not all(map(self._is_own, found.needs)):
-            raise _crossing(table, "is defined in terms of a table")
+            raise _crosses_filter_error(table, "is defined in terms of a table")
         return self._keys(table, found.foreign_keys, found.start)
 
     def _keys(self, table: Name, keys: list[ForeignKey], body: int) -> Ruling:
@@ -331,17 +347,21 @@ class _Judge:
         outward = [key for key in keys if not self._is_own(key.parent)]
         parents = [key.parent for key in outward]
         if any(key.changes_rows for key in outward):  # cascaded changes are not in the log
-            error = _tied(table, "gets a cascading foreign key to a table", self._patterns)
+            error = _depends_on_other_error(
+                table, "gets a cascading foreign key to a table", self._patterns
+            )
             return _refusal(error, parents)
         if not outward:
             return _KEEP
         # An online schema change only carries over keys that a replica lacks already.
         is_copy = is_working_copy(table.table)
-        if not is_copy and only_renews(self._reader, outward, body):
+        if not is_copy and only_recreates_keys(self._reader, outward, body):
             return replace(_DROP, loses_keys=True)
         is_copied = is_copy and self.statement.verb == "CREATE" and all(key.name for key in keys)
         if not is_copied and any(key.is_numbered for key in outward):
             # The replica would number later keys differently, so a DROP could hit the wrong one.
-            return _refusal(_crossing(table, "gets an unnamed foreign key to a table"), parents)
+            return _refusal(
+                _crosses_filter_error(table, "gets an unnamed foreign key to a table"), parents
+            )
         text = text_without(self._reader, outward, body)
         return replace(_replacement(text) if text else _DROP, loses_keys=True)

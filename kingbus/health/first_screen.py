@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from kingbus.health.checks.finding import Finding, together
+from kingbus.health.checks.finding import Finding, group_findings
 from kingbus.health.site import PRIMARY, SEVERITIES, Site, worst
 from kingbus.health.summary import duration
 from kingbus.health.verdict import OK, Verdict
@@ -39,7 +39,7 @@ def split_problems(
     Many problems would otherwise push the summary off the screen. The worst finding is always shown
     above.
     """
-    merged = together(findings)
+    merged = group_findings(findings)
     if not sites or _rows(top_lines(verdict, merged, 0)) <= PROBLEM_ROWS_MAX:
         return merged, []
     count = 1

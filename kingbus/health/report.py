@@ -56,7 +56,7 @@ class Report(TypedDict):
     """The current Unix time, which is added for the checks that depend on it."""
 
 
-def as_of(
+def updated_members(
     status: ClusterStatusData | None, cluster: list[ClusterMemberData]
 ) -> list[ClusterMemberData]:
     """Return the members of `GET /cluster`, with their up and leader flags updated from the later

@@ -19,7 +19,7 @@ class Alert(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class ProblemKind:
     """The severity, meaning and advice that all problems with one code share.
 
     A check may replace `cause`, `action` and `advice` with texts that contain the actual names and
@@ -82,7 +82,7 @@ ADD_VOTERS: Final = (
 )
 
 _MEMBERS: Final = {
-    "node-silent": Kind(
+    "node-silent": ProblemKind(
         "down",
         None,
         "the node asked does not answer",
@@ -91,13 +91,13 @@ _MEMBERS: Final = {
         f"start it: `kingbus run --config FILE`. {WAY_OUT}",
         is_broken=True,
     ),
-    "request-failed": Kind(
+    "request-failed": ProblemKind(
         "degraded",
         _UNKNOWN,
         "a request for part of the status failed, so other faults may be hidden",
         "check the node's log, and ask another member",
     ),
-    "no-majority": Kind(
+    "no-majority": ProblemKind(
         "down",
         _NO_LEADER,
         "too few voters are up, and nothing new is stored",
@@ -105,7 +105,7 @@ _MEMBERS: Final = {
         cause="too many voters are down, or this node cannot reach their peer-url",
         is_broken=True,
     ),
-    "no-leader": Kind(
+    "no-leader": ProblemKind(
         "down",
         _NO_LEADER,
         "there is no leader, and nothing new is stored",
@@ -116,7 +116,7 @@ _MEMBERS: Final = {
         "other's peer-url",
         is_broken=True,
     ),
-    "node-cut-off": Kind(
+    "node-cut-off": ProblemKind(
         "down",
         NOT_READY,
         "the node asked cannot reach the others, which have a leader",
@@ -124,16 +124,16 @@ _MEMBERS: Final = {
         cause="a firewall, a route or a name keeps it from their peer-url",
         is_broken=True,
     ),
-    "member-down": Kind(
+    "member-down": ProblemKind(
         "degraded", _NODE_DOWN, "a member is not reached", "start kingbus on that member's machine"
     ),
-    "member-silent": Kind(
+    "member-silent": ProblemKind(
         "degraded",
         _NODE_DOWN,
         "a member runs, but hangs or is not reached at its peer-url",
         "check its log, its CPU usage and its disk; restart it if this persists",
     ),
-    "no-redundancy": Kind(
+    "no-redundancy": ProblemKind(
         "degraded",
         Alert("KingbusNoRedundancy", "15m"),
         "voters were removed or lost and not replaced, so any failure stops the cluster",
@@ -142,7 +142,7 @@ _MEMBERS: Final = {
         "the recovery removed all other members; one more failure stops the cluster",
         mild_if="the cluster has had two voters from the start",
     ),
-    "member-behind": Kind(
+    "member-behind": ProblemKind(
         "degraded",
         NOT_READY,
         "a member lacks more than 64 MB, or something that is more than 5 s old",
@@ -150,7 +150,7 @@ _MEMBERS: Final = {
         cause="it is catching up after a pause, or its disk or network is too slow",
         mild_if="commits would not have to wait for it after one more failure",
     ),
-    "listener-stopped": Kind(
+    "listener-stopped": ProblemKind(
         "degraded",
         NOT_READY,
         "replicas cannot attach to a member",
@@ -159,7 +159,7 @@ _MEMBERS: Final = {
         is_broken=True,
         mild_if="another member listens",
     ),
-    "versions-differ": Kind(
+    "versions-differ": ProblemKind(
         "warning",
         _VERSIONS,
         "the members run different versions",
@@ -167,21 +167,21 @@ _MEMBERS: Final = {
         f"upgrade the older members, one at a time: `{_UPGRADE}` shows which can be stopped now",
         "new kinds of log entries are not used until all members support them",
     ),
-    "version-old": Kind(
+    "version-old": ProblemKind(
         "warning",
         _VERSIONS,
         "a member is too old to report its replicas",
         "upgrade this member",
         cause="its replicas are missing here",
     ),
-    "not-encrypted": Kind(
+    "not-encrypted": ProblemKind(
         "warning",
         _VERSIONS,
         "a member is too old for TLS between members",
         "upgrade the older members, one at a time",
         cause="an older version runs there",
     ),
-    "auth-mixed": Kind(
+    "auth-mixed": ProblemKind(
         "warning",
         _VERSIONS,
         "only some members require credentials, and all will after the upgrade",
@@ -190,13 +190,13 @@ _MEMBERS: Final = {
         "the last member is upgraded",
         "a member without an auth section lets whoever reaches it control the whole cluster",
     ),
-    "task-failed": Kind(
+    "task-failed": ProblemKind(
         "degraded",
         Alert("KingbusTaskFailed", "5m"),
         "a task that commits do not need has failed, and is restarted",
         "check the member's log for 'a task failed', and restart the member if it goes on",
     ),
-    OTHER: Kind(
+    OTHER: ProblemKind(
         "warning",
         Alert("KingbusMemberWarns", "1h"),
         "any other warning of a member, mostly about its configuration",
@@ -207,7 +207,7 @@ _MEMBERS: Final = {
 }
 
 _MACHINES: Final = {
-    "disk-full": Kind(
+    "disk-full": ProblemKind(
         "degraded",
         Alert("KingbusDiskFull", "30s"),
         "a member's disk is full",
@@ -218,13 +218,13 @@ _MACHINES: Final = {
         "it has",
         is_broken=True,
     ),
-    "disk-small": Kind(
+    "disk-small": ProblemKind(
         "warning",
         Alert("KingbusDiskTooSmall", "10m"),
         "a disk will be full before old files are purged",
         "free space there, or set a smaller reserve-data-size and restart the member",
     ),
-    "disk-stalls": Kind(
+    "disk-stalls": ProblemKind(
         "degraded",
         Alert("KingbusDiskStalls", "30s"),
         "a write to a member's log has been going on for 5 s or more",
@@ -235,7 +235,7 @@ _MACHINES: Final = {
         "another member may stop the cluster",
         is_broken=True,
     ),
-    "log-damaged": Kind(
+    "log-damaged": ProblemKind(
         "degraded",
         Alert("KingbusLogDamaged", "30s"),
         "a member has read a part of its log or index that is not what it wrote",
@@ -246,7 +246,7 @@ _MACHINES: Final = {
         "the member cannot serve that part, and the cluster has one copy less of it",
         is_broken=True,
     ),
-    "disk-slow": Kind(
+    "disk-slow": ProblemKind(
         "warning",
         Alert("KingbusDiskSlow", "10m"),
         "in the last five minutes, one write to the log in a hundred took over half a second",
@@ -254,7 +254,7 @@ _MACHINES: Final = {
         "give data-dir its own disk with a fast fdatasync; `iostat -x 1` shows the disk's load",
         "the disk is slow to sync, or other programs use it too; commits and elections wait for it",
     ),
-    "reserve-full": Kind(
+    "reserve-full": ProblemKind(
         "degraded",
         _FAILED,
         "the open file fills the reserve, and the receiver is paused",
@@ -263,7 +263,7 @@ _MACHINES: Final = {
         "the open file is never purged, and fills the reserve by itself",
         is_broken=True,
     ),
-    "reserve-small": Kind(
+    "reserve-small": ProblemKind(
         "warning",
         _RESERVE,
         "the open file will fill the reserve",
@@ -271,20 +271,20 @@ _MACHINES: Final = {
         cause="only complete files are purged, never the open one; once that fills the reserve, "
         "the receiver stops",
     ),
-    "reserve-short": Kind(
+    "reserve-short": ProblemKind(
         "warning",
         _RESERVE,
         "at the rate of the last ten minutes, the reserve does not last for `retain.replicas-for`",
         "set a larger reserve-data-size on every member, or let an archive serve older files",
     ),
-    "open-files": Kind(
+    "open-files": ProblemKind(
         "warning",
         Alert("KingbusFilesRunOut", "5m"),
         "a member has three quarters of its open files in use",
         _MORE_FILES,
         cause="each replica needs two",
     ),
-    "clock-differs": Kind(
+    "clock-differs": ProblemKind(
         "warning",
         Alert("KingbusClocksDiffer", "5m"),
         "a member's clock is 5 s or more off the asked node's, or a source's off the leader's",
@@ -292,7 +292,7 @@ _MACHINES: Final = {
         _SYNCHRONIZE,
         "its clock or that of this node is wrong; certificates and the age of files depend on it",
     ),
-    "certificate-expired": Kind(
+    "certificate-expired": ProblemKind(
         "degraded",
         _UNUSABLE,
         "a certificate of your own has expired",
@@ -300,14 +300,14 @@ _MACHINES: Final = {
         cause="clients that verify it refuse the connection",
         is_broken=True,
     ),
-    "certificate-expires": Kind(
+    "certificate-expires": ProblemKind(
         "warning",
         Alert("KingbusCertificateExpires", "10m"),
         "a certificate of your own or of a replica expires within 14 days",
         _RENEW,
         cause="from then on, whoever verifies it refuses the connection",
     ),
-    "certificate-unusable": Kind(
+    "certificate-unusable": ProblemKind(
         "warning",
         _UNUSABLE,
         "the files of a certificate cannot be used",
@@ -316,16 +316,16 @@ _MACHINES: Final = {
 }
 
 
-def _diverged(meaning: str, severity: Severity = "degraded") -> Kind:
+def _diverged(meaning: str, severity: Severity = "degraded") -> ProblemKind:
     """Build the table entry for diverged histories that stop the receiver. Each remedy may lose
     data, so the action refers to the full list.
     """
     action = "choose among the commands that kingbus status shows for this server"
-    return Kind(severity, _DIVERGED, meaning, action, is_broken=True)
+    return ProblemKind(severity, _DIVERGED, meaning, action, is_broken=True)
 
 
 _SOURCES: Final = {
-    "commits-wait": Kind(
+    "commits-wait": ProblemKind(
         "down",
         Alert("KingbusCommitsWait", "15s"),
         "commits at the source wait, so applications cannot write",
@@ -333,21 +333,21 @@ _SOURCES: Final = {
         "confirm the waiting commits",
         is_broken=True,
     ),
-    "source-unknown": Kind(
+    "source-unknown": ProblemKind(
         "degraded",
         _UNKNOWN,
         "the leader did not report a source",
         "check the leader's log; restart the leader if this persists",
         cause="the leader hangs, or this node does not reach its peer-url",
     ),
-    "source-stopped": Kind(
+    "source-stopped": ProblemKind(
         "degraded",
         Alert("KingbusReceiverStopped", "15m"),
         "the receiver is stopped",
         "kingbus source start",
         cause="the receiver was stopped, or never started",
     ),
-    "source-unreachable": Kind(
+    "source-unreachable": ProblemKind(
         "degraded",
         Alert("KingbusSourceUnreachable", "2m"),
         "the source cannot be reached",
@@ -357,7 +357,7 @@ _SOURCES: Final = {
         "the receiver is connecting",
         is_broken=True,
     ),
-    "source-password": Kind(
+    "source-password": ProblemKind(
         "degraded",
         _FAILED,
         "the source refuses user or password",
@@ -365,7 +365,7 @@ _SOURCES: Final = {
         "`kingbus source password --password-file FILE`, with the user's password at the source",
         is_broken=True,
     ),
-    "source-privilege": Kind(
+    "source-privilege": ProblemKind(
         "degraded",
         _FAILED,
         "the source's user may not replicate",
@@ -373,7 +373,7 @@ _SOURCES: Final = {
         "`GRANT REPLICATION SLAVE` at the source, then `kingbus source start`",
         is_broken=True,
     ),
-    "source-purged": Kind(
+    "source-purged": ProblemKind(
         "degraded",
         _FAILED,
         "the source has purged what the relay needs next",
@@ -383,7 +383,7 @@ _SOURCES: Final = {
         "be rebuilt",
         is_broken=True,
     ),
-    "source-error": Kind(
+    "source-error": ProblemKind(
         "degraded",
         _FAILED,
         "for another reason, nothing comes from the source, or it refuses new connections",
@@ -391,7 +391,7 @@ _SOURCES: Final = {
         "once the cause is fixed: `kingbus source start`, which retries immediately",
         is_broken=True,
     ),
-    "source-lag": Kind(
+    "source-lag": ProblemKind(
         "warning",
         Alert("KingbusRelayLags", "5m"),
         "the relay is more than a minute behind the source",
@@ -400,13 +400,13 @@ _SOURCES: Final = {
         "the relay is catching up after a pause, or the network or a member's disk is slower than "
         "the source",
     ),
-    "source-purges": Kind(
+    "source-purges": ProblemKind(
         "warning",
         Alert("KingbusSourcePurgesSoon", "5m"),
         "the relay is behind, and the source may purge what it lacks within a day",
         "at the source: SET GLOBAL binlog_expire_logs_seconds = 2592000",
     ),
-    "source-setting": Kind(
+    "source-setting": ProblemKind(
         "warning",
         _SETTING,
         "a setting at the source keeps transactions away from the relay",
@@ -415,7 +415,7 @@ _SOURCES: Final = {
         "MariaDB: log_slave_updates), then restart it. Or pull from the server that it replicates "
         "from: `kingbus source failover --to HOST:PORT`",
     ),
-    "source-role": Kind(
+    "source-role": ProblemKind(
         "warning",
         _ROLE,
         "no member of the replication group with the configured role can be pulled from",
@@ -424,32 +424,32 @@ _SOURCES: Final = {
         "waits for: `SHOW PROCESSLIST`; with semi-sync it needs "
         "rpl_semi_sync_source_wait_no_replica=OFF",
     ),
-    "not-promoted": Kind(
+    "not-promoted": ProblemKind(
         "degraded",
         _ROLE,
         "the new source is still read-only after a failover",
         "make the new source writable",
     ),
-    "promotion-open": Kind(
+    "promotion-open": ProblemKind(
         "degraded",
         _ROLE,
         "a promotion has begun, and is neither done nor called off",
         "repeat kingbus source failover --promote, or run kingbus source call-off",
     ),
-    "not-rejoined": Kind(
+    "not-rejoined": ProblemKind(
         "degraded",
         _ROLE,
         "a former source replicates with semi-sync still on, and applies nothing",
         "kingbus source rejoin HOST:PORT --as USER",
         is_broken=True,
     ),
-    "failover-unready": Kind(
+    "failover-unready": ProblemKind(
         "warning",
         Alert("KingbusFailoverUnready", "15m"),
         "a guard was started, but a dead source would not be replaced now",
         _CANDIDATES,
     ),
-    "cool-down": Kind(
+    "cool-down": ProblemKind(
         "warning",
         Alert("KingbusFailoverCoolDown", "0s"),
         "a guard has promoted a server, and guards promote no other until `--cool-down` has passed",
@@ -458,43 +458,43 @@ _SOURCES: Final = {
         "meanwhile: `kingbus source failover --to HOST:PORT --promote USER`",
         "whatever brought the last source down might bring down one server after another",
     ),
-    "instance-down": Kind(
+    "instance-down": ProblemKind(
         "warning",
         _INSTANCE,
         "a recorded database server does not answer",
         "start the database server",
     ),
-    "instance-replaced": Kind(
+    "instance-replaced": ProblemKind(
         "warning",
         _INSTANCE,
         "another server, or a wiped one, answers at the address of a recorded one",
         "kingbus instance seed HOST:PORT --as USER",
     ),
-    "instance-unfit": Kind(
+    "instance-unfit": ProblemKind(
         "warning",
         _INSTANCE,
         "a replica that guards may promote is not fit for that",
         LIST_INSTANCES,
     ),
-    "instance-suspect": Kind(
+    "instance-suspect": ProblemKind(
         "warning",
         _INSTANCE,
         "a candidate may have other rows than the source, so guards do not promote it",
         "kingbus instance verify HOST:PORT --as USER",
     ),
-    "source-suspect": Kind(
+    "source-suspect": ProblemKind(
         "degraded",
         _DIVERGED,
         "the source may have lost rows, so guards do not make it writable",
         "kingbus instance verify HOST:PORT --as USER --against HOST:PORT",
     ),
-    "transactions-kept": Kind(
+    "transactions-kept": ProblemKind(
         "degraded",
         _DIVERGED,
         "a former source has transactions that a guard will not take back",
         "kingbus source rejoin HOST:PORT --as USER",
     ),
-    "incident": Kind(
+    "incident": ProblemKind(
         "degraded",
         _DIVERGED,
         "the source has logged an INCIDENT event: its binary log lacks changes",
@@ -504,7 +504,7 @@ _SOURCES: Final = {
         "and make a new backup. Then: `kingbus source clear-incident`",
         is_broken=True,
     ),
-    "demoted": Kind(
+    "demoted": ProblemKind(
         "degraded",
         _ROLE,
         "the source has become read-only",
@@ -512,43 +512,43 @@ _SOURCES: Final = {
         is_broken=True,
         mild_if="it replicates from another server, and semi-sync is not configured",
     ),
-    "not-replicating": Kind(
+    "not-replicating": ProblemKind(
         "warning",
         _ROLE,
         "the source is a replica on purpose, and its replication is stopped",
         "at the source: START REPLICA",
     ),
-    "semi-sync-off": Kind(
+    "semi-sync-off": ProblemKind(
         "degraded",
         _UNSAFE,
         "semi-sync is configured, but the source does not wait for the relay",
         _SWITCH_ON,
     ),
-    "semi-sync-timed-out": Kind(
+    "semi-sync-timed-out": ProblemKind(
         "degraded",
         _UNSAFE,
         "the source has fallen back to asynchronous replication",
         "wait until the relay has caught up; if it does not acknowledge, switch its semi-sync on",
     ),
-    "semi-sync-shared": Kind(
+    "semi-sync-shared": ProblemKind(
         "degraded",
         _UNSAFE,
         "other replicas acknowledge commits without the relay",
         "turn semi-sync off at the source's other replicas",
     ),
-    "semi-sync-weak": Kind(
+    "semi-sync-weak": ProblemKind(
         "warning",
         _SETTING,
         "the source waits for the relay now, but a semi-sync setting lets it lose commits",
         _SWITCH_ON,
     ),
-    LOCKOUT: Kind(
+    LOCKOUT: ProblemKind(
         "warning",
         _SETTING,
         "the relay could not log in if waiting commits took every connection of the source",
         _SWITCH_ON,
     ),
-    NO_TAKEOVER: Kind(
+    NO_TAKEOVER: ProblemKind(
         "degraded",
         Alert("KingbusTakeoverUnready", "2m"),
         "a voter has no spare connections at the source, so commits may stop if it has to lead",
@@ -568,7 +568,7 @@ _SOURCES: Final = {
 _START_REPLICA: Final = "on the replica: START REPLICA"
 _FEW_AWAY: Final = "it is attached, or the only one away, or at most half of the replicas are away"
 _REPLICAS: Final = {
-    "replica-away": Kind(
+    "replica-away": ProblemKind(
         "degraded",
         Alert("KingbusReplicaAway", "10m"),
         "a replica is away: it was seen within `retain.replicas-for`, and no member lists it now",
@@ -577,7 +577,7 @@ _REPLICAS: Final = {
         "stopped, in error, or unable to reach the members",
         mild_if="it is the only one, or at most half of the replicas are away",
     ),
-    "replica-cut-off-soon": Kind(
+    "replica-cut-off-soon": ProblemKind(
         "degraded",
         Alert("KingbusReplicaCutOffSoon", "2m"),
         "a replica will be cut off within the hour",
@@ -585,7 +585,7 @@ _REPLICAS: Final = {
         "on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
         mild_if=_FEW_AWAY,
     ),
-    "replica-cut-off": Kind(
+    "replica-cut-off": ProblemKind(
         "degraded",
         Alert("KingbusReplicaCutOff", "0s"),
         "a replica is cut off: a file that it needs is purged",
@@ -593,7 +593,7 @@ _REPLICAS: Final = {
         cause="the relay's files no longer reach back far enough",
         is_broken=True,
     ),
-    "replica-does-not-fit": Kind(
+    "replica-does-not-fit": ProblemKind(
         "degraded",
         Alert("KingbusReplicaRefused", "30s"),
         "a replica is refused: it has stopped with error 1236 for another reason than a purge",
@@ -601,7 +601,7 @@ _REPLICAS: Final = {
         "on the replica: `SHOW REPLICA STATUS`; remove the cause, then `START REPLICA`",
         is_broken=True,
     ),
-    "replica-slow": Kind(
+    "replica-slow": ProblemKind(
         "warning",
         Alert("KingbusReplicaLags", "5m"),
         "a replica is lagging: it is more than a minute behind in receiving",
@@ -611,7 +611,7 @@ _REPLICAS: Final = {
         "it is catching up after a pause, the network is slow, or its relay logs are full because "
         "it applies transactions too slowly or not at all",
     ),
-    "replica-not-applying": Kind(
+    "replica-not-applying": ProblemKind(
         "degraded",
         None,
         "with `doctor --replica-user`: a replica applies nothing",
@@ -620,7 +620,7 @@ _REPLICAS: Final = {
         "its applier was stopped",
         is_broken=True,
     ),
-    "replica-applies-late": Kind(
+    "replica-applies-late": ProblemKind(
         "warning",
         None,
         "with `doctor --replica-user`: a replica applies more than a minute late",
@@ -630,14 +630,14 @@ _REPLICAS: Final = {
         "its disk is slow, a transaction is large, a table has no primary key, or too few workers "
         "apply in parallel",
     ),
-    "queries-refused": Kind(
+    "queries-refused": ProblemKind(
         "degraded",
         None,
         "with `doctor`: the source refuses the account of a user with `--queries-as`",
         "kingbus user set USER --queries-password-file FILE",
         is_broken=True,
     ),
-    "replicas-login": Kind(
+    "replicas-login": ProblemKind(
         "degraded",
         _LOCKED_OUT,
         "a member refuses the login of replicas (error 1045)",
@@ -650,7 +650,7 @@ _REPLICAS: Final = {
         is_broken=True,
         mild_if="all known replicas are attached",
     ),
-    "replicas-refused": Kind(
+    "replicas-refused": ProblemKind(
         "degraded",
         _LOCKED_OUT,
         "in the last five minutes, a member had no room for more clients",
@@ -663,7 +663,7 @@ _REPLICAS: Final = {
 }
 
 _ARCHIVE: Final = {
-    "archive-behind": Kind(
+    "archive-behind": ProblemKind(
         "warning",
         Alert("KingbusArchiveBehind", "5m"),
         "files are not archived, or more than ten minutes late",
@@ -672,7 +672,7 @@ _ARCHIVE: Final = {
         "status` shows the progress",
         "files may be purged before they are archived",
     ),
-    "archive-clear": Kind(
+    "archive-clear": ProblemKind(
         "warning",
         _ENCRYPTION,
         "the log is encrypted but the archive is not, or a member is too old to encrypt it",
@@ -682,7 +682,7 @@ _ARCHIVE: Final = {
         "a time",
         "whoever can read the archive can read every row",
     ),
-    "archive-key": Kind(
+    "archive-key": ProblemKind(
         "warning",
         _ENCRYPTION,
         "a member lacks a key of the archive, so it cannot use the files under that key",
@@ -691,7 +691,7 @@ _ARCHIVE: Final = {
         "within a minute. If the setting is missing, add it and restart the member",
         "while this member leads, files may be purged before they are archived",
     ),
-    "archive-gap": Kind(
+    "archive-gap": ProblemKind(
         "warning",
         _INCOMPLETE,
         "files are missing in the archive, and no registered backup is from after them",
@@ -701,14 +701,14 @@ _ARCHIVE: Final = {
         "before the gap are deleted (archive.keep)",
         cause="they were purged before they were archived",
     ),
-    "archive-over-limit": Kind(
+    "archive-over-limit": ProblemKind(
         "warning",
         Alert("KingbusArchiveOverLimit", "1h"),
         "the archive stays over archive.keep or archive.keep-size, since its old files are needed",
         "release the files as the problem says, or raise the limit",
         cause="the log, a registered backup, a recovery or a reader still needs the oldest files",
     ),
-    "archive-damaged": Kind(
+    "archive-damaged": ProblemKind(
         "degraded",
         _INCOMPLETE,
         "an entry of the archive is unreadable, or `archive verify` has found a damaged file",

@@ -28,7 +28,7 @@ _HOST_BYTES_MAX: Final = 253  # RFC 1035
 _ZERO_IPV4 = re.compile(r"(0x0*|0+)(\.(0x0*|0+)){0,3}", re.IGNORECASE)
 
 
-def is_possible(host: str) -> bool:
+def is_valid_host(host: str) -> bool:
     """Return whether `host` is a name that a resolver can be asked for.
 
     This check is not part of parsing, because the log may already hold an impossible name.
@@ -44,7 +44,7 @@ def check_host(host: str) -> None:
     """Check a host name that a user has entered. Raises ValueError if no host can have it."""
     if has_variable(host) or re.search(r"\$|^%.*%$", host):
         raise ValueError(UNEXPANDED)
-    if not is_possible(host) or re.search(r"""[<>"',;=?#\\]""", host):
+    if not is_valid_host(host) or re.search(r"""[<>"',;=?#\\]""", host):
         raise ValueError(IMPOSSIBLE_HOST)
 
 

@@ -51,7 +51,7 @@ class Pattern:
         return replace(self, db=self.db.lower(), table=self.table.lower())
 
 
-class _Index:
+class _PatternIndex:
     """Finds the patterns that match a table. Only patterns with wildcards are tried one by one."""
 
     def __init__(self, patterns: Iterable[Pattern]) -> None:
@@ -79,7 +79,7 @@ class _Index:
 
     def matching_original(self, db: str, table: str) -> list[Pattern]:
         """Return the patterns that match the table of which this table is a working copy."""
-        originals = _originals(table)
+        originals = _original_table_names(table)
         # `_t_20260102030405_del` is a copy of `t`, which `t_*` does not match.
         stamped = originals[0] if table.endswith("_del") and len(set(originals)) > 1 else None
         return [
@@ -126,13 +126,13 @@ class TablePatterns:
 
     texts: tuple[str, ...]
     ignore_case: bool
-    _included: _Index = field(compare=False, repr=False)
-    _excluded: _Index = field(compare=False, repr=False)
-    _unquoted_included: _Index = field(compare=False, repr=False)
+    _included: _PatternIndex = field(compare=False, repr=False)
+    _excluded: _PatternIndex = field(compare=False, repr=False)
+    _unquoted_included: _PatternIndex = field(compare=False, repr=False)
     """The inclusions without backticks, in lower case, to detect names typed in the wrong case.
     Backticks say that the case is intended.
     """
-    _unquoted_excluded: _Index = field(compare=False, repr=False)
+    _unquoted_excluded: _PatternIndex = field(compare=False, repr=False)
     _verdicts: dict[tuple[str, str], tuple[bool, str]] = field(
         default_factory=dict, compare=False, repr=False
     )
@@ -142,7 +142,7 @@ class TablePatterns:
     def parse(cls, text: str, ignore_case: bool = False) -> Self:
         """Parse a list of patterns that are separated by commas."""
         if text.startswith(","):
-            raise ValueError(_flaw(""))
+            raise ValueError(_syntax_error_text(""))
         return cls.of(_ITEM.findall(text) if text.strip() else (), ignore_case)
 
     @classmethod
@@ -163,11 +163,13 @@ class TablePatterns:
                 "has only exclusions: add the tables to exclude them from, such as DB.* or *.*"
             )
 
-        def as_written(patterns: list[Pattern]) -> _Index:
-            return _Index(map(Pattern.lower, patterns) if ignore_case else patterns)
+        def as_written(patterns: list[Pattern]) -> _PatternIndex:
+            return _PatternIndex(map(Pattern.lower, patterns) if ignore_case else patterns)
 
-        def unquoted(patterns: list[Pattern]) -> _Index:
-            return _Index(it.lower() for it in patterns if not ignore_case and "`" not in it.text)
+        def unquoted(patterns: list[Pattern]) -> _PatternIndex:
+            return _PatternIndex(
+                it.lower() for it in patterns if not ignore_case and "`" not in it.text
+            )
 
         indexes = as_written(included), as_written(excluded), unquoted(included), unquoted(excluded)
         return cls(tuple(found), ignore_case, *indexes)
@@ -197,7 +199,7 @@ class TablePatterns:
         """Return the most specific pattern that includes this table, or "" if it is not
         included.
         """
-        found = self._included.matching(self._folded(db), self._folded(table))
+        found = self._included.matching(self._fold_case(db), self._fold_case(table))
         return found[0].text if found and not self.excludes(db, table) else ""
 
     def matches(self, db: str, table: str) -> bool:
@@ -212,7 +214,7 @@ class TablePatterns:
         """Return whether a pattern with `!` matches the table, or the table that it is a copy
         of.
         """
-        return bool(self._excluded.excluding(self._folded(db), self._folded(table)))
+        return bool(self._excluded.excluding(self._fold_case(db), self._fold_case(table)))
 
     def cannot_add(self, db: str, table: str) -> bool:
         """Return whether adding the table is futile, because an exclusion in any case matches
@@ -223,7 +225,7 @@ class TablePatterns:
 
     def has_any_of(self, db: str) -> bool:
         """Return whether a table of this database can be in the list, now or in the future."""
-        db = self._folded(db)
+        db = self._fold_case(db)
         excluded = [
             *self._excluded.of_database(db),
             *(it for it in self._unquoted_excluded.of_database(db.lower()) if it.table == ANY_NAME),
@@ -235,7 +237,7 @@ class TablePatterns:
 
     def names_database(self, db: str) -> bool:
         """Return whether a pattern without `!` names this database in full, not by a wildcard."""
-        db = self._folded(db)
+        db = self._fold_case(db)
         return any(pattern.db.literal == db for pattern in self.inclusions)
 
     def case_error(self, db: str, table: str) -> str:
@@ -268,18 +270,18 @@ class TablePatterns:
 
         return list(dict.fromkeys([*(it for it in self.texts if not is_lifted(it)), *more]))
 
-    def _unused(self, index: _Index, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
+    def _unused(self, index: _PatternIndex, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
         left = dict.fromkeys(pattern.text for pattern in index.patterns)
         for db, table in tables:
             if not left:
                 break
-            for pattern in index.matching(self._folded(db), self._folded(table)):
+            for pattern in index.matching(self._fold_case(db), self._fold_case(table)):
                 left.pop(pattern.text, None)
         return tuple(left)
 
     def _judge(self, db: str, table: str) -> tuple[bool, str]:
         """Compute and remember the results of `matches` and `case_error`."""
-        included, names = self._included, (self._folded(db), self._folded(table))
+        included, names = self._included, (self._fold_case(db), self._fold_case(table))
         if self.excludes(db, table):
             is_listed, slips = False, []
         elif included.including(*names) or (
@@ -296,7 +298,7 @@ class TablePatterns:
         self._verdicts[db, table] = verdict
         return verdict
 
-    def _folded(self, name: str) -> str:
+    def _fold_case(self, name: str) -> str:
         return name.lower() if self.ignore_case else name
 
 
@@ -319,7 +321,7 @@ def pattern_for(db: str, table: str) -> str:
 
 def is_working_copy(table: str) -> bool:
     """Return whether gh-ost or pt-online-schema-change would give a table's copy this name."""
-    return bool(_originals(table))
+    return bool(_original_table_names(table))
 
 
 def _wrong_case(pattern: Pattern, db: str, table: str) -> str:
@@ -330,7 +332,7 @@ def _wrong_case(pattern: Pattern, db: str, table: str) -> str:
     )
 
 
-def _originals(table: str) -> list[str]:
+def _original_table_names(table: str) -> list[str]:
     """Return the tables whose copy gh-ost or pt-online-schema-change would give this name."""
     found = _WORKING_COPY.fullmatch(table)
     if not found:
@@ -351,7 +353,7 @@ def _starts_of_long_originals(table: str) -> list[str]:
     lengths = len(table), len(table.encode(errors="replace"))
     if not table.startswith("_") or NAME_CHARACTERS_MAX not in lengths:
         return []
-    if originals := _originals(table):
+    if originals := _original_table_names(table):
         return originals
     if bookkeeping := _BOOKKEEPING.fullmatch(table):
         return [bookkeeping[1]]
@@ -362,7 +364,7 @@ def _starts_of_long_originals(table: str) -> list[str]:
 def _parse_one(text: str) -> Pattern:
     found = _PATTERN.fullmatch(text)
     if not found or not is_text(text):
-        raise ValueError(_flaw(text))
+        raise ValueError(_syntax_error_text(text))
     sign, db, table = found.groups()
     return Pattern(f"{sign}{db}.{table}", _parse_name(db, text), _parse_name(table, text))
 
@@ -376,7 +378,7 @@ def _parse_name(name: str, text: str) -> NamePattern:
         else:
             pieces[-1] += part[1:-1].replace("``", "`") if part.startswith("`") else part
     if len(pieces) == 1 and len(parts) > 1:
-        raise ValueError(_flaw(text))
+        raise ValueError(_syntax_error_text(text))
     if sum(map(len, pieces)) > NAME_CHARACTERS_MAX:
         raise ValueError(
             f"has '{plain(text, 140)}': a name has at most {NAME_CHARACTERS_MAX} characters"
@@ -384,7 +386,7 @@ def _parse_name(name: str, text: str) -> NamePattern:
     return NamePattern(tuple(pieces))
 
 
-def _flaw(text: str) -> str:
+def _syntax_error_text(text: str) -> str:
     if not text:
         return "has an empty pattern: write DB.TABLE or DB.* on each side of a comma"
     if text.count("`") % 2:

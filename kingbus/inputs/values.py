@@ -46,7 +46,7 @@ def parse_integer(value: object, *, least: int | None = None, most: int | None =
 
 def parse_boolean(value: object) -> bool:
     """Parse `true`, `yes`, `on` or `1`, or their opposites, in any case."""
-    word = _word(value)
+    word = _normalize_word(value)
     if word not in _TRUE | _FALSE:
         raise ValueError("must be true or false")
     return word in _TRUE
@@ -54,7 +54,7 @@ def parse_boolean(value: object) -> bool:
 
 def is_off(value: object) -> bool:
     """Return whether a value is `off` or a synonym, for settings that can be switched off."""
-    return _word(value) in _OFF
+    return _normalize_word(value) in _OFF
 
 
 def parse_choice(value: object, choices: Sequence[str]) -> str:
@@ -63,9 +63,9 @@ def parse_choice(value: object, choices: Sequence[str]) -> str:
     Case is ignored and `_` may stand for `-`, as MySQL writes `VERIFY_IDENTITY`. `off` stands for
     the choice `none` or `disabled`.
     """
-    word = _word(value)
+    word = _normalize_word(value)
     for choice in choices if word is not None else ():
-        if _word(choice) in {word, _SYNONYMS.get(word or "", word)}:
+        if _normalize_word(choice) in {word, _SYNONYMS.get(word or "", word)}:
             return choice
         if is_off(choice) and is_off(word):
             return choice
@@ -97,7 +97,7 @@ def quoted(text: str) -> str:
     return "the value" if may_hold_password(text) else repr(text)
 
 
-def _word(value: object) -> str | None:
+def _normalize_word(value: object) -> str | None:
     if not isinstance(value, (str, int)):
         return None
     return str(value).strip().lower().replace("_", "-")

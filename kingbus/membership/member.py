@@ -51,7 +51,7 @@ class PeerAddress:
             raise PeerUrlError(
                 f"{quoted(url)} is not a URL with a host and a port up to 65535"
             ) from None
-        _check_shape(url, parts)
+        _check_url_parts(url, parts)
         if not host:
             raise PeerUrlError(f"{quoted(url)} names no host")
         if not port:
@@ -64,7 +64,7 @@ class PeerAddress:
         return cls(scheme=parts.scheme, host=host, port=port)
 
 
-def _check_shape(url: str, parts: SplitResult) -> None:
+def _check_url_parts(url: str, parts: SplitResult) -> None:
     if parts.scheme not in {"http", "https"}:
         raise PeerUrlError(f"{quoted(url)} does not begin with http:// or https://")
     if parts.path not in {"", "/"} or parts.query or parts.fragment or parts.username is not None:

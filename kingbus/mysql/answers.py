@@ -10,13 +10,13 @@ from kingbus.mysql.packet import HEADER_SIZE, PacketReader
 from kingbus.mysql.raw_result import RawResult
 from kingbus.mysql.result_charsets import CATALOG, UTF8, WIDE, Charset
 from kingbus.mysql.resultset import Column, ResultSet
-from kingbus.mysql.wire import Reader, Writer
+from kingbus.mysql.wire import PayloadFieldReader, Writer
 
 ANSWER_BYTES_MAX: Final = 8 << 20
 """The size limit of an answer: twice a SHOW VARIABLES with two GTID sets of 100,000 intervals."""
 
 _EOF_BYTES: Final = 5
-_OF_SESSION: Final = 0x2203
+_SESSION_STATUS_FLAGS: Final = 0x2203
 """Status flags that outlast a statement: those of transactions, and NO_BACKSLASH_ESCAPES."""
 
 
@@ -59,13 +59,15 @@ class AnswerReader:
         if payload.startswith(b"\xff"):
             raise decode_err(payload)
         if not self.payloads:
-            self._begin(Reader(payload))
+            self._begin(PayloadFieldReader(payload))
         elif payload.startswith(b"\xfe") and len(payload) == _EOF_BYTES:
-            self.status = ServerStatus(int.from_bytes(payload[3:], "little") & _OF_SESSION)
+            self.status = ServerStatus(
+                int.from_bytes(payload[3:], "little") & _SESSION_STATUS_FLAGS
+            )
             self._lists_left -= 1
         self.payloads.append(payload)
 
-    def _begin(self, reader: Reader) -> None:
+    def _begin(self, reader: PayloadFieldReader) -> None:
         if self._prepares:
             reader.take(5, "statement id")
             counts = reader.uint(2, "number of columns"), reader.uint(2, "number of parameters")
@@ -75,7 +77,7 @@ class AnswerReader:
         else:
             reader.lenenc_int("affected rows")
             reader.lenenc_int("last id")
-            self.status = ServerStatus(reader.uint(2, "status") & _OF_SESSION)
+            self.status = ServerStatus(reader.uint(2, "status") & _SESSION_STATUS_FLAGS)
 
 
 def result_of(payloads: Sequence[bytes]) -> ResultSet | None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from kingbus.mysql.constants import BINARY_WIDTHS, LATIN1_CHARSETS, Capability, Command, DumpFlag
 from kingbus.mysql.errors import MalformedPacketError, TooManyServersError
 from kingbus.mysql.messages import text_of
-from kingbus.mysql.wire import Reader, Writer
+from kingbus.mysql.wire import PayloadFieldReader, Writer
 
 QUERY_ATTRIBUTES_MAX = 256
 """The most attributes of one query; clients send none or a few. The limit is checked before the
@@ -157,7 +157,7 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
     `capabilities` are those that client and server share. Raises MalformedPacketError for an empty
     or truncated packet.
     """
-    reader = Reader(payload)
+    reader = PayloadFieldReader(payload)
     code = reader.uint(1, "command")
     match code:
         case Command.QUERY:
@@ -192,7 +192,7 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
             return UnknownCommand(code=code)
 
 
-def _query(reader: Reader, capabilities: Capability, charset: int) -> Query:
+def _query(reader: PayloadFieldReader, capabilities: Capability, charset: int) -> Query:
     if capabilities & Capability.QUERY_ATTRIBUTES:
         _skip_query_attributes(reader)
     return Query(sql=_sql(reader.rest(), charset))
@@ -208,7 +208,7 @@ _TEMPORAL_TYPES = frozenset({0x07, 0x0A, 0x0B, 0x0C})
 """Timestamp, date, time, datetime: a length byte, and that many bytes."""
 
 
-def _skip_query_attributes(reader: Reader) -> None:
+def _skip_query_attributes(reader: PayloadFieldReader) -> None:
     """Skip the attributes that may precede a query's text; they have no effect."""
     count = reader.lenenc_int("number of query attributes")
     reader.lenenc_int("number of query attribute sets")
@@ -234,7 +234,7 @@ def _skip_query_attributes(reader: Reader) -> None:
             reader.lenenc_bytes("query attribute")
 
 
-def _register(reader: Reader) -> RegisterReplica:
+def _register(reader: PayloadFieldReader) -> RegisterReplica:
     server_id = reader.uint(4, "server id")
     host = text_of(reader.short_bytes("report host"))
     reader.short_bytes("report user")
@@ -250,7 +250,7 @@ def _file_name(value: bytes) -> str:
     return text_of(value.partition(b"\0")[0])
 
 
-def _dump(reader: Reader) -> BinlogDump:
+def _dump(reader: PayloadFieldReader) -> BinlogDump:
     position = reader.uint(4, "position")
     flags = DumpFlag(reader.uint(2, "dump flags"))
     server_id = reader.uint(4, "server id")
@@ -259,20 +259,20 @@ def _dump(reader: Reader) -> BinlogDump:
     )
 
 
-def _dump_gtid(reader: Reader) -> BinlogDumpGtid:
+def _dump_gtid(reader: PayloadFieldReader) -> BinlogDumpGtid:
     flags = DumpFlag(reader.uint(2, "dump flags"))
     server_id = reader.uint(4, "server id")
     file = _file_name(reader.take(reader.uint(4, "file name length"), "file name"))
     position = reader.uint(8, "position")
     gtid_set = reader.take(reader.uint(4, "GTID set length"), "GTID set")
-    if _servers_of(gtid_set) > GTID_SERVERS_MAX:
+    if _count_gtid_servers(gtid_set) > GTID_SERVERS_MAX:
         raise TooManyServersError(GTID_SERVERS_MAX)
     return BinlogDumpGtid(
         file=file, position=position, flags=flags, server_id=server_id, gtid_set=gtid_set
     )
 
 
-def _servers_of(gtid_set: bytes) -> int:
+def _count_gtid_servers(gtid_set: bytes) -> int:
     """Return the number of servers and tags in an encoded GTID set, capped by the set's length.
 
     The number has 8 bytes. In the form with tags it has 6, between two bytes that mark that form.

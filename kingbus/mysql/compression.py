@@ -22,7 +22,7 @@ from kingbus.mysql.errors import MalformedPacketError, PacketsOutOfOrderError
 
 HEADER_SIZE: Final = 7
 
-WORTH_BYTES: Final = 50
+COMPRESS_BYTES_MIN: Final = 50
 """Data shorter than this is sent uncompressed, like the server's MIN_COMPRESS_LENGTH."""
 
 FRAME_BYTES: Final = 256 << 10
@@ -128,7 +128,7 @@ def encode_frame(codec: Codec, plain: BytesLike, sequence: int) -> bytes:
     """Encode up to 16 MiB - 1 bytes as one frame, compressed if that makes the frame smaller."""
     size = len(plain)
     assert 0 < size <= PACKET_PAYLOAD_MAX
-    if size >= WORTH_BYTES:
+    if size >= COMPRESS_BYTES_MIN:
         compressed = codec.compress(plain)
         if len(compressed) < size:
             return _header(len(compressed), sequence, size) + compressed

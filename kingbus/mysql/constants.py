@@ -94,7 +94,7 @@ SERVER_CAPABILITIES = (
 PyMySQL and mariadb-binlog use TLS whenever it is offered. Clients compress only if they are told
 to. Not offered are SESSION_TRACK, which changes OK packets, and MULTI_STATEMENTS."""
 
-NEWER_FORMS = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
+FORMAT_CAPABILITIES = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
 """Capabilities that change the format of commands and answers, and that some sources lack. The
 greeting is sent before the user and its channel are known, so they are not offered while any user's
 statements pass through.
@@ -180,7 +180,7 @@ class ColumnFlag(IntFlag):
 BINARY_WIDTHS = {0x01: 1, 0x02: 2, 0x0D: 2, 0x03: 4, 0x09: 4, 0x04: 4, 0x08: 8, 0x05: 8, 0x06: 0}
 """Widths of binary protocol values by column type: integers, floats, year, null. All other values
 begin with their length."""
-NULLS_FROM = 2
+NULL_BITMAP_OFFSET = 2
 """The number of unused bits at the start of a binary row's NULL bitmap."""
 
 CHARSET_BINARY = 63

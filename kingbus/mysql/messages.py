@@ -18,7 +18,7 @@ from kingbus.mysql.constants import (
     ServerStatus,
 )
 from kingbus.mysql.errors import BadHandshakeError, MalformedPacketError, MySQLError
-from kingbus.mysql.wire import Reader, Writer
+from kingbus.mysql.wire import PayloadFieldReader, Writer
 
 _SALT_HEAD = 8
 _SSL_REQUEST_SIZE = 32
@@ -65,7 +65,7 @@ class Greeting:
     @classmethod
     def decode(cls, payload: bytes) -> "Greeting":
         """Decode a server's greeting. Raises MalformedPacketError."""
-        reader = Reader(payload)
+        reader = PayloadFieldReader(payload)
         version = reader.uint(1, "protocol version")
         if version != PROTOCOL_VERSION:
             raise MalformedPacketError(f"protocol version {version} is not {PROTOCOL_VERSION}")
@@ -167,7 +167,7 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
     protocol of MySQL 4.1. The last parts (database, plugin, attributes) may be missing even if the
     flags announce them, as real clients leave them out.
     """
-    reader = Reader(payload)
+    reader = PayloadFieldReader(payload)
     try:
         capabilities = Capability(reader.uint(4, "capabilities"))
         if not capabilities & Capability.PROTOCOL_41:
@@ -207,7 +207,7 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
     )
 
 
-def _auth_response(reader: Reader, capabilities: Capability) -> bytes:
+def _auth_response(reader: PayloadFieldReader, capabilities: Capability) -> bytes:
     if capabilities & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA:
         return reader.lenenc_bytes("auth response")
     if capabilities & Capability.SECURE_CONNECTION:
@@ -215,11 +215,11 @@ def _auth_response(reader: Reader, capabilities: Capability) -> bytes:
     return reader.nul_bytes_or_rest()
 
 
-def _attributes(reader: Reader) -> dict[str, str]:
+def _attributes(reader: PayloadFieldReader) -> dict[str, str]:
     """Read the connection attributes, up to the first one that cannot be decoded."""
     attributes: dict[str, str] = {}
     try:
-        inner = Reader(reader.lenenc_bytes("connection attributes"))
+        inner = PayloadFieldReader(reader.lenenc_bytes("connection attributes"))
         while inner.remaining and len(attributes) < CONNECTION_ATTRIBUTES_MAX:
             key = text_of(inner.lenenc_bytes("attribute name"))
             attributes[key] = text_of(inner.lenenc_bytes("attribute value"))
@@ -277,7 +277,7 @@ def encode_err(error: MySQLError, *, with_sqlstate: bool = True) -> bytes:
 
 def decode_err(payload: bytes) -> MySQLError:
     """Decode an ERR packet into a MySQLError. Raises MalformedPacketError."""
-    reader = Reader(payload)
+    reader = PayloadFieldReader(payload)
     if reader.uint(1, "packet type") != 0xFF:
         raise MalformedPacketError("not an ERR packet")
     code = reader.uint(2, "error number")

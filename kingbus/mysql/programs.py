@@ -33,7 +33,7 @@ def _program(attributes: Mapping[str, str]) -> str:
     return name.lower().removesuffix(".exe")
 
 
-def is_prompt(attributes: Mapping[str, str]) -> bool:
+def is_command_line_client(attributes: Mapping[str, str]) -> bool:
     """Return whether the program is a command line client, which lists databases to complete
     names.
     """

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Self
 
-from kingbus.mysql.constants import BINARY_WIDTHS, NULLS_FROM
+from kingbus.mysql.constants import BINARY_WIDTHS, NULL_BITMAP_OFFSET
 from kingbus.mysql.messages import text_of
 from kingbus.mysql.result_charsets import BY_CATALOG, BY_COLLATION, UTF8, Charset
-from kingbus.mysql.wire import Reader, lenenc_int
+from kingbus.mysql.wire import PayloadFieldReader, lenenc_int
 
 Row = list[bytes | None]
 
@@ -33,7 +33,7 @@ class RawColumn:
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        reader = Reader(payload)
+        reader = PayloadFieldReader(payload)
         names = [reader.lenenc_bytes("name of a column") for _ in range(6)]
         fields = reader.take(_TYPE_AT + 1, "type of a column") + reader.rest()
         return cls(names, fields, BY_CATALOG.get(names[0]))
@@ -90,15 +90,18 @@ class RawResult:
     @classmethod
     def decode(cls, payloads: Sequence[bytes], *, binary: bool) -> Self | None:
         """Decode the packets of an answer; None if it is OK. Raises MalformedPacketError."""
-        count = Reader(payloads[0]).lenenc_int("number of columns")
+        count = PayloadFieldReader(payloads[0]).lenenc_int("number of columns")
         if not count:
             return None
         columns = list(map(RawColumn.decode, payloads[1 : count + 1]))
         read = _binary_row if binary else _text_row
-        rows = [read(Reader(payload), payload, columns) for payload in payloads[count + 2 : -1]]
+        rows = [
+            read(PayloadFieldReader(payload), payload, columns)
+            for payload in payloads[count + 2 : -1]
+        ]
         for at, column in enumerate(columns):
             if column.wide and not (binary and column.width):
-                column.has_wide_values = _narrow(rows, at, column.wide)
+                column.has_wide_values = _convert_to_utf8(rows, at, column.wide)
         return cls(columns, rows, (payloads[len(columns) + 1], payloads[-1]), binary)
 
     @property
@@ -124,7 +127,7 @@ class RawResult:
         row = list(map(RawColumn.sent, self.columns, row))
         if not self.binary:
             return b"".join(_NULL if cell is None else _with_length(cell) for cell in row)
-        nulls = sum(1 << at for at, cell in enumerate(row, NULLS_FROM) if cell is None)
+        nulls = sum(1 << at for at, cell in enumerate(row, NULL_BITMAP_OFFSET) if cell is None)
         cells = (
             cell if column.width else _with_length(cell)
             for column, cell in zip(self.columns, row, strict=True)
@@ -133,7 +136,7 @@ class RawResult:
         return b"\0" + nulls.to_bytes(_null_bytes(self.columns), "little") + b"".join(cells)
 
 
-def _narrow(rows: Sequence[Row], at: int, wide: Charset) -> bool:
+def _convert_to_utf8(rows: Sequence[Row], at: int, wide: Charset) -> bool:
     """Convert column `at` to UTF-8; returns False if its values are not encoded in `wide`.
 
     The definition does not tell: servers declare file names as UTF-16, and send them unconverted.
@@ -155,10 +158,10 @@ def _with_length(value: bytes) -> bytes:
 
 
 def _null_bytes(columns: Sequence[RawColumn]) -> int:
-    return (len(columns) + NULLS_FROM + 7) // 8
+    return (len(columns) + NULL_BITMAP_OFFSET + 7) // 8
 
 
-def _text_row(reader: Reader, payload: bytes, columns: Sequence[RawColumn]) -> Row:
+def _text_row(reader: PayloadFieldReader, payload: bytes, columns: Sequence[RawColumn]) -> Row:
     row: Row = []
     for _ in columns:
         if payload.startswith(_NULL, len(payload) - reader.remaining):
@@ -169,11 +172,11 @@ def _text_row(reader: Reader, payload: bytes, columns: Sequence[RawColumn]) -> R
     return row
 
 
-def _binary_row(reader: Reader, _: bytes, columns: Sequence[RawColumn]) -> Row:
+def _binary_row(reader: PayloadFieldReader, _: bytes, columns: Sequence[RawColumn]) -> Row:
     reader.take(1, "header of a row")
     nulls = int.from_bytes(reader.take(_null_bytes(columns), "NULL bitmap"), "little")
     row: Row = []
-    for at, column in enumerate(columns, NULLS_FROM):
+    for at, column in enumerate(columns, NULL_BITMAP_OFFSET):
         if nulls >> at & 1:
             row.append(None)
         elif column.width:

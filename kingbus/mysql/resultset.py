@@ -10,7 +10,7 @@ from decimal import Decimal
 
 from kingbus.mysql.constants import (
     CHARSET_BINARY,
-    NULLS_FROM,
+    NULL_BITMAP_OFFSET,
     ColumnFlag,
     ColumnType,
     ServerStatus,
@@ -147,10 +147,10 @@ def _row(values: Sequence[Value], charsets: Sequence[Charset]) -> bytes:
 def _binary_row(
     columns: Sequence[Column], values: Sequence[Value], charsets: Sequence[Charset]
 ) -> bytes:
-    nulls = bytearray((len(columns) + NULLS_FROM + 7) // 8)
+    nulls = bytearray((len(columns) + NULL_BITMAP_OFFSET + 7) // 8)
     writer = Writer()
     cells = zip(columns, values, charsets, strict=True)
-    for number, (column, value, charset) in enumerate(cells, NULLS_FROM):
+    for number, (column, value, charset) in enumerate(cells, NULL_BITMAP_OFFSET):
         if value is None:
             nulls[number // 8] |= 1 << number % 8
         elif column.type in _WIDTHS:

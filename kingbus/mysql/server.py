@@ -24,9 +24,9 @@ from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Codec, algorithm_of, c
 from kingbus.mysql.constants import (
     CACHING_SHA2_PASSWORD,
     COMMAND_PAYLOAD_BYTES_MAX,
+    FORMAT_CAPABILITIES,
     LOGIN_PAYLOAD_BYTES_MAX,
     MYSQL_NATIVE_PASSWORD,
-    NEWER_FORMS,
     SERVER_CAPABILITIES,
     Capability,
     ServerStatus,
@@ -186,7 +186,9 @@ class ServerConnection:
         offer_newer_forms: bool = True,
     ) -> None:
         assert auth_plugin in {CACHING_SHA2_PASSWORD, MYSQL_NATIVE_PASSWORD}
-        offered = SERVER_CAPABILITIES if offer_newer_forms else SERVER_CAPABILITIES & ~NEWER_FORMS
+        offered = (
+            SERVER_CAPABILITIES if offer_newer_forms else SERVER_CAPABILITIES & ~FORMAT_CAPABILITIES
+        )
         if offer_tls:
             offered |= Capability.SSL
         self._greeting = Greeting(

@@ -5,7 +5,7 @@ from typing import Self
 from kingbus.mysql.errors import MalformedPacketError
 
 
-class Reader:
+class PayloadFieldReader:
     """Reads the fields of a payload in order.
 
     Every method raises MalformedPacketError, with the field's name, if the payload is too short.

@@ -25,7 +25,7 @@ _SLEEP_SECONDS_MAX: Final = 3600.0
 
 
 @dataclass(slots=True)
-class _Reader:
+class _IdleReader:
     read: Callable[[], bool]
     context: contextvars.Context
     scope: trio.CancelScope
@@ -44,7 +44,7 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
         # A random offset, as in trio's clock. It also keeps the nodes of one machine from polling
         # at the same moments.
         self._offset = random.SystemRandom().uniform(10_000, 200_000)
-        self._readers: dict[int, _Reader] = {}
+        self._readers: dict[int, _IdleReader] = {}
         self._poll = select.poll()
         self._foreign = _epoll_descriptors()
         self._has_task = False
@@ -96,7 +96,7 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
             # The socket was closed and its number is in use again before its task has run.
             await trio.lowlevel.wait_readable(descriptor)
             return True
-        reader = _Reader(read, trio.lowlevel.current_task().context, trio.CancelScope())
+        reader = _IdleReader(read, trio.lowlevel.current_task().context, trio.CancelScope())
         self._poll.register(descriptor, select.POLLIN)
         self._readers[descriptor] = reader
         try:

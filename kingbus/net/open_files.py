@@ -17,7 +17,7 @@ from typing import Self
 from kingbus.errors import KingbusError
 from kingbus.net.connection_limits import NO_FILES, Limits
 
-OWN = 192
+RESERVED_FILES = 192
 """The open files that are reserved for the node itself: 64 for the database, 32 for readers of the
 log, and the rest for connections to peers, source and archive.
 """
@@ -44,15 +44,15 @@ class PortLimits:
     @classmethod
     def within(cls, open_files: int) -> Self:
         """Compute the limits for a process that may have `open_files` files open."""
-        free = max(open_files - OWN, open_files // 4)
+        free = max(open_files - RESERVED_FILES, open_files // 4)
         # Each replica needs two files: its connection, and the segment that is being sent.
         replicas = max(4, free * 3 // 4 // 2)
         return cls(
             replicas=Limits.of(min(REPLICAS_MAX, replicas)),
             all_replicas=Limits.of(replicas),
             peers=Limits.of(max(4, min(PEERS_MAX, free // 10))),
-            admin=_of_http(max(4, min(ADMIN_MAX, free // 10))),
-            metrics=_of_http(max(2, min(METRICS_MAX, free // 20))),
+            admin=_http_limits(max(4, min(ADMIN_MAX, free // 10))),
+            metrics=_http_limits(max(2, min(METRICS_MAX, free // 20))),
         )
 
     @classmethod
@@ -61,7 +61,7 @@ class PortLimits:
         return cls.within(limit())
 
 
-def _of_http(total: int) -> Limits:
+def _http_limits(total: int) -> Limits:
     """Return the limits of an HTTP port. HTTP has no login, so no connection counts as logged
     in.
     """
@@ -77,12 +77,12 @@ def raise_limit() -> int:
             soft = hard
         except (OSError, ValueError):  # some systems refuse what they report as the maximum
             pass
-    return _counted(soft)
+    return _finite_limit(soft)
 
 
 def limit() -> int:
     """Return how many files this process may have open."""
-    return _counted(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+    return _finite_limit(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
 def opened() -> int | None:
@@ -93,11 +93,11 @@ def opened() -> int | None:
         return None
 
 
-def _counted(limit: int) -> int:
+def _finite_limit(limit: int) -> int:
     return limit if limit != resource.RLIM_INFINITY else 1 << 20
 
 
-def name_limit(error: BaseException) -> None:
+def add_open_files_hint(error: BaseException) -> None:
     """Add a hint to an error caused by too few open files; its message may blame the disk."""
     cause = error.__cause__
     if isinstance(error, KingbusError) and isinstance(cause, OSError) and cause.errno in NO_FILES:

@@ -23,7 +23,7 @@ import trio
 
 from kingbus import metrics
 from kingbus.node.compaction import LogCompaction
-from kingbus.node.machine import Log, Room, Runner, Writer
+from kingbus.node.machine import DiskSpace, Log, Runner, Writer
 from kingbus.node.writes import gather
 from kingbus.raft.types import Entry, HardState, Message, Snapshot
 from kingbus.storage.errors import NoRoomError
@@ -68,7 +68,7 @@ class AppendTask:
         recorded: HardState,
         install: Install,
         deliver: Callable[[Sequence[Message]], None],
-        room: Room | None = None,
+        room: DiskSpace | None = None,
         writer: Writer | None = None,
     ) -> None:
         self.is_idle = False
@@ -157,14 +157,14 @@ class AppendTask:
             self._late = _LateWrite(entry, hard_state, responses(), resume)
             self._writing_since, self.is_idle = time.perf_counter(), False
             self._write_began = trio.current_time()
-            writer.when_ended(partial(self._end_late, self._late))
+            writer.when_ended(partial(self._complete_late_write, self._late))
             return False
         self._log.publish_steady(entry, hard_state)
         self._saved, self._write_seconds = hard_state, 0.0
         self._steady_seconds += (writer.seconds,)
         return True
 
-    def _end_late(self, late: _LateWrite) -> None:
+    def _complete_late_write(self, late: _LateWrite) -> None:
         """Complete a late write as if it had been in time, unless the task has to take over.
 
         This is a callback of the event loop, and runs in no task.
@@ -227,7 +227,7 @@ class AppendTask:
                 if self._queue:
                     await self._append()
                 if self._compaction.is_to_be_cut:
-                    await self._when_room(self._compaction.cut)
+                    await self._retry_on_full_disk(self._compaction.cut)
                 if self._rechecks_room:  # checked here because a busy follower is never idle
                     self._rechecks_room = False
                     await self._write_idle()
@@ -288,14 +288,14 @@ class AppendTask:
 
     async def _write(self, write: LogWrite) -> None:
         self._write_began = trio.current_time()
-        seconds = await self._when_room(lambda: self._runner(self._timed_write, write))
+        seconds = await self._retry_on_full_disk(lambda: self._runner(self._timed_write, write))
         self._end_write()
         metrics.STORAGE_FSYNC_SECONDS.observe(seconds)
         self._log.publish(write)
         if write.hard_state is not None:
             self._saved = write.hard_state
 
-    async def _when_room(self, action: Callable[[], Awaitable[_T]]) -> _T:
+    async def _retry_on_full_disk(self, action: Callable[[], Awaitable[_T]]) -> _T:
         while True:
             try:
                 return await action()

@@ -12,7 +12,7 @@ import trio
 
 from kingbus.node.compaction import LogCompaction
 from kingbus.node.copy_gate import CopyGate
-from kingbus.node.machine import Room, StateMachine
+from kingbus.node.machine import DiskSpace, StateMachine
 from kingbus.raft.types import Entry, Message
 
 APPLY_ENTRIES, APPLY_BYTES = 128, 4 << 20
@@ -37,7 +37,7 @@ class ApplyTask:
         apply: Callable[[Sequence[Entry]], None],
         deliver: Callable[[Sequence[Message]], None],
         weigh: Callable[[Entry], int],
-        room: Room | None = None,
+        room: DiskSpace | None = None,
         gate: CopyGate | None = None,
     ) -> None:
         self._machine = machine
@@ -66,7 +66,7 @@ class ApplyTask:
             await self._do_postponed()
             while self._queue:
                 message = self._queue.popleft()
-                for entries in _in_turns(message.entries, self._weigh):
+                for entries in _split_into_groups(message.entries, self._weigh):
                     if entries[0] is not message.entries[0]:
                         await trio.lowlevel.checkpoint()
                         await self._do_postponed()
@@ -95,7 +95,9 @@ class ApplyTask:
             await trio.lowlevel.checkpoint()
 
 
-def _in_turns(entries: Sequence[Entry], weigh: Callable[[Entry], int]) -> Iterator[Sequence[Entry]]:
+def _split_into_groups(
+    entries: Sequence[Entry], weigh: Callable[[Entry], int]
+) -> Iterator[Sequence[Entry]]:
     """Split the entries into groups, each small enough for one iteration of the event loop."""
     first = size = 0
     for at, entry in enumerate(entries):

@@ -93,7 +93,7 @@ class Restart:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Prepared:
+class BootstrapResult:
     """The result of bootstrapping, from which the `RaftDriver` is built.
 
     `path` is "start", "join" or "restart", and `notes` are messages to log. After a join, `key_id`
@@ -111,7 +111,7 @@ class Prepared:
     requires_tls: bool = False
 
 
-async def _nothing_to_do(_prepared: Prepared) -> None:
+async def _nothing_to_do(_prepared: BootstrapResult) -> None:
     pass
 
 
@@ -202,8 +202,8 @@ async def prepare(
     members: record_pb2.Members | None,
     runner: Runner,
     ask: Ask = ask_cluster,
-    admit: Callable[[Prepared], Awaitable[None]] = _nothing_to_do,
-) -> Prepared:
+    admit: Callable[[BootstrapResult], Awaitable[None]] = _nothing_to_do,
+) -> BootstrapResult:
     """Decide how to start, check that with the peers, and write the member's identity.
 
     Call this before the log is opened. `members` is the membership in the database. `admit` fetches
@@ -276,7 +276,7 @@ async def _start(
     answers: Mapping[str, ClusterAnswer],
     *,
     torn: bool,
-) -> Prepared:
+) -> BootstrapResult:
     """Check that this member may start a new cluster, and return how it starts.
 
     `answers` are the replies of the other initial members. `torn` means that the first log write
@@ -294,7 +294,8 @@ async def _start(
         _check_key(config, url, answer)
         if theirs.cluster_id != cluster.cluster_id:
             raise BootstrapError(
-                f"{url} belongs to cluster {theirs.cluster_id:x} (members: {_list(theirs)});"
+                f"{url} belongs to cluster {theirs.cluster_id:x} (members: "
+                f"{_member_names(theirs)});"
                 f" by initial-cluster this is {cluster.cluster_id:x}",
                 hint="initial-cluster must be the same on all members of a new cluster; to add a "
                 "member to an existing one, use `kingbus join`.",
@@ -302,7 +303,7 @@ async def _start(
         _check_not_removed(config.name, member.id, url, answer)
         if member.id in answer.bootstrapped and not torn:
             raise forgotten(config.name, url)
-    return Prepared(
+    return BootstrapResult(
         path="start",
         identity=_identity(config.name, member, cluster),
         cluster=cluster.emptied(),
@@ -314,7 +315,7 @@ async def _start(
 
 async def _join(
     config: BootstrapConfig, decision: Join, ask: Ask, identity: Identity | None
-) -> Prepared:
+) -> BootstrapResult:
     """Ask the members until one lists this node, and return how the node joins.
 
     `identity` was written by an earlier start that wrote no log, if any.
@@ -340,11 +341,11 @@ async def _join(
                 cluster = newest.cluster
                 member = cluster.named(config.name)
                 if member is not None and normalize_url(config.peer_url) in member.peer_urls:
-                    _check_memory(member, answers)
+                    _check_never_took_part(member, answers)
                 problem = join_problem(config, cluster)
                 if not problem:
                     assert member is not None
-                    return Prepared(
+                    return BootstrapResult(
                         path="join",
                         identity=_identity(
                             config.name, member, cluster, origin_id=newest.origin_id
@@ -379,7 +380,7 @@ def _check_not_removed(name: str, member_id: int, url: str, answer: ClusterAnswe
         raise MemberRemovedError(f"{url} says that {name} was removed from the cluster")
 
 
-def _check_memory(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
+def _check_never_took_part(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
     """Raise BootstrapError if a peer says that this member, whose log is empty, took part before.
 
     Without its log, a voter does not know its votes, and no member knows what it acknowledged.
@@ -437,7 +438,7 @@ async def _restart(
     members: record_pb2.Members | None,
     joined: Cluster | None,
     ask: Ask,
-) -> Prepared:
+) -> BootstrapResult:
     identity = decision.identity
     notes = ["there is a log on disk, so initial-cluster and initial-cluster-state are ignored"]
     cluster = Cluster(cluster_id=identity.cluster_id)
@@ -460,7 +461,7 @@ async def _restart(
     if own is not None and url not in own.peer_urls:
         await _check_moved(identity, url, own, cluster, ask)
         notes.append(f"peer-url {url} was set in the cluster while this member was down")
-    return Prepared(
+    return BootstrapResult(
         path="restart",
         identity=identity,
         cluster=cluster,
@@ -528,7 +529,7 @@ async def ask_all(urls: Sequence[str], ask: Ask) -> dict[str, ClusterAnswer]:
 
 
 async def check_not_stale(
-    prepared: Prepared, hard_state: HardState, last_index: int, *, ask: Ask = ask_cluster
+    prepared: BootstrapResult, hard_state: HardState, last_index: int, *, ask: Ask = ask_cluster
 ) -> None:
     """Raise StaleDirectoryError if this member acknowledged entries that its log does not have.
 
@@ -549,7 +550,7 @@ async def check_not_stale(
             )
 
 
-def _list(cluster: Cluster) -> str:
+def _member_names(cluster: Cluster) -> str:
     return ", ".join(member.name for member in cluster) or "none yet"
 
 

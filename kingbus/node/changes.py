@@ -25,7 +25,7 @@ from kingbus.raft.types import (
     decode_conf_change,
 )
 
-NOTHING = ConfChangeV2(changes=(ConfChangeSingle(ConfChangeType.ADD_NODE, 0),))
+NO_OP_CHANGE = ConfChangeV2(changes=(ConfChangeSingle(ConfChangeType.ADD_NODE, 0),))
 """A configuration change without effect, written as an operation on member 0. A change with no
 operations would not do, because that means "leave the joint configuration".
 """
@@ -63,7 +63,7 @@ def to_member_change(change: ConfChange | ConfChangeV2, cluster: Cluster) -> Mem
     Raises MembershipError if `to_conf_change` cannot have produced the change.
     """
     operations = change.as_v2().changes
-    if not operations or operations == NOTHING.changes:
+    if not operations or operations == NO_OP_CHANGE.changes:
         return None
     if len(operations) > 1:
         return _replacement(operations, change.context)
@@ -112,10 +112,10 @@ def taken(
         if change.as_v2().leaves_joint:
             # This is the leader's entry that completes the replacement of a voter.
             if not cluster.is_joint:
-                return NOTHING, cluster, None
+                return NO_OP_CHANGE, cluster, None
             return change, cluster.left(entry.index), None
     except MembershipError as error:
-        return NOTHING, cluster, error
+        return NO_OP_CHANGE, cluster, error
     return change, cluster, None
 
 

@@ -168,7 +168,7 @@ class LogCompaction:
 
     # --- catching up after a snapshot ---
 
-    def heard_commit(self, index: int) -> None:
+    def note_leader_commit(self, index: int) -> None:
         """Record that a leader has committed everything up to `index`."""
         if index > self._heard_commit:  # noqa: PLR1730  # `max` is a call, for every entry
             self._heard_commit = index

@@ -143,7 +143,7 @@ def register_calls(
         status = node.status()
         is_closed = requires_tls()
         if is_closed and not caller:
-            known = _shown_to(body.decode(errors="replace"), known, seen)
+            known = _membership_visible_to(body.decode(errors="replace"), known, seen)
             seen &= {member.id for member in known}
         return ClusterAnswer(
             cluster=known,
@@ -177,7 +177,7 @@ def register_calls(
     transport.register(HEALTH, health, strangers=True)
 
 
-def _shown_to(name: str, cluster: Cluster, seen: Collection[int]) -> Cluster:
+def _membership_visible_to(name: str, cluster: Cluster, seen: Collection[int]) -> Cluster:
     """Return the part of the membership that an unauthenticated node called `name` may see.
 
     If the member of that name has never taken part, the node sees all members. If the member has

@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 
 SLOW: Final = 0.1
 """A disk whose writes take less than this never counts as slow. All delays are in seconds."""
-SLOWER_TIMES: Final = 3
-HANGING: Final = 1.5
+SLOWER_FACTOR: Final = 3
+HANGING_SECONDS: Final = 1.5
 LATE: Final = 0.5
 """A voter whose writes take this long may not store its vote before the election is over."""
-HOPELESS: Final = 10.0
+GIVE_UP_SECONDS: Final = 10.0
 """Once a write of the leader has hung this long, even a voter with a LATE disk is worth a try."""
 
 
@@ -67,21 +67,26 @@ def successors(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]
     for member_id, other in others.items():
         if other.is_full or other.waiting >= LATE:
             continue
-        is_slow = _is_slower(leader, other) and (other.delay < LATE or leader.delay >= HOPELESS)
-        hangs = is_slow and leader.delay >= HANGING
-        own = Faults(
-            bool(leader.is_full) or hangs, *_lacks(leader, leader), leader.is_damaged, is_slow
+        is_slow = _is_slower(leader, other) and (
+            other.delay < LATE or leader.delay >= GIVE_UP_SECONDS
         )
-        theirs = Faults(False, *_lacks(other, leader), other.is_damaged, False)
+        hangs = is_slow and leader.delay >= HANGING_SECONDS
+        own = Faults(
+            bool(leader.is_full) or hangs,
+            *_missing_source_access(leader, leader),
+            leader.is_damaged,
+            is_slow,
+        )
+        theirs = Faults(False, *_missing_source_access(other, leader), other.is_damaged, False)
         # A leader whose disk stalls now and then still lets commits through. A voter that cannot
         # reach a semi-sync source would not.
         is_cut_off = theirs.lacks_semi_sync_sources > own.lacks_semi_sync_sources
-        still_writes = not leader.is_full and leader.delay < HOPELESS
+        still_writes = not leader.is_full and leader.delay < GIVE_UP_SECONDS
         if theirs >= own or (is_cut_off and still_writes):
             continue
         if own.stores_nothing:
             found[member_id] = "the disk is full" if leader.is_full else "the disk stalls"
-        elif _lacks(other, leader) < _lacks(leader, leader):
+        elif _missing_source_access(other, leader) < _missing_source_access(leader, leader):
             found[member_id] = "another member reaches a source that this one does not"
         elif own.is_damaged and not theirs.is_damaged:
             found[member_id] = "the log is damaged"
@@ -96,7 +101,7 @@ def rank(voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]) -> tupl
     is_slow = voter.delay > SLOW and any(_is_slower(voter, each) for each in others.values())
     faults = Faults(
         bool(voter.is_full) or voter.waiting >= LATE,
-        *_lacks(voter, leader),
+        *_missing_source_access(voter, leader),
         voter.is_damaged,
         is_slow,
     )
@@ -105,10 +110,10 @@ def rank(voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]) -> tupl
 
 
 def _is_slower(voter: Fitness, other: Fitness) -> bool:
-    return voter.delay >= max(SLOW, SLOWER_TIMES * other.delay)
+    return voter.delay >= max(SLOW, SLOWER_FACTOR * other.delay)
 
 
-def _lacks(voter: Fitness, leader: Fitness) -> tuple[int, int]:
+def _missing_source_access(voter: Fitness, leader: Fitness) -> tuple[int, int]:
     """Count the voter's missing steps towards a login: at semi-sync sources, and at all sources."""
     steps = {}
     for name, own in leader.access.items():

@@ -15,7 +15,7 @@ from kingbus import log
 from kingbus.backoff import Backoff
 from kingbus.errors import KingbusError
 from kingbus.node.errors import LaggingVoterError, TransferError
-from kingbus.node.fitness import HANGING, LATE, SLOW, Fitness, rank, successors
+from kingbus.node.fitness import HANGING_SECONDS, LATE, SLOW, Fitness, rank, successors
 from kingbus.node.leader_retry import Driver, LeaderRetry
 from kingbus.node.peers import Peers
 from kingbus.node.slow_disk import WriteDelay
@@ -120,11 +120,13 @@ class Handover:
                 and term == self._raw.term
                 and not self._raw.lead_transferee
             ):
-                target = self._best(own, {each: others[each] for each in better}, self._tried)
-                await self._give_way(target, better[target], others[target])
+                target = self._best_successor(
+                    own, {each: others[each] for each in better}, self._tried
+                )
+                await self._transfer_or_back_off(target, better[target], others[target])
             self._due, self._survey_at = trio.Event(), trio.current_time() + self._surveys.next()
 
-    async def _give_way(self, target: int, reason: str, fitness: Fitness) -> None:
+    async def _transfer_or_back_off(self, target: int, reason: str, fitness: Fitness) -> None:
         _log.warning("transferring leadership", reason=reason)
         try:
             await self.transfer(target)
@@ -152,9 +154,11 @@ class Handover:
             return member_id
         if member_id is None:
             said = await self._survey()
-            target = await self._retry.until_possible(lambda: self._best(*self._with_delays(*said)))
+            target = await self._retry.until_possible(
+                lambda: self._best_successor(*self._with_delays(*said))
+            )
         else:
-            target = await self._retry.until_possible(lambda: self._present(member_id))
+            target = await self._retry.until_possible(lambda: self._require_caught_up(member_id))
         member = driver.cluster.require(target)
         driver.begin_transfer(target)
         with trio.move_on_after(2 * driver.settings.election_seconds):
@@ -165,7 +169,7 @@ class Handover:
             raise TransferError(f"leadership did not move to {member.name}")
         return leader_id
 
-    def _present(self, member_id: int) -> int:
+    def _require_caught_up(self, member_id: int) -> int:
         member = self._driver.cluster.require(member_id)
         if member_id not in self._peers.active():
             raise TransferError(f"{member.name} is not up")
@@ -190,7 +194,7 @@ class Handover:
         returned instead.
         """
         delay, tick = self._delays[self._driver.member_id], self._driver.settings.heartbeat_seconds
-        hangs = delay.waiting * tick >= HANGING and self._raw.committed >= delay.index
+        hangs = delay.waiting * tick >= HANGING_SECONDS and self._raw.committed >= delay.index
         return (delay.waiting if hangs else delay.usual) * tick
 
     def _with_delays(
@@ -209,7 +213,7 @@ class Handover:
             for each in self._followers()
         }
 
-    def _best(
+    def _best_successor(
         self, own: Fitness, others: Mapping[int, Fitness], tried: Collection[int] = ()
     ) -> int:
         def order(member_id: int) -> tuple[float, ...]:

@@ -104,7 +104,7 @@ async def invite_absent(
                     nursery.start_soon(invite, member, own)
 
 
-class Visitors:
+class InvitationListener:
     """Observes who connects to the peer port of the node `name`, which is not a member yet."""
 
     def __init__(self, name: str, security: Security) -> None:

@@ -45,7 +45,7 @@ class Lag:
         return self.seconds > BEHIND_SECONDS
 
 
-class Evidence:
+class LagEstimate:
     """Computes the lag from when the leader reported a commit index and when it was applied."""
 
     def __init__(self) -> None:
@@ -93,7 +93,7 @@ class LagWatch:
         self._wait_applied = wait_applied
         self._leads = leads
         self._is_learner = is_learner
-        self._evidence = Evidence()
+        self._evidence = LagEstimate()
         self.was_answered = False
         """Whether a leader has reported its commit index since this node started."""
         self.told = 0

@@ -86,7 +86,7 @@ class NodeTransport(Protocol):
     def facts(self, member_id: int) -> PeerFacts | None: ...
 
 
-class Room(Protocol):
+class DiskSpace(Protocol):
     """Waits for free disk space. Without this object a full disk ends the node."""
 
     async def for_log(self, error: NoRoomError) -> None:
@@ -209,7 +209,7 @@ class Writer(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Steady:
+class SteadyPathParts:
     """The objects that only the steady path needs, the fast path for single small entries."""
 
     machine: SteadyMachine

@@ -50,13 +50,13 @@ from kingbus.node.leader_retry import LeaderRetry
 from kingbus.node.leadership import Leadership
 from kingbus.node.machine import (
     AppliedBatch,
+    DiskSpace,
     Log,
     NodeTransport,
-    Room,
     Runner,
     Snapshots,
     StateMachine,
-    Steady,
+    SteadyPathParts,
 )
 from kingbus.node.membership import Membership
 from kingbus.node.open_requests import REPEATED, OpenRequests
@@ -100,9 +100,9 @@ _log = get_logger("node")
 
 _HEARTBEAT_RESP = MessageType.HEARTBEAT_RESP
 
-LATE_SECONDS = 10.0
+LATE_LOG_SECONDS = 10.0
 """Late heartbeats are logged at most this often."""
-CATCH_UP_TICKS_PART = 2
+CATCH_UP_TICKS_DIVISOR = 2
 """After a stall, at most the election ticks divided by this number are made up for at once."""
 
 
@@ -133,8 +133,8 @@ class RaftDriver:
         bootstrap: Sequence[Member] = (),
         foreseen: Cluster | None = None,
         snapshots: Snapshots | None = None,
-        room: Room | None = None,
-        steady: Steady | None = None,
+        room: DiskSpace | None = None,
+        steady: SteadyPathParts | None = None,
         weigh: Callable[[Entry], int] = lambda entry: len(entry.data),
     ) -> None:
         self.member_id = member_id
@@ -257,7 +257,7 @@ class RaftDriver:
                 reopen=self._reopen,
                 fail=self._fail,
             )
-        self._go_by_cluster()
+        self._adopt_membership()
 
     # --- running ---
 
@@ -271,17 +271,17 @@ class RaftDriver:
                 if self._removed is not None:
                     nursery.cancel_scope.cancel()
                 for task in (self._loop, self._append.run, self._applying.run, self.handover.run):
-                    nursery.start_soon(self._guard, task)
+                    nursery.start_soon(self._run_recording_failure, task)
                 task_status.started()
         finally:
             self._scope = None
-            self._withdraw(ProposalLostError("the node stopped"))
+            self._give_up_leadership(ProposalLostError("the node stopped"))
         if self._failure is not None:
             raise self._failure
         assert self._removed is not None
         return self._removed
 
-    async def _guard(self, task: Callable[[], Awaitable[None]]) -> None:
+    async def _run_recording_failure(self, task: Callable[[], Awaitable[None]]) -> None:
         """Run `task` and record its error, so that `run` raises that instead of an exception
         group.
         """
@@ -314,23 +314,23 @@ class RaftDriver:
     async def _loop(self) -> None:
         self._next_tick = trio.current_time() + self.settings.heartbeat_seconds
         while True:
-            self._turn()
-            await self._rest()
+            self._run_iteration()
+            await self._wait_for_work()
 
-    def _turn(self) -> None:
+    def _run_iteration(self) -> None:
         # Process messages before ticks: after a stall the inbox may contain the heartbeat of a
         # leader that the tick would declare lost.
         self._take_inputs()
         self._tick()
-        self._succeed()
+        self._campaign_if_due()
         self._work = trio.Event()
-        self._round()
+        self._process_ready()
 
-    async def _rest(self) -> None:
+    async def _wait_for_work(self) -> None:
         """Wait for work or the next tick. The steady path is open meanwhile."""
         steady = self._steady
         try:
-            self._open()
+            self._open_steady_path()
             self._is_resting = True
             with trio.move_on_at(min(self._next_tick, self._succession.next_turn)):
                 await self._work.wait()
@@ -339,7 +339,7 @@ class RaftDriver:
             if steady is not None:
                 steady.is_open = False
 
-    def _open(self) -> None:
+    def _open_steady_path(self) -> None:
         steady = self._steady
         if steady is not None and self._failure is None and self._removed is None:
             steady.is_open = not self._work.is_set()
@@ -356,20 +356,20 @@ class RaftDriver:
             return False
         self._is_resting = False  # until the loop's own task has run
         try:
-            self._turn()
-            self._open()
+            self._run_iteration()
+            self._open_steady_path()
         except Exception as error:  # noqa: BLE001  # it ends the node, not the caller
             self._fail(error)
         return self._steady.is_open
 
-    def _round(self) -> None:
+    def _process_ready(self) -> None:
         """Process all output of the Raft core: messages, log writes and committed entries."""
         while self._raw.has_ready():
-            self._observe()  # leader tasks stop before a message to a new leader is sent
+            self._handle_role_change()  # leader tasks stop before a message to a new leader is sent
             self._handle(self._raw.ready())
         if self._compaction.note_purge(self._raw.applied):
             self._append.cut()
-        self._observe()
+        self._handle_role_change()
         self._round_done.notify()
 
     def _take_inputs(self) -> None:
@@ -386,11 +386,11 @@ class RaftDriver:
                     f" member had everything up to {message.commit}"
                 )
             if self._is_leaders_append(message) and self.intake.put(message):
-                self._take_waiting()
+                self._step_delayed_appends()
             else:
                 self._step(message)
             if message.type is MessageType.APP:
-                self._compaction.heard_commit(message.commit)
+                self._compaction.note_leader_commit(message.commit)
                 self._counts.append += len(message.entries)
             elif message.type is MessageType.VOTE_RESP:
                 self._open_requests.answered(message)
@@ -400,7 +400,7 @@ class RaftDriver:
                 if raw.role is Role.LEADER and message.term == raw.term:
                     self.peers.acknowledged(message.from_, message.term, message.index)
         if self.intake.waiting:
-            self._take_waiting()
+            self._step_delayed_appends()
         if self._unreachable:
             for member_id in sorted(self._unreachable):
                 raw.report_unreachable(member_id)
@@ -417,7 +417,7 @@ class RaftDriver:
         is_leaders = message.from_ == raw.leader_id and message.term == raw.term
         return is_leaders and message.type is MessageType.APP
 
-    def _take_waiting(self) -> None:
+    def _step_delayed_appends(self) -> None:
         first = self.intake.waiting[0]
         if not self._is_leaders_append(first) or first.from_ not in self.peers.active():
             # stale appends would look like a live leader and delay the election
@@ -449,7 +449,7 @@ class RaftDriver:
         voters = {*self._cluster.voters, *self._cluster.outgoing}
         self._succession.begin(voters=voters, leader_id=member_id, term=raw.term, now=now)
 
-    def _succeed(self) -> None:
+    def _campaign_if_due(self) -> None:
         raw, now = self._raw, trio.current_time()
         if self._succession.is_due(leader_id=raw.leader_id, term=raw.term, now=now):
             raw.campaign()
@@ -461,10 +461,14 @@ class RaftDriver:
         interval = self.settings.heartbeat_seconds
         due = int((now - self._next_tick) / interval) + 1
         self._next_tick += due * interval
-        if due > 2 and self._raw.role is Role.LEADER and now >= self._late_logged + LATE_SECONDS:
+        if (
+            due > 2
+            and self._raw.role is Role.LEADER
+            and now >= self._late_logged + LATE_LOG_SECONDS
+        ):
             self._late_logged = now
             _log.warning("heartbeats are late: the loop is overloaded", ticks_missed=due - 1)
-        for _ in range(min(due, max(1, self.settings.election_ticks // CATCH_UP_TICKS_PART))):
+        for _ in range(min(due, max(1, self.settings.election_ticks // CATCH_UP_TICKS_DIVISOR))):
             self._raw.tick()
             self.peers.tick()
         self._ticks += 1
@@ -482,7 +486,7 @@ class RaftDriver:
             self._raw.campaign()
         if self._steady is not None:
             self._steady.tick()
-        self._export()
+        self._export_metrics()
         if self.leadership.is_ready and self._ticks % self.settings.election_ticks == 0:
             self.membership.promote_who_caught_up()
 
@@ -525,7 +529,7 @@ class RaftDriver:
     def _send(self, messages: list[Message]) -> None:
         self._transport.send(self.gate.outgoing(messages) if self.gate.is_engaged else messages)
 
-    def _observe(self) -> None:
+    def _handle_role_change(self) -> None:
         """Act on changes of role, term and leader."""
         raw = self._raw
         seen = (raw.role, raw.term, raw.leader_id)
@@ -533,7 +537,7 @@ class RaftDriver:
             return
         (old_role, old_term, old_leader), self._seen = self._seen, seen
         if old_role is Role.LEADER and seen[:2] != (old_role, old_term):
-            self._withdraw(ProposalLostError(f"leadership of term {old_term} was lost"))
+            self._give_up_leadership(ProposalLostError(f"leadership of term {old_term} was lost"))
             self._sent_snapshots.forget()
         if seen[:2] != (old_role, old_term) and raw.role is Role.LEADER:
             self.peers.begin_leading()
@@ -549,7 +553,7 @@ class RaftDriver:
                 _log.info("no leader", term=raw.term)
         self._progressed.notify()
 
-    def _withdraw(self, error: ProposalLostError) -> None:
+    def _give_up_leadership(self, error: ProposalLostError) -> None:
         # Clear the leadership first: a task woken by its lost proposal must not see this node as
         # the leader.
         self.leadership.set(0)
@@ -561,7 +565,7 @@ class RaftDriver:
         cluster = await self._compaction.install(snapshot, write, applied=self._applied)
         self._applied = snapshot.index
         self._cluster = cluster
-        self._go_by_cluster()
+        self._adopt_membership()
         self._progressed.notify()
 
     def _deliver(self, responses: Sequence[Message]) -> None:
@@ -569,14 +573,14 @@ class RaftDriver:
         for message in responses:
             if message.to == self.member_id:
                 self._responses.append(message)
-            elif self._is_news(message):
+            elif self._needs_sending(message):
                 outgoing.append(message)
         if outgoing:
             self._transport.send(outgoing)
         if self._responses:
             self._wake()
 
-    def _is_news(self, response: Message) -> bool:
+    def _needs_sending(self, response: Message) -> bool:
         if response.type is not MessageType.APP_RESP or response.reject:
             return True
         return self.peers.is_news(response, self._raw.committed)
@@ -615,12 +619,12 @@ class RaftDriver:
         if cluster is not self._cluster:
             self._cluster = cluster
             self._log.set_conf_state(cluster.index, conf_state_of(cluster))
-            self._go_by_cluster()
+            self._adopt_membership()
         self._proposals.settle(entries, errors=errors)
         self._counts.apply += len(entries)
         self._note_applied(self._applied, sum(len(entry.data) for entry in entries))
         raw = self._raw
-        self._observe()
+        self._handle_role_change()
         if raw.role is Role.LEADER and entries[-1].term == raw.term:
             self.leadership.set(raw.term)
 
@@ -631,7 +635,7 @@ class RaftDriver:
         self.peers.applied(index, size)
         self._progressed.notify()
 
-    def _go_by_cluster(self) -> None:
+    def _adopt_membership(self) -> None:
         cluster = self._cluster
         if self._foreseen is not None and self._foreseen.index > cluster.index:
             cluster = self._foreseen
@@ -880,7 +884,7 @@ class RaftDriver:
             case _:
                 return "candidate"
 
-    def _export(self) -> None:
+    def _export_metrics(self) -> None:
         raw = self._raw
         self._counts.export()
         metrics.RAFT_TERM.set(raw.term)

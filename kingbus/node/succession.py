@@ -10,7 +10,7 @@ from collections.abc import Collection
 
 NOTICE_SECONDS = 0.015
 """The delay before the first voter stands, so that the other members can notice the failure too."""
-TURN_SECONDS = 0.05
+STAGGER_SECONDS = 0.05
 """The interval between one voter's candidacy and the next voter's. It is longer than an
 election.
 """
@@ -41,8 +41,8 @@ class Succession:
         if self._member_id not in heirs:
             return
         self._term = term
-        first = now + NOTICE_SECONDS + heirs.index(self._member_id) * TURN_SECONDS
-        self._turns = [first + n * len(heirs) * TURN_SECONDS for n in range(ROUNDS)]
+        first = now + NOTICE_SECONDS + heirs.index(self._member_id) * STAGGER_SECONDS
+        self._turns = [first + n * len(heirs) * STAGGER_SECONDS for n in range(ROUNDS)]
 
     def is_due(self, *, leader_id: int, term: int, now: float) -> bool:
         """Return whether to stand for election now. A new leader or term cancels the schedule."""

@@ -17,7 +17,7 @@ WRITE_BYTES_MAX = 64 << 20
 
 
 @dataclass(slots=True)
-class Gathered:
+class CombinedWrite:
     """One write, and the responses to send once it is durable."""
 
     entries: list[Entry] = field(default_factory=list)
@@ -32,14 +32,14 @@ class Gathered:
         return self.must_sync
 
 
-def gather(queue: deque[Message], saved: HardState) -> Gathered:
+def gather(queue: deque[Message], saved: HardState) -> CombinedWrite:
     """Take messages off the queue into one write; `saved` is the hard state on disk.
 
     Entries that a later message replaces are left out. A snapshot replaces the log, so earlier
     messages go into a write of their own.
     """
     assert queue
-    gathered = Gathered()
+    gathered = CombinedWrite()
     state = saved
     size = 0
     while queue and size < WRITE_BYTES_MAX:

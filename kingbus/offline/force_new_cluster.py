@@ -19,7 +19,7 @@ from kingbus.node.force_new_cluster import READ_BYTES, Survivor, examine, perfor
 from kingbus.relay.check import apply_entry
 from kingbus.relay.relays import Relays
 from kingbus.state.relay_state import RelayState
-from kingbus.storage.at_rest import AS_THEY_ARE, AtRest, Keyring
+from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, Keyring
 from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import FORGOT_FILE, KEY_FILE
@@ -39,7 +39,7 @@ class CannotForceClusterError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Examined:
+class ExaminedMember:
     """A stopped member that could become a new cluster.
 
     `summary` has the facts that the operator sees before confirming, in the order of output.
@@ -52,7 +52,7 @@ class Examined:
 
 
 @contextmanager
-def examined(data_dir: Path, *, key_file: Path | None = None) -> Iterator[Examined]:
+def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[ExaminedMember]:
     """Lock a data directory, and yield the member in it with a summary of its data. Blocks.
 
     `key_file` has the cluster key that decrypts the log; without it, the directory's own key is
@@ -82,7 +82,7 @@ def examined(data_dir: Path, *, key_file: Path | None = None) -> Iterator[Examin
                 raise CannotForceClusterError(
                     f"{identity.name} is already the only member of its cluster: start it"
                 )
-            yield Examined(
+            yield ExaminedMember(
                 name=identity.name,
                 summary=summary,
                 force=partial(_force, directory, database, survivor, keys, form),
@@ -92,7 +92,7 @@ def examined(data_dir: Path, *, key_file: Path | None = None) -> Iterator[Examin
 
 
 def _open_log(
-    directory: DataDirectory, identity: Identity, keys: Keyring, form: AtRest = AS_THEY_ARE
+    directory: DataDirectory, identity: Identity, keys: Keyring, form: AtRest = PLAIN_AT_REST
 ) -> LogStore:
     """Open the log with its existing segment size and form, since a new segment may not fit."""
     files = LocalFileSystem()

@@ -30,7 +30,9 @@ class RepairRefusedError(KingbusError):
     """This directory cannot be repaired from this peer."""
 
 
-def repaired(data_dir: Path, api: AdminClient, *, key_file: Path | None = None) -> Iterator[str]:
+def repair_directory(
+    data_dir: Path, api: AdminClient, *, key_file: Path | None = None
+) -> Iterator[str]:
     """Repair the directory from a peer, and yield a message after each step. Blocks.
 
     `key_file` has the cluster key that decrypts the log; without it, the directory's own key is
@@ -55,14 +57,16 @@ def repaired(data_dir: Path, api: AdminClient, *, key_file: Path | None = None) 
                 hint="Repair from a member of the cluster that the data directory belongs to.",
             )
         is_explained = False
-        for done in repair_log(directory.log_path, _fetch(api), keys=keys, head_bytes=head_bytes):
+        for done in repair_log(
+            directory.log_path, _entry_fetcher(api), keys=keys, head_bytes=head_bytes
+        ):
             is_explained = True
             taken = f", {done.entries} entries from {api.url}" if done.entries else ""
             yield f"{done.path}: {done.what}{taken}"
-        yield from _state_repaired(directory, keys, compares=not is_explained)
+        yield from _repair_database(directory, keys, compares=not is_explained)
 
 
-def _fetch(api: AdminClient) -> Callable[[int, int], Sequence[Entry]]:
+def _entry_fetcher(api: AdminClient) -> Callable[[int, int], Sequence[Entry]]:
     def fetch(lo: int, hi: int) -> list[Entry]:
         try:
             found = api.post_storage_entries({"from_index": lo, "to_index": hi - 1}, seconds=60.0)
@@ -83,13 +87,13 @@ def _fetch(api: AdminClient) -> Callable[[int, int], Sequence[Entry]]:
     return fetch
 
 
-def _state_repaired(directory: DataDirectory, keys: Keyring, *, compares: bool) -> Iterator[str]:
+def _repair_database(directory: DataDirectory, keys: Keyring, *, compares: bool) -> Iterator[str]:
     path = directory.state_path
     if not path.exists():
         return
     log = LogStore.open_for_reading(directory.log_path, keys=keys)
     try:
-        problem = _problem(path, log, compares=compares)
+        problem = _database_error(path, log, compares=compares)
         if problem is None:
             return
         if log.first_index() > 1 and not can_rebuild_database(directory):
@@ -104,7 +108,7 @@ def _state_repaired(directory: DataDirectory, keys: Keyring, *, compares: bool) 
     yield f"{path}: renamed to {aside.name}; the next start rebuilds it from the log ({problem})"
 
 
-def _problem(path: Path, log: LogStore, *, compares: bool) -> StorageError | None:
+def _database_error(path: Path, log: LogStore, *, compares: bool) -> StorageError | None:
     try:
         database = StateStore.open_for_reading(path)
         try:

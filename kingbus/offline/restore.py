@@ -33,7 +33,7 @@ from kingbus.storage.state_store import StateStore
 
 
 @dataclass(slots=True, kw_only=True)
-class Restoring:
+class PlannedRestore:
     """A planned restore. Iterating over `steps` performs it, and yields each written part's size.
 
     `newest` is the last binlog file: as planned at first, and as restored at the end.
@@ -44,14 +44,14 @@ class Restoring:
     steps: Iterator[int] = field(default_factory=lambda: iter(()))
 
 
-def restoring(
+def prepare_restore(
     options: Options,
     *,
     first: str = "",
     last: str = "",
     takes_over: bool = False,
     report: Callable[[str], object] = lambda _: None,
-) -> Restoring:
+) -> PlannedRestore:
     """Plan the restore of the configured archive into the configured data directory. Blocks.
 
     Nothing is changed before the first step. `first` and `last` name files; see `plan_restore`.
@@ -66,18 +66,18 @@ def restoring(
     catalogue.take(catalogue.load())
     plan = plan_restore(
         catalogue,
-        room=_room(config),
+        room=_log_capacity(config),
         first=first,
         last=last,
         **({"mode": config.source.mode} if config.source is not None else {}),
     )
     _check_disk(config.data_dir, plan)
-    found = Restoring(plan=plan, newest=plan.files[-1])
+    found = PlannedRestore(plan=plan, newest=plan.files[-1])
     found.steps = _steps(config, found, catalogue, report, takes_over=takes_over)
     return found
 
 
-def _room(config: Config) -> int:
+def _log_capacity(config: Config) -> int:
     """Return how many bytes of log the reserve holds without a purge; see `retention.Usage`."""
     reserve = config.reserve_data_size
     return reserve - index_share(reserve) - 3 * segment_bytes_within(reserve, config.segment_size)
@@ -95,7 +95,7 @@ def _check_disk(data_dir: Path, plan: Plan) -> None:
 
 def _steps(
     config: Config,
-    found: Restoring,
+    found: PlannedRestore,
     catalogue: Catalogue,
     report: Callable[[str], object],
     *,

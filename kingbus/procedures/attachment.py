@@ -17,7 +17,7 @@ replica moves to a node with a larger weight.
 """
 
 
-def best_first(sources: ReplicaSourcesData) -> list[SourceNodeData]:
+def nodes_by_preference(sources: ReplicaSourcesData) -> list[SourceNodeData]:
     """Sort the nodes by suitability for a new replica: live nodes that are not leaving come first,
     and followers come before the leader.
     """
@@ -40,7 +40,7 @@ def next_node(sources: ReplicaSourcesData, address: str) -> Address | None:
     return Address.parse(min(live, key=lambda each: (each < address, each))) if live else None
 
 
-def moving(dialect: Dialect, channel: str, node: Address) -> tuple[str, str, str]:
+def move_statements(dialect: Dialect, channel: str, node: Address) -> tuple[str, str, str]:
     """Build the statements that stop a replication channel, point it at `node`, and start it again.
 
     They are meant for a channel that has no failover source list. The channel must use GTIDs.
@@ -80,7 +80,7 @@ def attaching(
         settings = [f"SET {dialect.lasting_scope} {dialect.net_timeout} = {net_timeout}"]
         attach += f", {dialect.source_word}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"
     if dialect.is_mariadb and sources.get("primary_ids"):
-        settings.append(_demotion(sources["primary_ids"]))
+        settings.append(_demotion_statement(sources["primary_ids"]))
     if channel is not None:
         attach, start = (dialect.for_channel(each, channel) for each in (attach, start))
     if not moves:
@@ -101,7 +101,7 @@ def listing(
     )
 
 
-def _demotion(primary_ids: list[int]) -> str:
+def _demotion_statement(primary_ids: list[int]) -> str:
     """Build the statement that adds a former MariaDB primary's own transactions to its
     gtid_slave_pos.
 

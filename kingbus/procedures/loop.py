@@ -8,7 +8,7 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
-from kingbus.procedures.member import Member, outlasts
+from kingbus.procedures.member import Member, should_retry
 
 POLL_SECONDS: Final = 0.02
 POLL_SECONDS_MAX: Final = 0.5
@@ -75,7 +75,7 @@ class Loop:
             try:
                 why = turn()
             except AdminApiError as error:
-                if not outlasts(self._member, error):
+                if not should_retry(self._member, error):
                     raise
                 why = error.explain()
             if why is None:

@@ -20,7 +20,7 @@ class Member(Protocol):
         """Switch to another member that answers. Return False if no member answers."""
 
 
-def outlasts(member: Member, error: "AdminApiError") -> bool:
+def should_retry(member: Member, error: "AdminApiError") -> bool:
     """Return whether a failed request should be retried, switching to another member if possible.
 
     A retry makes sense if the cluster has no leader, or if this member is unreachable and another

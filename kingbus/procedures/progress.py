@@ -46,7 +46,7 @@ class Progress:
         return round(seconds * max(0, self.size - self.size_applied) / self.size_applied)
 
 
-def phase(bar: Update, description: str, total: int) -> Callable[[int], None]:
+def begin_phase(bar: Update, description: str, total: int) -> Callable[[int], None]:
     """Restart the progress bar for a new phase, and return a function that advances the bar."""
     bar(description=description, total=total, completed=0)
     return lambda amount: bar(advance=amount)

@@ -97,7 +97,7 @@ def check_newcomer(
             f"{address} has the server_id of {ids[facts.server_id]}: {facts.server_id}",
             hint="restart the server with a unique server_id",
         )
-    _check_not_awaited(status, server, account)
+    _check_source_does_not_wait(status, server, account)
     if not status.get("keeps_instances"):  # the leader would refuse only after the work is done
         raise KingbusError(
             f"{address} cannot be recorded: the relay has not pulled from a source yet, "
@@ -106,7 +106,7 @@ def check_newcomer(
         )
 
 
-def _check_not_awaited(status: SyncerStatusData, server: Server, account: Account) -> None:
+def _check_source_does_not_wait(status: SyncerStatusData, server: Server, account: Account) -> None:
     """Refuse to move a replica without whose acknowledgements the source's commits would wait."""
     own = server.named("STATUS LIKE 'Rpl_semi_sync_%_status'")
     if all(own.get(f"rpl_semi_sync_{word}_status") != "ON" for word in ("replica", "slave")):

@@ -24,7 +24,7 @@ from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Grants
-from kingbus.servers.semi_sync import SAFE_SETTINGS, breach
+from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
 from kingbus.servers.server import Account, Server
 
 WAIT_SECONDS: Final = 30.0
@@ -64,7 +64,9 @@ def switch_on(
                 waiting = replace(
                     semi_sync, settings={**semi_sync.settings, "enabled": "ON"}, is_waiting=True
                 )
-                shared = breach(server.address, waiting, others=semi_sync.clients - 1)
+                shared = unsafe_commits_problem(
+                    server.address, waiting, others=semi_sync.clients - 1
+                )
                 assert shared is not None, "the other replicas are enough"
                 return f"{shared.cause} ({shared.action})"
             if semi_sync.clients == semi_sync.needed:
@@ -72,7 +74,7 @@ def switch_on(
                 return "the relay has not caught up with the source yet" if is_behind else None
             return (
                 f"commits would wait for {semi_sync.needed} semi-sync replicas: attach more, or "
-                f"run at the source: {semi_sync.needing(semi_sync.clients)}"
+                f"run at the source: {semi_sync.wait_count_statement(semi_sync.clients)}"
             )
         return now["error"] or "the relay has not attached with semi-sync yet"
 
@@ -122,12 +124,12 @@ def switch_on(
         # Grant before setting the long timeout, since a GRANT that waits for the relay blocks every
         # login.
         is_granted = _grant_reserved_connection(server, before["mysql_user"], report)
-        settings = protect(server)
+        settings = enable_safe_semi_sync(server)
         wait_until(member, safe, report)
     if is_granted:
         with suppress(TimeIsOverError):
             Loop(member, WARNING_SECONDS_MAX, lambda _: None).run(unwarned)
-    _note_start(member, channel, state)
+    _record_start_time(member, channel, state)
     report(f"semi-sync is on at {state.address}, and confirmed commits are safe")
     notes = [
         f"{each['text']}. Do this {each['action']}"
@@ -140,7 +142,7 @@ def switch_on(
     return notes
 
 
-def _note_start(member: Member, channel: str, source: Facts) -> None:
+def _record_start_time(member: Member, channel: str, source: Facts) -> None:
     """Record the source's start time, so that a guard that starts later recognizes a restart."""
     with suppress(AdminApiError):  # a guard also records the start time
         body: EditInstance = {"address": source.address, "started": source.started}
@@ -148,7 +150,7 @@ def _note_start(member: Member, channel: str, source: Facts) -> None:
 
 
 def _read_only_error(state: Facts) -> KingbusError:
-    opening = "; ".join(statements.opening(state))
+    opening = "; ".join(statements.make_writable_statements(state))
     return KingbusError(
         f"the source {state.address} is read-only, and confirms no commits",
         hint=f"if it is meant to be the primary, run there: {opening}. Then repeat this command. "
@@ -197,7 +199,7 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
     return bool(accounts)
 
 
-def protect(server: Server) -> dict[str, str]:
+def enable_safe_semi_sync(server: Server) -> dict[str, str]:
     """Enable semi-sync at a source with the safe settings, so that its commits wait for the relay.
     Returns the variables that were set.
     """

@@ -47,7 +47,7 @@ _STILL_ASKS: Final = (
 )
 
 
-class _UntoldError(KingbusError):
+class _RelayNotUpdatedError(KingbusError):
     """The relay has not accepted the change of its semi-sync setting, for example because its
     leader stepped down.
     """
@@ -64,7 +64,7 @@ def switch_off(
     """
     asked = in_background(lambda: member.api.get_binlog_syncer_status(channel=channel))
     try:
-        address = address or source_of(_answer(asked))
+        address = address or source_of(_await_status(asked))
     except KingbusError as error:
         error.hint = f"name the source: {account.command('semi-sync', 'off', 'HOST:PORT')}"
         raise
@@ -90,13 +90,13 @@ def switch_off(
         if not is_told:  # warn guards even if semi-sync is off: writes resume next
             time.sleep(max(0.0, notice_until - time.monotonic()))
             is_stuck = is_stuck or _is_stuck(server)
-        _release(server, state, is_stuck=is_stuck)
+        _disable_semi_sync(server, state, is_stuck=is_stuck)
         report(f"semi-sync is off at {address}")
-        notes = list(_left_at(state))
+        notes = list(_follow_up_notes(state))
         try:
-            status = _answer(asked)
+            status = _await_status(asked)
         except KingbusError as error:
-            return [*notes, _untold(error)]
+            return [*notes, _relay_not_updated_note(error)]
         if _is_replaced(status, state):
             source.shut()
             why = f"{address} was replaced, so nobody gets what it has confirmed just now"
@@ -106,8 +106,8 @@ def switch_off(
             if "keeps_promotions" not in status and _stop_acknowledging(member, channel):
                 return [*notes, _STILL_ASKS]
             wait_until(member, lambda: _stop_acknowledging(member, channel), report)
-        except _UntoldError as error:
-            return [*notes, _untold(error)]
+        except _RelayNotUpdatedError as error:
+            return [*notes, _relay_not_updated_note(error)]
         report("the relay no longer acknowledges")
     return notes
 
@@ -164,13 +164,13 @@ def _is_replaced(status: SyncerStatusData, state: Facts) -> bool:
     )
 
 
-def _answer(asked: Future[SyncerStatusData]) -> SyncerStatusData:
+def _await_status(asked: Future[SyncerStatusData]) -> SyncerStatusData:
     if not wait([asked], timeout=ANSWER_SECONDS).done:
         raise KingbusError(f"no member has answered within {ANSWER_SECONDS:g} s")
     return asked.result()
 
 
-def _untold(error: KingbusError) -> str:
+def _relay_not_updated_note(error: KingbusError) -> str:
     return (
         f"the relay does not answer this command ({error}), so its log may still say that commits "
         "are safe. Guards that are running now will not fail over. Keep any other guard from "
@@ -202,7 +202,7 @@ def _log_in(server: Server) -> Facts:
         time.sleep(POLL_SECONDS)
 
 
-def _release(server: Server, state: Facts, *, is_stuck: bool) -> None:
+def _disable_semi_sync(server: Server, state: Facts, *, is_stuck: bool) -> None:
     """Switch semi-sync off at the server, after killing the sessions of any stuck commits.
 
     A commit that begins while this function runs is confirmed to its client, like all later
@@ -211,7 +211,7 @@ def _release(server: Server, state: Facts, *, is_stuck: bool) -> None:
     needs = rights.SWITCH + (rights.END_COMMITS if is_stuck else ())
     try:
         if is_stuck:
-            _check_before_ending(server, state)
+            _check_kill_privileges(server, state)
             end_commits(server)
         if state.semi_sync is not None and state.dialect.version < (8, 0):
             marker = state.semi_sync.marker
@@ -223,7 +223,7 @@ def _release(server: Server, state: Facts, *, is_stuck: bool) -> None:
         raise
 
 
-def _check_before_ending(server: Server, state: Facts) -> None:
+def _check_kill_privileges(server: Server, state: Facts) -> None:
     """Check that the user may switch semi-sync and see all sessions, by running harmless
     statements. SHOW GRANTS is avoided because it may hang.
     """
@@ -232,7 +232,7 @@ def _check_before_ending(server: Server, state: Facts) -> None:
     server.perform([f"SET GLOBAL {timeout} = @@GLOBAL.{timeout}", "SHOW ENGINE INNODB STATUS"])
 
 
-def _left_at(state: Facts) -> Iterator[str]:
+def _follow_up_notes(state: Facts) -> Iterator[str]:
     if state.semi_sync is not None:
         enabled = state.semi_sync.variable("enabled")
         if state.configures_semi_sync:
@@ -243,7 +243,7 @@ def _left_at(state: Facts) -> Iterator[str]:
         else:
             yield f"if the server's configuration sets {enabled}, remove it before the next start"
     if state.guards:
-        opening = "; ".join(statements.opening(state))
+        opening = "; ".join(statements.make_writable_statements(state))
         yield (
             f"{state.address} is read-only, as any server is after a restart. If it is the one to "
             f"which applications write, make it writable there: {opening}"
@@ -266,6 +266,6 @@ def _stop_acknowledging(member: Member, channel: str) -> str | None:
         )
     except AdminApiError as error:
         if error.status != CONFLICT:
-            raise _UntoldError(str(error)) from error
+            raise _RelayNotUpdatedError(str(error)) from error
         return "the relay has not seen yet that semi-sync is off"
     return None

@@ -15,7 +15,7 @@ from kingbus.procedures.shared import statements
 from kingbus.servers.errors import ServerLostError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
-from kingbus.servers.privileges import Need
+from kingbus.servers.privileges import PrivilegeNeed
 from kingbus.servers.semi_sync import CONNECT_DIRECTLY, SemiSync
 from kingbus.servers.server import Server
 
@@ -29,7 +29,9 @@ PAUSE_SECONDS: Final = 0.1
 _COMMIT: Final = "FLUSH ENGINE LOGS"
 """Every server logs this statement as a transaction, and it changes no data, also on replicas."""
 _MAY_COMMIT: Final = (
-    Need(purpose="test the acknowledgements while no application writes", both=("RELOAD",)),
+    PrivilegeNeed(
+        purpose="test the acknowledgements while no application writes", both=("RELOAD",)
+    ),
 )
 
 
@@ -66,7 +68,7 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
     if before.is_enabled and not before.is_waiting:
         state.require(_MAY_COMMIT)  # only a timed-out commit restores the asynchronous state
     if not (before.is_enabled and before.is_waiting):
-        trial, back = _switching(state, before)
+        trial, back = _trial_statements(state, before)
         undo_after_failure(undo, lambda: server.perform(back), "the source", report)
         server.perform(trial)
     first = now = server.semi_sync() or before
@@ -95,11 +97,11 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
     )
 
 
-def _switching(state: Facts, before: SemiSync) -> tuple[list[str], list[str]]:
+def _trial_statements(state: Facts, before: SemiSync) -> tuple[list[str], list[str]]:
     """List the statements that begin the trial, and the statements that undo them."""
     timeout, off = f"SET GLOBAL {before.variable('timeout')} =", statements.switch(before, "OFF")
     trial = [
-        *statements.marking(state),
+        *statements.marker_statements(state),
         off,  # after a timeout the source would not wait
         f"{timeout} {TIMEOUT_MILLISECONDS}",
         statements.switch(before, "ON"),

@@ -52,7 +52,7 @@ class Configuration:
 
 
 @dataclass(slots=True)
-class _Draft:
+class _ConfigurationDraft:
     """A configuration and progress map while they are being changed."""
 
     incoming: set[int]
@@ -137,10 +137,10 @@ class Changer:
         draft.auto_leave = False
         return self._finish(draft)
 
-    def _draft(self) -> _Draft:
+    def _draft(self) -> _ConfigurationDraft:
         configuration = self._configuration
-        _check(configuration, self._progress)
-        return _Draft(
+        _assert_consistent(configuration, self._progress)
+        return _ConfigurationDraft(
             incoming=set(configuration.voters.incoming),
             outgoing=set(configuration.voters.outgoing),
             learners=set(configuration.learners),
@@ -150,7 +150,7 @@ class Changer:
         )
 
     @staticmethod
-    def _finish(draft: _Draft) -> tuple[Configuration, dict[int, Progress]]:
+    def _finish(draft: _ConfigurationDraft) -> tuple[Configuration, dict[int, Progress]]:
         configuration = Configuration(
             voters=JointConfig(
                 MajorityConfig.of(draft.incoming), MajorityConfig.of(draft.outgoing)
@@ -159,10 +159,10 @@ class Changer:
             learners_next=frozenset(draft.learners_next),
             auto_leave=draft.auto_leave,
         )
-        _check(configuration, draft.progress)
+        _assert_consistent(configuration, draft.progress)
         return configuration, {member: draft.progress[member] for member in sorted(draft.progress)}
 
-    def _apply(self, draft: _Draft, changes: Iterable[ConfChangeSingle]) -> None:
+    def _apply(self, draft: _ConfigurationDraft, changes: Iterable[ConfChangeSingle]) -> None:
         for change in changes:
             member = change.node_id
             if member == NONE:
@@ -179,7 +179,7 @@ class Changer:
         if not draft.incoming:
             raise ConfChangeError("removed all voters")
 
-    def _make_voter(self, draft: _Draft, member: int) -> None:
+    def _make_voter(self, draft: _ConfigurationDraft, member: int) -> None:
         progress = draft.progress.get(member)
         if progress is None:
             draft.progress[member] = self._new_progress(is_learner=False)
@@ -189,7 +189,7 @@ class Changer:
             draft.learners_next.discard(member)
         draft.incoming.add(member)
 
-    def _make_learner(self, draft: _Draft, member: int) -> None:
+    def _make_learner(self, draft: _ConfigurationDraft, member: int) -> None:
         progress = draft.progress.get(member)
         if progress is None:
             draft.progress[member] = self._new_progress(is_learner=True)
@@ -206,7 +206,7 @@ class Changer:
             draft.learners.add(member)
 
     @staticmethod
-    def _remove(draft: _Draft, member: int) -> None:
+    def _remove(draft: _ConfigurationDraft, member: int) -> None:
         draft.incoming.discard(member)
         draft.learners.discard(member)
         draft.learners_next.discard(member)
@@ -225,7 +225,7 @@ class Changer:
         )
 
 
-def _check(configuration: Configuration, progress: Mapping[int, Progress]) -> None:
+def _assert_consistent(configuration: Configuration, progress: Mapping[int, Progress]) -> None:
     """Assert that a configuration and its progress map are consistent."""
     voters = configuration.voters
     assert voters.ids | configuration.learners | configuration.learners_next == set(progress), (

@@ -116,7 +116,9 @@ class Raft:
         """Reads that wait for the first commit of the leader's term."""
         self._handlers = self._make_handlers()
 
-        self.switch_to_configuration(*self._restored(conf_state, self.log.last_index()))
+        self.switch_to_configuration(
+            *self._configuration_from_state(conf_state, self.log.last_index())
+        )
         if not hard_state.is_empty:
             assert self.log.committed <= hard_state.commit <= self.log.last_index(), (
                 f"hard state commit {hard_state.commit} is not in the log, which has "
@@ -743,7 +745,7 @@ class Raft:
             return False
         # Build the configuration first, so that an impossible one is refused before anything has
         # changed.
-        restored = self._restored(snapshot.conf_state, snapshot.index)
+        restored = self._configuration_from_state(snapshot.conf_state, snapshot.index)
         self.log.restore(snapshot)
         # A configuration newer than the snapshot's stays: returning to an older one would undo a
         # committed change.
@@ -761,7 +763,7 @@ class Raft:
         )
         return True
 
-    def _restored(
+    def _configuration_from_state(
         self, conf_state: ConfState, last_index: int
     ) -> tuple[confchange.Configuration, dict[int, Progress]]:
         return confchange.restore(
@@ -940,10 +942,10 @@ class Raft:
         """Advance the commit index to the highest entry that a quorum has, if that entry is of the
         current term.
         """
-        index = self.configuration.voters.committed_index(self._matched)
+        index = self.configuration.voters.committed_index(self._match_index)
         return self.log.maybe_commit(self.term, index)
 
-    def _matched(self, peer: int) -> int | None:
+    def _match_index(self, peer: int) -> int | None:
         progress = self.progress.get(peer)
         return None if progress is None else progress.match
 

@@ -37,7 +37,7 @@ def by_hand(
         forget = f"EXECUTE IMMEDIATE IF(@@GLOBAL.log_bin, {quoted(dialect.forget)}, 'DO 0')"
         return [forget, *found] if tells_start and found else found
     needed = end.subtract(start)
-    statements = _telling(dialect, start) if tells_start and needed else []
+    statements = _set_purged_statements(dialect, start) if tells_start and needed else []
     for _, gtid in stops:
         needed = needed.subtract(gtid)
         for name in each_gtid(gtid):
@@ -57,7 +57,7 @@ def by_hand(
     ]
 
 
-def _telling(dialect: Dialect, start: GtidSet) -> list[str]:
+def _set_purged_statements(dialect: Dialect, start: GtidSet) -> list[str]:
     """Return the statements that tell a MySQL server that it contains `start`.
 
     The server would otherwise request these transactions. Before 8.0, `gtid_purged` cannot be

@@ -14,7 +14,7 @@ from kingbus.rows.row_counts import Form, Images, TableRows, Values
 from kingbus.statements.alterations import Alteration, ColumnChange
 
 _ORDERS_MAX: Final = 20_000
-_FAMILIES: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})
+_WIDENABLE_TYPE_GROUPS: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})
 """Groups of fixed-size types that can be widened within the group: integers, floats, dates and
 times.
 """
@@ -22,12 +22,12 @@ _ADDED: Final = -1
 
 _Order = tuple[int, ...]
 """A column order, given as the former index of each column."""
-_Parts = tuple[tuple[int, int | None], ...]
+_ComparedColumns = tuple[tuple[int, int | None], ...]
 """The indexes of some columns, each with the number of its bytes that are compared."""
 
 
 @dataclass(slots=True)
-class Room:
+class MemoryBudget:
     """The remaining budget of rows and bytes that may be kept in memory, shared by all tables."""
 
     rows: int
@@ -60,7 +60,7 @@ class _Generation:
     """The column changes since these rows were logged; None if the table was not altered."""
     is_converted: bool = False
     """Whether a later CONVERT TO CHARACTER SET may have widened all text columns of the table."""
-    views: dict[Form, dict[_Parts, set[int]]] = field(default_factory=dict)
+    views: dict[Form, dict[_ComparedColumns, set[int]]] = field(default_factory=dict)
     """For each later column layout, the hashes of the parts of the rows that the layout still
     has.
     """
@@ -69,7 +69,7 @@ class _Generation:
 class ChangedRows:
     """A set of rows of one table in which the source differs from the restored server."""
 
-    def __init__(self, room: Room) -> None:
+    def __init__(self, room: MemoryBudget) -> None:
         self._room = room
         self._generations: list[_Generation] = []
 
@@ -114,7 +114,7 @@ class ChangedRows:
                 found |= each.hashes.intersection(event.images.found_by)
                 continue
             if form not in each.views:
-                each.views[form] = self._view(each, event)
+                each.views[form] = self._hash_shared_columns(each, event)
             if not (view := each.views[form]):
                 return None
             rows = event.table.values(event.data)
@@ -123,7 +123,9 @@ class ChangedRows:
                     found.add(image)
         return found
 
-    def _view(self, old: _Generation, event: Event) -> dict[_Parts, set[int]]:
+    def _hash_shared_columns(
+        self, old: _Generation, event: Event
+    ) -> dict[_ComparedColumns, set[int]]:
         """Hash the old rows by the columns that they share with this event.
 
         The result is empty if the rows cannot be recognized in an event with this column layout.
@@ -132,10 +134,10 @@ class ChangedRows:
             return {}
         orders = _orders(len(old.table.types), old.changes)
         orders = {each for each in orders if len(each) == len(event.table.types)} or orders
-        pairs = {pair for order in orders if (pair := _paired(order, old, event))}
+        pairs = {pair for order in orders if (pair := _comparable_parts(order, old, event))}
         if not self._room.take(len(pairs) * len(old.hashes)):
             return {}
-        view: dict[_Parts, set[int]] = {}
+        view: dict[_ComparedColumns, set[int]] = {}
         for data, places in old.events:
             rows = old.table.values(data, afterwards=True)
             for then, now in pairs:
@@ -143,7 +145,7 @@ class ChangedRows:
         return view
 
 
-def _hash(row: Values, parts: _Parts) -> int:
+def _hash(row: Values, parts: _ComparedColumns) -> int:
     """Hash these parts of a row without padding, since CHAR and BINARY are logged without it."""
     return hash(tuple((value := row[at]) and value[:size].rstrip(b" \0") for at, size in parts))
 
@@ -179,7 +181,9 @@ def _orders_after(order: _Order, change: ColumnChange) -> Iterator[_Order]:
                 yield (*rest[:at], column, *rest[at:])
 
 
-def _paired(order: _Order, old: _Generation, event: Event) -> tuple[_Parts, _Parts] | None:
+def _comparable_parts(
+    order: _Order, old: _Generation, event: Event
+) -> tuple[_ComparedColumns, _ComparedColumns] | None:
     """Return the comparable parts of a former and a later row image, or None if the types do not
     fit.
     """
@@ -191,11 +195,11 @@ def _paired(order: _Order, old: _Generation, event: Event) -> tuple[_Parts, _Par
             continue
         then = old.table.types[former]
         types, sizes = {then[0], now[0]}, (size_of(*then)[0], size_of(*now)[0])
-        is_related = len(types) == 1 or any(types <= family for family in _FAMILIES)
+        is_related = len(types) == 1 or any(types <= family for family in _WIDENABLE_TYPE_GROUPS)
         modified -= then != now and (any(sizes) or not old.is_converted)
         if modified < 0 or (any(sizes) and not (all(sizes) and is_related)):
             return None
-        keeps_bytes = then == now or not any(sizes) or types <= _FAMILIES[0]
+        keeps_bytes = then == now or not any(sizes) or types <= _WIDENABLE_TYPE_GROUPS[0]
         if keeps_bytes and had >> former & has >> place & 1:
             parts.append((former, place, min(sizes) or None))
     return tuple((at, size) for at, _, size in parts), tuple((at, size) for _, at, size in parts)

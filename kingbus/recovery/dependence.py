@@ -19,10 +19,10 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.recovery.changed_rows import ChangedRows, Event, Room
+from kingbus.recovery.changed_rows import ChangedRows, Event, MemoryBudget
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.row_counts import TableRows
-from kingbus.search.descriptions import TEXTS, Tables, rows_query_of
+from kingbus.search.descriptions import STATEMENT_TEXT_TYPES, TableMapCache, rows_query_of
 from kingbus.statements.alterations import Alteration, alteration_of
 from kingbus.statements.history import TableHistory
 from kingbus.statements.parser import Effect
@@ -44,7 +44,7 @@ ROWS_MAX: Final = 1_000_000
 """The most rows that are tracked individually, which take about 70 MB. Beyond that, every row of
 the table counts as changed.
 """
-_HELD_BYTES_MAX: Final = 32 << 20
+_BUFFERED_BYTES_MAX: Final = 32 << 20
 
 STATEMENT: Final = "statement"
 """The kind of change in `Tracer.left_out_changes` for tables through which a statement may change
@@ -78,7 +78,7 @@ class Dependency:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Trace:
+class _TableDifference:
     """How a table on the restored server differs from the same table at the source."""
 
     causes: set[str] = field(default_factory=set)
@@ -112,14 +112,14 @@ class Tracer:
         """The kind and table of each left-out change. A renamed table is also listed under its
         later names.
         """
-        self._traces: dict[Table, _Trace] = {}
-        self._by_name: dict[Table, list[_Trace]] = {}
-        self._known = Tables()
+        self._traces: dict[Table, _TableDifference] = {}
+        self._by_name: dict[Table, list[_TableDifference]] = {}
+        self._known = TableMapCache()
         self._maps: dict[int, TableRows] = {}
-        self._room = Room(ROWS_MAX)
+        self._room = MemoryBudget(ROWS_MAX)
         self._left_out = ""
         # The traces of the tables read by the statement whose row events follow.
-        self._read: list[_Trace] = []
+        self._read: list[_TableDifference] = []
         self._finding = Dependency()
 
     @property
@@ -148,7 +148,7 @@ class Tracer:
                 self._rows(table, event, is_whole=is_whole)
             elif type_ in QUERIES:
                 self._statement(statement_of(event), is_whole=is_whole)
-            elif type_ in TEXTS:
+            elif type_ in STATEMENT_TEXT_TYPES:
                 self._read = self._read_by(rows_query_of(event))
         except MalformedEventError:
             self.take_unreadable()
@@ -158,11 +158,11 @@ class Tracer:
         if self._left_out:
             self._trace_of(ANY).is_reshaped = True
         for name, trace in self._traces.items():
-            self._note(Dependence.DEPENDENT, "", name, trace)
+            self._record_dependence(Dependence.DEPENDENT, "", name, trace)
 
     # -- traces -------------------------------------------------------------------------------
 
-    def _traces_of(self, name: Table) -> list[_Trace]:
+    def _traces_of(self, name: Table) -> list[_TableDifference]:
         found = self._by_name.get(name)
         if found is None:
             found = self._by_name[name] = [
@@ -172,9 +172,9 @@ class Tracer:
             ]
         return found
 
-    def _trace_of(self, name: Table, causes: Iterable[str] = ()) -> _Trace:
+    def _trace_of(self, name: Table, causes: Iterable[str] = ()) -> _TableDifference:
         if name not in self._traces:
-            self._traces[name] = _Trace(
+            self._traces[name] = _TableDifference(
                 changed=ChangedRows(self._room), removed=ChangedRows(self._room)
             )
             self._by_name.clear()
@@ -183,7 +183,9 @@ class Tracer:
         trace.causes.update(filter(None, (self._left_out, *causes)))
         return trace
 
-    def _note(self, dependence: Dependence, kind: str, name: Table, trace: _Trace) -> None:
+    def _record_dependence(
+        self, dependence: Dependence, kind: str, name: Table, trace: _TableDifference
+    ) -> None:
         finding = self._finding
         if self._left_out or not dependence or not self._is_applied(name):
             return
@@ -215,18 +217,18 @@ class Tracer:
         for trace in traces:
             is_asked = trace.removed if kind == INSERT else trace.changed and not trace.is_blurred
             found = self._judge_rows(trace, kind, images() if is_asked else None)
-            self._note(found, kind, name, trace)
+            self._record_dependence(found, kind, name, trace)
         for trace in self._read:
             # The rows were computed from a table that differs from the source's.
             if not any(trace is own for own in traces):
-                self._note(Dependence.DOUBTFUL, kind, name, trace)
+                self._record_dependence(Dependence.DOUBTFUL, kind, name, trace)
 
-    def _leave_out_rows(self, trace: _Trace, kind: str, event: Event | None) -> None:
+    def _leave_out_rows(self, trace: _TableDifference, kind: str, event: Event | None) -> None:
         rows = trace.removed if kind == DELETE else trace.changed
         is_kept = event is not None and rows.add(event, range(len(event.images.found_by)))
         trace.is_blurred |= kind != DELETE and not is_kept
 
-    def _judge_rows(self, trace: _Trace, kind: str, event: Event | None) -> Dependence:
+    def _judge_rows(self, trace: _TableDifference, kind: str, event: Event | None) -> Dependence:
         otherwise = Dependence.DOUBTFUL if trace.is_emptied else Dependence.NONE
         if trace.is_reshaped:
             return Dependence.DEPENDENT
@@ -260,25 +262,25 @@ class Tracer:
         if found.is_unreadable:
             self.take_unreadable()
         if self._left_out:
-            self._note_untraced(found, is_whole=is_whole)
+            self._note_indirect_writes(found, is_whole=is_whole)
             for name in found.tables:
                 self._leave_out_statement(name, found)
             return
         if found.effect is Effect.CALLS:
             self._call()
             return
-        if found.kind == DDL and is_whole and self._migrate(found):
+        if found.kind == DDL and is_whole and self._follow_migration(found):
             return
         written = [trace for name in found.tables for trace in self._traces_of(name)]
         read = self._read_by(found.text, found.sql_mode)
         read = [trace for trace in read if not any(trace is own for own in written)]
         for name in found.tables:
             for trace in self._traces_of(name):
-                self._note(_judge_statement(trace, found), found.kind, name, trace)
+                self._record_dependence(_judge_statement(trace, found), found.kind, name, trace)
                 trace.is_blurred |= bool(trace.changed)
             for trace in read:
                 needs = trace.is_reshaped or found.kind == DDL
-                self._note(
+                self._record_dependence(
                     Dependence.DEPENDENT if needs else Dependence.DOUBTFUL, found.kind, name, trace
                 )
         # A RENAME or a copy makes other tables differ too.
@@ -289,7 +291,7 @@ class Tracer:
                     other.is_blurred = True
                     other.is_reshaped |= trace.is_reshaped
 
-    def _migrate(self, found: Statement) -> bool:
+    def _follow_migration(self, found: Statement) -> bool:
         """Follow a DDL statement if it keeps the rows of all differing tables, and return whether
         it does.
         """
@@ -331,7 +333,7 @@ class Tracer:
         self._traces.update(traces)
         self._by_name.clear()
 
-    def _note_untraced(self, found: Statement, *, is_whole: bool) -> None:
+    def _note_indirect_writes(self, found: Statement, *, is_whole: bool) -> None:
         """Record the tables through which a left-out statement may have changed other tables."""
         reach = reach_of(found)
         for name in (*(found.tables if found.kind != DDL else ()), *reach.sources):
@@ -344,7 +346,7 @@ class Tracer:
         table.
         """
         for name, trace in self._traces.items():
-            self._note(_judge_write(trace, UPDATE), UPDATE, name, trace)
+            self._record_dependence(_judge_write(trace, UPDATE), UPDATE, name, trace)
             trace.is_blurred |= bool(trace.changed)
 
     def _leave_out_statement(self, name: Table, statement: Statement) -> None:
@@ -358,7 +360,7 @@ class Tracer:
         elif kind != DELETE:
             trace.is_blurred = True
 
-    def _read_by(self, text: str, sql_mode: int = 0) -> list[_Trace]:
+    def _read_by(self, text: str, sql_mode: int = 0) -> list[_TableDifference]:
         """Return the traces of the tables that a statement seems to read, in any schema."""
         names = {table.name.casefold() for table in self._traces if table.name != ALL_TABLES}
         names = read_among(names, text, sql_mode=sql_mode)
@@ -386,7 +388,7 @@ class ChainTracer(Tracer):
         if self._left_out:
             return
         self._held_bytes += len(event)
-        if self._held_bytes <= _HELD_BYTES_MAX:
+        if self._held_bytes <= _BUFFERED_BYTES_MAX:
             self._held.append((event, is_whole))
         if self._finding.dependence is Dependence.DEPENDENT:
             super().begin(left_out=ONE_OF_MANY)
@@ -394,14 +396,14 @@ class ChainTracer(Tracer):
                 super().take(held, is_whole=was_whole)
 
 
-def _judge_statement(trace: _Trace, found: Statement) -> Dependence:
+def _judge_statement(trace: _TableDifference, found: Statement) -> Dependence:
     if trace.is_vacated and not found.renames:
         may_be_copy = (found.verb, found.object) == ("CREATE", "TABLE")
         return Dependence.DOUBTFUL if may_be_copy else Dependence.NONE
     return _judge_write(trace, found.kind)
 
 
-def _judge_write(trace: _Trace, kind: str) -> Dependence:
+def _judge_write(trace: _TableDifference, kind: str) -> Dependence:
     """Decide how a change that is logged as a statement depends on the left-out transactions.
 
     The server runs the statement again, so the statement does not bring any of the source's rows

@@ -28,11 +28,11 @@ from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
-from kingbus.relay.walk import Needs, Steps
+from kingbus.relay.walk import FilteredWalk, NeedsPredicate
 from kingbus.search.commit_times import commit_times
 from kingbus.search.criteria import Criteria
-from kingbus.search.prefilter import Relevant, may_match
-from kingbus.search.scanner import TURN, events_in
+from kingbus.search.prefilter import Prefilter, may_match
+from kingbus.search.scanner import YIELD_EVERY, events_in
 from kingbus.statements.statement import ALL_TABLES, DDL, Table
 
 TABLES_MAX: Final = 20
@@ -45,7 +45,7 @@ _Gtid = tuple[bytes, str, int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Later:
+class DependentTransaction:
     """A later transaction that is dependent or doubtful. `time` is its commit time in
     microseconds.
     """
@@ -64,7 +64,7 @@ class Dependents:
 
     dependent: GtidSet = field(default_factory=GtidSet)
     doubtful: GtidSet = field(default_factory=GtidSet)
-    listed: list[Later] = field(default_factory=list)
+    listed: list[DependentTransaction] = field(default_factory=list)
     left_out_changes: Sequence[tuple[str, Table]] = ()
 
 
@@ -80,7 +80,7 @@ async def find_dependents(
 
     Raises PurgedWhileReadingError, InstallingError and StoreError.
     """
-    reader = _Reader(left_out, end.executed, listed_max, Tracer(only))
+    reader = _TracerFeeder(left_out, end.executed, listed_max, Tracer(only))
     await read_from(log, left_out, end, reader.needs, reader.take)
     reader.finish()
     return reader.found
@@ -106,7 +106,9 @@ async def find_chain(
     with trio.move_on_after(_CHAIN_SECONDS_MAX):
         # This loop usually runs twice, and the second pass finds nothing new.
         while not is_many(chain):
-            reader = _Reader(left_out.union(chain), end.executed, LEFT_OUT_MAX, ChainTracer(only))
+            reader = _TracerFeeder(
+                left_out.union(chain), end.executed, LEFT_OUT_MAX, ChainTracer(only)
+            )
             await read_from(log, left_out, end, needs, reader.take)
             reader.finish()
             if not reader.found.dependent:
@@ -124,7 +126,7 @@ async def read_from(
     log: Readable,
     gtids: GtidSet,
     end: LogEnd | None,
-    needs: Needs,
+    needs: NeedsPredicate,
     take: Callable[[FileRow, Sequence[tuple[Row, ServedBatch]]], None],
 ) -> None:
     """Read the log from the first of `gtids` to `end`, and pass the parts that match `needs` to
@@ -143,14 +145,16 @@ async def read_from(
 
     first = state.file_before(state.executed.subtract(gtids))
     files = [each for each in state.files if first is None or first.ordinal <= each.ordinal]
-    steps = Steps(log, files, needs_from_first, end=(end.ordinal, end.position) if end else None)
+    steps = FilteredWalk(
+        log, files, needs_from_first, end=(end.ordinal, end.position) if end else None
+    )
     with log.reading():
         while (step := await steps.next()) is not None:
             if step.parts:
                 await log.in_thread(partial(take, step.file, step.parts))
 
 
-class _Reader:
+class _TracerFeeder:
     """Feeds the tracer the transactions that concern it. It only computes, so it can run in a
     thread.
     """
@@ -171,12 +175,12 @@ class _Reader:
         self._open: tuple[_Gtid, int, Dependency] | None = None
 
     def needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
-        wanted = self._wanted()
+        wanted = self._search_criteria()
         if wanted is None or contents is None or gtids.overlaps(self.left_out):
             return True
         return any(may_match(each, contents) for each in wanted)
 
-    def _wanted(self) -> list[Criteria] | None:
+    def _search_criteria(self) -> list[Criteria] | None:
         """Return search criteria for the transactions that may concern the tracer, or None if all
         may.
         """
@@ -192,7 +196,7 @@ class _Reader:
             self._take(file, batch, row.row.packets)
 
     def finish(self) -> None:
-        self._close()
+        self._finish_transaction()
         self.found.left_out_changes = list(self._tracer.left_out_changes)
 
     def _take(self, file: FileRow, batch: ServedBatch, count: int) -> None:
@@ -212,10 +216,10 @@ class _Reader:
         while known != len(self._tracer.tables):
             known = len(self._tracer.tables)
             for turn, part in enumerate(self._parts(batch, count, starts, after=done)):
-                if turn % TURN == 0:
+                if turn % YIELD_EVERY == 0:
                     # Release the GIL, for which the event loop would otherwise wait 5 ms.
                     time.sleep(0)
-                if (begun := transaction(part)) is not None and self._enter(*begun):
+                if (begun := transaction(part)) is not None and self._enter_transaction(*begun):
                     self._read(batch, bounds[part], bounds[part + 1])
                 done = part
                 if known != len(self._tracer.tables):
@@ -224,14 +228,14 @@ class _Reader:
 
     def _parts(self, batch: ServedBatch, count: int, starts: list[int], *, after: int) -> list[int]:
         """List the numbers of the batch's parts after `after` that may concern the tracer."""
-        wanted = self._wanted()
+        wanted = self._search_criteria()
         if wanted is None:
             return list(range(after + 1, len(starts) + 1))
         found = set(self._left_out_in(batch, count))
         if self._open is not None and self._last is not None and self._open[0] == self._last[0]:
             found.add(0)
         for criteria in wanted:
-            packets = Relevant(criteria, crc_bytes=self._crc_bytes).packets(batch, count)
+            packets = Prefilter(criteria, crc_bytes=self._crc_bytes).packets(batch, count)
             packets = np.arange(count) if packets is None else packets
             found.update(np.searchsorted(starts, packets, side="right").tolist())
         return sorted(each for each in found if each > after)
@@ -245,11 +249,11 @@ class _Reader:
                         yield part + number - first
             part += last - first + 1
 
-    def _enter(self, gtid: _Gtid, committed: int) -> bool:
+    def _enter_transaction(self, gtid: _Gtid, committed: int) -> bool:
         """Make this the current transaction, and return whether its events should be read."""
         if self._open is not None and self._open[0] == gtid:
             return True
-        self._close()
+        self._finish_transaction()
         if not (gtid[0] and self._applied.contains_gtid(*gtid)):
             return False
         name = ""
@@ -258,7 +262,7 @@ class _Reader:
         self._open = gtid, committed, self._tracer.begin(left_out=name)
         return True
 
-    def _close(self) -> None:
+    def _finish_transaction(self) -> None:
         was, self._open, self._payload = self._open, None, None
         if was is None or not was[2].dependence:
             return
@@ -268,7 +272,7 @@ class _Reader:
         if self._room[finding.dependence]:
             self._room[finding.dependence] -= 1
             self.found.listed.append(
-                Later(gtid=format_gtid(*gtid), time=committed, finding=finding)
+                DependentTransaction(gtid=format_gtid(*gtid), time=committed, finding=finding)
             )
 
     def _read(self, batch: ServedBatch, first: int, stop: int) -> None:

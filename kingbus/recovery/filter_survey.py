@@ -26,7 +26,7 @@ from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.search.criteria import Criteria
-from kingbus.search.prefilter import Relevant
+from kingbus.search.prefilter import Prefilter
 from kingbus.search.renames import NAMING, RENAMING
 from kingbus.search.scanner import events_in
 from kingbus.statements.history import TableHistory
@@ -90,10 +90,10 @@ async def survey_filter(
 
     Raises PurgedWhileReadingError, InstallingError and StoreError.
     """
-    reader = _Reader(patterns, gtids)
+    reader = _SurveyBuilder(patterns, gtids)
     await read_from(log, gtids, end, partial(may_have_statement, words=[b""]), reader.take)
     later = lacking(end.executed, log.state.executed)
-    reader.pass_end(later)
+    reader.continue_after_end(later)
     try:
         # Renames are rare, and without one the other statements after the end do not matter.
         await read_from(log, later, None, partial(may_have_statement, words=RENAMING), reader.peek)
@@ -107,7 +107,7 @@ async def survey_filter(
     return reader.found
 
 
-class _Reader:
+class _SurveyBuilder:
     """Fills a `Survey` from batches. It only computes, so it runs in a thread."""
 
     def __init__(self, patterns: TablePatterns, gtids: GtidSet) -> None:
@@ -129,7 +129,7 @@ class _Reader:
 
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        relevant = Relevant(Criteria(kind="" if self._end is None else DDL), crc_bytes=crc_bytes)
+        relevant = Prefilter(Criteria(kind="" if self._end is None else DDL), crc_bytes=crc_bytes)
         for row, batch in parts:
             for packet in relevant.statements(batch, row.row.packets).tolist():
                 if len(self.found.refused) >= REFUSED_MAX:
@@ -147,7 +147,7 @@ class _Reader:
     def peek(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         """Set `has_later_rename` if these parts rename a table from or to a listed name."""
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        relevant = Relevant(Criteria(kind=DDL), crc_bytes=crc_bytes)
+        relevant = Prefilter(Criteria(kind=DDL), crc_bytes=crc_bytes)
         for row, batch in parts:
             packets = relevant.statements(batch, row.row.packets)
             for _, event in statements_with(RENAMING, batch, packets, crc_bytes=crc_bytes):
@@ -156,7 +156,7 @@ class _Reader:
                     if any(self._patterns.matches(name.db, name.table) for name in names):
                         self.has_later_rename = True
 
-    def pass_end(self, later: GtidSet) -> None:
+    def continue_after_end(self, later: GtidSet) -> None:
         """Continue with the transactions after the recovery's end, of which only the renames
         matter.
         """

@@ -26,7 +26,7 @@ def is_many(gtids: GtidSet) -> bool:
     return gtids.count() > LEFT_OUT_MAX
 
 
-def pieces(gtids: GtidSet) -> list[GtidSet]:
+def split_unless_many(gtids: GtidSet) -> list[GtidSet]:
     """Split a GTID set into single transactions, or keep it whole if it has too many."""
     return [gtids] if is_many(gtids) else list(map(one_transaction, each_gtid(gtids)))
 

@@ -18,7 +18,7 @@ from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import INDEX_BASE
 from kingbus.search.question import transactions
 from kingbus.state.by_position import gtids_by_position
-from kingbus.state.gaps import before_files
+from kingbus.state.gaps import purged_before_first_file
 from kingbus.texts import plain
 
 LEFT_OUT_MAX: Final = 100
@@ -56,7 +56,7 @@ class State(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class FilePart:
     """The part of one file that a recovery applies: about `size` bytes before the position `until`.
 
     `file` is the name under which the relay serves the file.
@@ -81,7 +81,7 @@ class Plan:
     missing: GtidSet
     left_out: GtidSet
     transactions: int
-    parts: Sequence[Part]
+    parts: Sequence[FilePart]
 
     @property
     def size(self) -> int:
@@ -149,12 +149,12 @@ def plan_recovery(
             "the backup is from before the relay changed from positions to GTIDs",
             hint="apply the files from the backup's position on: kingbus binlog export",
         )
-    if unknown := _unknown(backup, state):
+    if unknown := _never_logged(backup, state):
         raise PlanError(
             f"the backup contains transactions that the source never sent: {_short(unknown)}",
             hint="check whether it is a backup of another server, or of one with its own writes",
         )
-    if later := _beyond(backup, target, executed):
+    if later := _after_end(backup, target, executed):
         raise PlanError(
             f"the backup was taken after that end: it already contains {_short(later)}",
             hint="restore an older backup",
@@ -172,7 +172,7 @@ def plan_recovery(
     )
 
 
-def _unknown(backup: GtidSet, state: State) -> GtidSet:
+def _never_logged(backup: GtidSet, state: State) -> GtidSet:
     """Return the backup's transactions that were never in the log.
 
     A MariaDB position names one transaction of each domain. If that transaction is older than the
@@ -180,7 +180,7 @@ def _unknown(backup: GtidSet, state: State) -> GtidSet:
     """
     if flavor_of(backup) != MARIADB:
         return backup.subtract(state.executed)
-    found, purged = GtidSet(), Position.of(before_files(state))
+    found, purged = GtidSet(), Position.of(purged_before_first_file(state))
     for domain, (server, last) in Position.of(backup).last.items():
         key = key_of(domain, server)
         if last > purged.end_of(key) and not state.executed.contains_gtid(key, "", last):
@@ -188,7 +188,7 @@ def _unknown(backup: GtidSet, state: State) -> GtidSet:
     return found
 
 
-def _beyond(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
+def _after_end(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
     """Return the backup's transactions after the end; for MariaDB, only those that its position
     names.
     """
@@ -224,11 +224,11 @@ def _check_left_out(backup: GtidSet, target: GtidSet, left_out: GtidSet) -> None
         )
 
 
-def _parts(state: State, needed: GtidSet, end: LogEnd) -> list[Part]:
+def _parts(state: State, needed: GtidSet, end: LogEnd) -> list[FilePart]:
     """List the parts of files to apply. A file that also has other transactions counts in
     proportion.
     """
-    found: list[Part] = []
+    found: list[FilePart] = []
     files = [file for file in state.files if file.ordinal <= end.ordinal]
     after = end.executed
     for file in reversed(files):
@@ -241,7 +241,9 @@ def _parts(state: State, needed: GtidSet, end: LogEnd) -> list[Part]:
             size = position - max(file.cut_position, FIRST_POSITION)
             size = size * applied // held.count()
             archived = file.first_index >= INDEX_BASE
-            found.append(Part(file=file.served_name, size=size, until=position, archived=archived))
+            found.append(
+                FilePart(file=file.served_name, size=size, until=position, archived=archived)
+            )
         after = before
         if not needed.overlaps(after):
             break

@@ -13,13 +13,13 @@ from kingbus.relay.served_rows import Readable
 from kingbus.search.file_scan import FileScan, begins_transaction
 from kingbus.texts import plain
 
-_OF_ANOTHER: Final = (
+_OTHER_SERVER_HINT: Final = (
     "if that is a position of another server, such as a replica, name the backup's GTID set: "
     "--backup-gtids SET"
 )
 
 
-async def contained_at(log: Readable, name: str, position: int) -> GtidSet:
+async def gtids_before_position(log: Readable, name: str, position: int) -> GtidSet:
     """Return the GTID set that the source had executed before this position in one of its files.
 
     Raises PlanError, PurgedWhileReadingError and InstallingError.
@@ -30,11 +30,12 @@ async def contained_at(log: Readable, name: str, position: int) -> GtidSet:
     if not files:
         raise PlanError(
             f"the backup was taken at {place}, which is neither in the log nor in the archive",
-            hint=_OF_ANOTHER,
+            hint=_OTHER_SERVER_HINT,
         )
     if not fitting:
         raise PlanError(
-            f"the backup was taken at {place}, which is past the end of that file", hint=_OF_ANOTHER
+            f"the backup was taken at {place}, which is past the end of that file",
+            hint=_OTHER_SERVER_HINT,
         )
     if len(fitting) > 1:
         raise PlanError(
@@ -58,7 +59,7 @@ async def _executed_before(log: Readable, file: FileRow, position: int) -> GtidS
         raise PlanError(
             f"the backup was taken at {plain(file.name)}:{position}, which is in the middle of a "
             "transaction here",
-            hint=_OF_ANOTHER,
+            hint=_OTHER_SERVER_HINT,
         )
     return end.executed
 

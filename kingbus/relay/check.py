@@ -66,10 +66,10 @@ def _check_channel(
             f"the database's checkpoint is at index {stored.index}, "
             f"beyond its applied index {applied}"
         )
-    yield from _compare(database, log, stored, _begin(database, log, stored), applied)
+    yield from _compare(database, log, stored, _initial_state(database, log, stored), applied)
 
 
-def _begin(database: StateStore, log: LogStore, stored: RelayState) -> RelayState | None:
+def _initial_state(database: StateStore, log: LogStore, stored: RelayState) -> RelayState | None:
     """Return the state from which the log can be applied again, or None if no such state is
     stored.
     """
@@ -92,7 +92,7 @@ def _compare(
         return
     # Rows of purged files are gone, even if the log still has their entries.
     first = stored.files[0].first_index if stored.files else 0
-    rows = _Rows(database, max(first, again.index + 1), stored.channel)
+    rows = _RowComparer(database, max(first, again.index + 1), stored.channel)
     while again.index < applied:
         for entry in log.read(again.index + 1, applied + 1, READ_BYTES):
             changes = apply_entry(again, entry)
@@ -123,7 +123,7 @@ def apply_entry(state: RelayState, entry: Entry) -> Changes | None:
     return state.apply(entry.index, command, packet_bytes=len(packets))
 
 
-class _Rows:
+class _RowComparer:
     """Collects the batch rows rebuilt from the log, and compares them with the database once they
     are final.
     """

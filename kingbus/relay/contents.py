@@ -80,7 +80,7 @@ class Contents:
     """Whether some row events are annotated with the text of their statement."""
     has_compressed: bool = False
 
-    def may_say(self, word: bytes) -> bool:
+    def may_contain_word(self, word: bytes) -> bool:
         """Return whether any summarized statement may contain `word`, which must be in lower
         case.
         """
@@ -94,7 +94,9 @@ class Contents:
         tables = statements = None
         if self.tables is not None and other.tables is not None:
             tables = (
-                self.tables if other.tables <= self.tables else _few(self.tables | other.tables)
+                self.tables
+                if other.tables <= self.tables
+                else _tables_within_limit(self.tables | other.tables)
             )
         if self.statements is not None and other.statements is not None:
             statements = self.statements | other.statements
@@ -147,7 +149,7 @@ def may_have_statement(gtids: GtidSet, contents: Contents | None, words: Sequenc
         return True
     if contents.has_compressed and (not gtids or any(map(is_key, gtids.uuids()))):
         return True  # MariaDB compresses statements too, MySQL only rows
-    return any(map(contents.may_say, words))
+    return any(map(contents.may_contain_word, words))
 
 
 def statements_with(
@@ -172,16 +174,16 @@ def contents_of(batch: ServedBatch, count: int, *, has_checksums: bool) -> Conte
     _, schemas, _, ends = statements_in(batch, types, crc_bytes=CRC_BYTES * has_checksums)
     statements = None
     if int((ends - schemas).sum()) <= TEXT_BYTES_MAX:
-        statements = _filter_of(b"\0".join(sorted(_parts(batch, schemas, ends))).lower())
+        statements = _filter_of(b"\0".join(sorted(_distinct_slices(batch, schemas, ends))).lower())
     return Contents(
-        tables=_few(_tables(batch, types)),
+        tables=_tables_within_limit(_tables(batch, types)),
         statements=statements,
         has_annotations=bool(ANNOTATIONS[types].any()),
         has_compressed=bool(COMPRESSED[types].any()),
     )
 
 
-def _few(tables: frozenset[TableEvent]) -> frozenset[TableEvent] | None:
+def _tables_within_limit(tables: frozenset[TableEvent]) -> frozenset[TableEvent] | None:
     names = {(schema, name) for schema, name, _ in tables}
     return tables if sum(len(schema + name) for schema, name in names) <= NAMES_BYTES_MAX else None
 
@@ -246,7 +248,7 @@ def mapped_tables(batch: ServedBatch, maps: Numbers) -> dict[int, set[tuple[byte
     names = events + BODY_AT + 2 + batch.numbers_at(events + BODY_AT, 1)
     ends = names + 1 + batch.numbers_at(names, 1)
     named: dict[int, set[tuple[bytes, bytes]]] = {}
-    for head in _parts(batch, events + HEADER_BYTES, ends):
+    for head in _distinct_slices(batch, events + HEADER_BYTES, ends):
         body = head[BODY_AT - HEADER_BYTES :] or b"\0"
         schema, name = body[1 : 1 + body[0]], body[3 + body[0] :]
         number = int.from_bytes(head[:TABLE_ID_BYTES], "little")
@@ -268,7 +270,7 @@ def _tables(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
     return frozenset(found)
 
 
-def _parts(batch: ServedBatch, starts: Numbers, ends: Numbers) -> set[bytes]:
+def _distinct_slices(batch: ServedBatch, starts: Numbers, ends: Numbers) -> set[bytes]:
     """Return the distinct byte strings between these pairs of offsets in the batch's packets."""
     views = map(batch.packets.__getitem__, map(slice, starts.tolist(), ends.tolist()))
     return set(map(memoryview.tobytes, views))

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from kingbus.binlog.gtid import GtidSet, GtidsHad
+from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
@@ -145,7 +145,7 @@ class EndedState:
     def previous_gtids(self, row: FileRow) -> bytes:
         return self._live().previous_gtids(row)
 
-    def file_before(self, gtids: GtidsHad) -> FileRow | None:
+    def file_before(self, gtids: ReplicaGtids) -> FileRow | None:
         row = self._live().file_before(gtids)
         return self.file(min(row.ordinal, self._end.ordinal)) if row is not None else None
 

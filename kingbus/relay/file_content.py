@@ -75,11 +75,11 @@ async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> 
     stop = min(offset + size_max, total)
     data = FILE_MAGIC[offset:stop]
     if stop > max(offset, FIRST_POSITION):
-        data += await _Reading(log, file).read(max(offset, FIRST_POSITION), stop)
+        data += await _ChunkReader(log, file).read(max(offset, FIRST_POSITION), stop)
     return FileChunk(data=data, total=total, closed=file.closed)
 
 
-class _Reading:
+class _ChunkReader:
     """One read of a file's events; see `read_chunk`."""
 
     def __init__(self, log: ChannelLog, file: FileRow) -> None:
@@ -96,14 +96,14 @@ class _Reading:
         assert at <= start
         while at < stop:
             if (each := await walk.next_row()) is None:
-                raise self._purged()
+                raise self._purged_error()
             at = await self._take(walk, each, at, start, stop)
         return await self._log.in_thread(self._joined)
 
     def _joined(self) -> bytes:
         return b"".join([events_of(batch, packets)[part] for batch, packets, part in self._parts])
 
-    def _purged(self) -> PurgedWhileReadingError:
+    def _purged_error(self) -> PurgedWhileReadingError:
         return PurgedWhileReadingError(f"{self._file.served_name} has been purged")
 
     async def _find(self, position: int) -> Row:
@@ -112,7 +112,7 @@ class _Reading:
         if row is not None and row.row.begins_in_event:
             row = await self._log.find_row(self._file, row.row.start_position)
         if row is None or row.row.file != self._file.ordinal:
-            raise self._purged()
+            raise self._purged_error()
         return row
 
     async def _begin_of(self, row: Row) -> int:

@@ -7,7 +7,7 @@ from kingbus.relay.served_rows import Readable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Newest:
+class NewestTransaction:
     """The newest transaction: it begins at `position` of `file`, and no other begins before `end`.
 
     `gtid` is "" for an anonymous transaction.
@@ -19,7 +19,7 @@ class Newest:
     gtid: str
 
 
-async def newest_transaction(log: Readable) -> Newest | None:
+async def newest_transaction(log: Readable) -> NewestTransaction | None:
     """Find the newest visible transaction, or return None if the log has none. Raises
     PurgedWhileReadingError.
     """
@@ -34,7 +34,7 @@ async def newest_transaction(log: Readable) -> Newest | None:
         starts = batch.transaction_packets
         packet = int(starts[starts < row.row.packets][-1])
         gtid = batch.transaction_before(packet + 1)
-        return Newest(
+        return NewestTransaction(
             file=file.served_name,
             position=batch.position_of(packet),
             end=max(end, row.row.end_position),

@@ -27,7 +27,7 @@ from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import ServedState
 from kingbus.relay.spans.layout import Layout
 from kingbus.relay.spans.reading import SpanEntries, SpanReader, SpanRows
-from kingbus.relay.spans.runs import Stored, continues, has_room, join, runs_of
+from kingbus.relay.spans.runs import IndexedRow, continues, has_room, join, runs_of
 from kingbus.storage.errors import CorruptRecordError, FatalStorageError, StorageError
 
 POLL_SECONDS: Final = 1.0
@@ -68,7 +68,7 @@ class NoteEntries(SpanEntries, Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Draft:
+class _SpanDraft:
     """A span whose note is not stored yet. Only a span of small rows has a layout and can grow."""
 
     after: int
@@ -89,7 +89,7 @@ class _Progress:
     state: ServedState
     index: int = 0
     place: tuple[int, int] = (0, 0)
-    newest: _Draft | None = None
+    newest: _SpanDraft | None = None
     stored_last: int = 0
     """The last index of `newest` when its note was stored, or 0 if it has not been stored."""
 
@@ -152,15 +152,15 @@ class SpanNoter:
         try:
             if number not in self._progress:
                 last = await channel.in_thread(partial(self._database.last_span, number))
-                self._progress[number] = _resumed(state, last)
+                self._progress[number] = _progress_from_last_span(state, last)
             progress, visible = self._progress[number], state.visible.index
-            _pass_purged(progress)
-            if _is_little(visible - progress.index, _unnoted_bytes(progress), rows_min):
+            _skip_purged_rows(progress)
+            if _is_small_backlog(visible - progress.index, _unnoted_bytes(progress), rows_min):
                 return 0
             files = _files_left(progress)[: STEP_ROWS + 1]
             crc = {file.ordinal: file.start.checksum_algorithm for file in files}
             drafts = await channel.in_thread(
-                partial(self._drafts, number, progress, visible, crc, parts)
+                partial(self._build_drafts, number, progress, visible, crc, parts)
             )
         except (CompactedError, UnavailableError):
             return 0  # The entries were purged or replaced meanwhile.
@@ -178,9 +178,9 @@ class SpanNoter:
         # After a step that was not full, any remaining bytes may belong to the last row, which
         # cannot be noted yet.
         left = _unnoted_bytes(progress) - size if size >= STEP_BYTES // parts else 0
-        is_caught_up = _is_little(visible - newest.last, left, rows_min)
+        is_caught_up = _is_small_backlog(visible - newest.last, left, rows_min)
         due = drafts if is_caught_up or newest.layout is None else drafts[:-1]
-        notes = await channel.in_thread(partial(self._encoded, due)) if due else []
+        notes = await channel.in_thread(partial(self._encode_notes, due)) if due else []
         # There is no `await` between this check and the write, so no note is written for entries
         # that were purged.
         is_replaced = channel.state is not state or channel.is_installing or channel.removed
@@ -195,9 +195,9 @@ class SpanNoter:
             progress.stored_last = 0
         return size
 
-    def _drafts(
+    def _build_drafts(
         self, number: int, progress: _Progress, visible: int, crc: Mapping[int, int], parts: int
-    ) -> list[_Draft]:
+    ) -> list[_SpanDraft]:
         """Build the spans for the next rows, starting with the newest existing span, which may
         grow. Blocks.
         """
@@ -216,21 +216,27 @@ class SpanNoter:
                 if is_small:
                     drafts[-1:] = self._with_run(drafts[-1:], after, run, has_checksums)
                 else:
-                    drafts.append(self._alone(after, run[0], rows_after[run[0][0]], has_checksums))
+                    drafts.append(
+                        self._draft_for_single_row(
+                            after, run[0], rows_after[run[0][0]], has_checksums
+                        )
+                    )
             except CorruptRecordError as error:
                 # Note the damaged entries without a summary. Their readers will find the damage
                 # themselves, and other readers can skip them.
                 self._report(error)
                 row = join([each for _, each in run]) if is_small else run[0][1]
-                drafts.append(_Draft(after=after, first=run[0][0], last=run[-1][0], row=row))
+                drafts.append(_SpanDraft(after=after, first=run[0][0], last=run[-1][0], row=row))
             after, size = run[-1][0], size + sum([row.bytes for _, row in run])
         return drafts if size else []
 
-    def _alone(self, after: int, stored: Stored, following: Stored, has_checksums: bool) -> _Draft:
+    def _draft_for_single_row(
+        self, after: int, stored: IndexedRow, following: IndexedRow, has_checksums: bool
+    ) -> _SpanDraft:
         index, row = stored
-        entries, _ = self._log.read_placed(index, index + 1, 0)
+        entries, _ = self._log.read_with_offsets(index, index + 1, 0)
         batch = ServedBatch(entries[0].data)
-        return _Draft(
+        return _SpanDraft(
             after=after,
             first=index,
             last=index,
@@ -240,8 +246,8 @@ class SpanNoter:
         )
 
     def _with_run(
-        self, newest: list[_Draft], after: int, run: Sequence[Stored], has_checksums: bool
-    ) -> list[_Draft]:
+        self, newest: list[_SpanDraft], after: int, run: Sequence[IndexedRow], has_checksums: bool
+    ) -> list[_SpanDraft]:
         """Add a run of small rows to the newest span if it fits there, and otherwise start a new
         span.
 
@@ -260,7 +266,7 @@ class SpanNoter:
                 newest, after, first = [], before.after, before.first
                 rows, layout = (before.row, *rows), before.layout.followed_by(layout, packets)
                 contents = before.contents.union(contents)
-        draft = _Draft(
+        draft = _SpanDraft(
             after=after,
             first=first,
             last=indexes[-1],
@@ -271,7 +277,7 @@ class SpanNoter:
         )
         return [*newest, draft]
 
-    def _encoded(self, drafts: Sequence[_Draft]) -> list[tuple[Span, bytes]]:
+    def _encode_notes(self, drafts: Sequence[_SpanDraft]) -> list[tuple[Span, bytes]]:
         """Encode each draft as a note, paired with its encoded layout, or b"" if it needs none."""
         notes = []
         for draft in drafts:
@@ -294,12 +300,12 @@ class SpanNoter:
             _log.error("part of the log cannot be read for its notes", error=self._failure)
 
 
-def _is_little(rows: int, size: int, rows_min: int) -> bool:
+def _is_small_backlog(rows: int, size: int, rows_min: int) -> bool:
     """Return whether so few rows and bytes may stay without a note until more arrive."""
     return rows <= rows_min and size < STEP_BYTES
 
 
-def _resumed(state: ServedState, last: Span | None) -> _Progress:
+def _progress_from_last_span(state: ServedState, last: Span | None) -> _Progress:
     if last is None:
         return _Progress(state=state)
     return _Progress(
@@ -307,7 +313,7 @@ def _resumed(state: ServedState, last: Span | None) -> _Progress:
     )
 
 
-def _pass_purged(progress: _Progress) -> None:
+def _skip_purged_rows(progress: _Progress) -> None:
     """Continue at the first stored row, if a purge has overtaken the notes."""
     file = progress.state.files[0]
     first = progress.index + 1 if progress.newest is None else progress.newest.first

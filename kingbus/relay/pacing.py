@@ -15,10 +15,10 @@ import trio
 
 QUIET_SECONDS: Final = 1.0
 """After this long without a new entry, readers are no longer slowed down."""
-REST: Final = 3
+PAUSE_TO_WORK_RATIO: Final = 3
 """A pause lasts this many times as long as the work before it."""
 REST_SECONDS_MAX: Final = 0.1
-SECONDS_A_BYTE: Final = 1e-9
+LOOP_SECONDS_PER_BYTE: Final = 1e-9
 """The estimated time per byte that a reader spends on the event loop, numbering and sending
 packets. This time is not measured.
 """
@@ -40,7 +40,7 @@ def rest_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
     `growth` bytes a second.
     """
     spare = size / (BACKGROUND_SPEED_MIN * growth) - worked if growth else math.inf
-    return max(min(REST * worked, REST_SECONDS_MAX, spare), 0)
+    return max(min(PAUSE_TO_WORK_RATIO * worked, REST_SECONDS_MAX, spare), 0)
 
 
 class Pacing:
@@ -88,7 +88,9 @@ class Pacing:
     def worked(self, seconds: float) -> None:
         """Record that a reader has worked for `seconds`, which delays the next reader."""
         now = trio.current_time()
-        self._next_at = min(max(now, self._next_at) + REST * seconds, now + REST_SECONDS_MAX)
+        self._next_at = min(
+            max(now, self._next_at) + PAUSE_TO_WORK_RATIO * seconds, now + REST_SECONDS_MAX
+        )
 
     async def turn(self, size: int) -> None:
         """Wait in the queue of readers until this reader may read `size` bytes."""
@@ -97,7 +99,7 @@ class Pacing:
             await trio.sleep_until(self._next_at)
             # The previous read may have extended the pause.
             await trio.sleep_until(min(self._next_at, latest))
-            self.worked(size * SECONDS_A_BYTE)
+            self.worked(size * LOOP_SECONDS_PER_BYTE)
 
 
 class Pace:
@@ -113,14 +115,14 @@ class Pace:
         """Delay this reader if it has no credit for `size` bytes and commits need the node. Call
         this for each read.
         """
-        self._earn(CREDIT_BYTES_MAX)
+        self._add_credit(CREDIT_BYTES_MAX)
         if self._credit >= size:
             self._credit -= size
         elif trio.current_time() < self._quiet_at and self._pacing.are_commits_waiting():
             await self._pacing.turn(size)
-            self._earn(math.inf)
+            self._add_credit(math.inf)
 
-    def _earn(self, credit_max: float) -> None:
+    def _add_credit(self, credit_max: float) -> None:
         """Add credit for the bytes by which the log has grown since the last call."""
         applied = self._pacing.applied_bytes
         if grown := applied - self._applied_bytes:

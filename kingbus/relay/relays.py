@@ -198,9 +198,9 @@ class Relays:
             if record is not None:
                 state = RelayState.from_record(record, self._state_store.file_rows(number))
                 self.channels[number] = self.default.beside(state)
-        self._follow_channels()
+        self._create_missing_channels()
 
-    def _follow_channels(self) -> None:
+    def _create_missing_channels(self) -> None:
         self._followed = self.state.channels
         for number in self._followed.values():
             if number not in self.channels:
@@ -236,19 +236,19 @@ class Relays:
             if not entries:
                 raise RelayLoadError(f"the log lacks entry {first}")
             for entry in entries:
-                channel, decoded = self._routed(entry)
+                channel, decoded = self._route_entry(entry)
                 run = PendingWrite()
                 _apply_entry(channel.state, run, entry, decoded)
                 channel.remember(run)
                 self._note_applied(channel, entry.index, run)
 
-    def _routed(self, entry: Entry) -> tuple[ChannelLog, tuple[Command, memoryview] | None]:
+    def _route_entry(self, entry: Entry) -> tuple[ChannelLog, tuple[Command, memoryview] | None]:
         """Decode an entry, and return the channel that applies it together with its command.
 
         The command is None if the entry has none or its channel does not exist. A removed channel
         may have many such entries.
         """
-        decoded = _decoded(entry)
+        decoded = _decode_entry(entry)
         number = channel_of(decoded[0]) if decoded is not None else 0
         channel = self.channels.get(number)
         return (self.default, None) if channel is None else (channel, decoded)
@@ -261,7 +261,7 @@ class Relays:
             self._unsaved.add(channel.state.channel)
             self.state.skip(index)
         elif self.state.channels is not self._followed:
-            self._follow_channels()
+            self._create_missing_channels()
 
     # -- applying ---------------------------------------------------------------------------
 
@@ -282,7 +282,7 @@ class Relays:
         run, is_configured = PendingWrite(), False
         for entry in batch.entries:
             assert entry.index == self._applied + 1, (entry.index, self._applied)
-            channel, decoded = self._routed(entry)
+            channel, decoded = self._route_entry(entry)
             part = run.of(channel.state.channel)
             removes = decoded is not None and decoded[0].HasField("channel_removal")
             holds = bool(run.applied) if removes else part.holds
@@ -290,7 +290,7 @@ class Relays:
                 # Start a new write for this entry, because a write deletes before it puts. A crash
                 # may leave only the first of the two writes, so the first must be complete by
                 # itself.
-                self._finish(run, batch.members)
+                self._write_changes(run, batch.members)
                 run = PendingWrite()
                 part = run.of(channel.state.channel)
             next_run = PendingWrite()
@@ -304,7 +304,7 @@ class Relays:
             run.applied, run.term = entry.index, entry.term
             self._bytes_since_checkpoint += len(entry.data)
             self._entries_since_checkpoint += 1
-        self._finish(run, batch.members)
+        self._write_changes(run, batch.members)
         for channel, visible in before:
             if channel.state.visible != visible:
                 channel.wake()
@@ -383,7 +383,7 @@ class Relays:
             lists = len(self.state.users) * USER_WEIGHT
             self._start_bytes = files, intervals * INTERVAL_WEIGHT + lists
         size, more = len(entry.data), self._start_bytes[1]
-        if more < WEIGHED_FROM_BYTES or (decoded := _decoded(entry)) is None:
+        if more < WEIGHED_FROM_BYTES or (decoded := _decode_entry(entry)) is None:
             return size
         return size + more * decoded[0].event_batch.HasField("file_start")
 
@@ -431,7 +431,7 @@ class Relays:
             whole.update(channel.state.digest().encode())
         return whole.hexdigest()
 
-    def _finish(self, run: PendingWrite, members: Mapping[int, Members]) -> None:
+    def _write_changes(self, run: PendingWrite, members: Mapping[int, Members]) -> None:
         """Write the collected changes, with a checkpoint and the membership if they are due."""
         checkpoint = None
         others: dict[int, StateRecord] = {}
@@ -551,7 +551,7 @@ class Relays:
             if other.channel not in self.channels:
                 self.channels[other.channel] = self.default.beside(other)
             self.channels[other.channel].begin_again(other, shared)
-        self._follow_channels()
+        self._create_missing_channels()
 
 
 def _may_delete(state: RelayState, command: Command) -> bool:
@@ -582,7 +582,7 @@ def _apply_entry(
         run.configures = command.WhichOneof("kind") in CONFIGURATION
 
 
-def _decoded(entry: Entry) -> tuple[Command, memoryview] | None:
+def _decode_entry(entry: Entry) -> tuple[Command, memoryview] | None:
     """Decode an entry's command and packets, or return None if the entry has no valid command."""
     if entry.type is not EntryType.NORMAL or not entry.data:
         return None

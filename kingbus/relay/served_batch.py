@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from kingbus.binlog.arrays import Numbers
-from kingbus.binlog.gtid import GtidSet, GtidsLeftOut
+from kingbus.binlog.gtid import GtidSet, SkippedGtids
 from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT
 from kingbus.binlog.semi_sync import MARK, MARK_BYTES
 from kingbus.pb.command_pb2 import EventBatch
@@ -106,21 +106,21 @@ class ServedBatch:
         continues[1:] = lengths[:-1] == PACKET_PAYLOAD_MAX
         return continues
 
-    def fits_marked(self, packet: int) -> bool:
+    def fits_semi_sync_header(self, packet: int) -> bool:
         """Return whether a packet holds a whole event and has space for the two bytes of a
         semi-sync header.
         """
         length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER
         return not self._continues[packet] and length + MARK_BYTES < PACKET_PAYLOAD_MAX
 
-    def goes_on_behind(self, packet: int) -> bool:
+    def event_continues_after(self, packet: int) -> bool:
         """Return whether a packet's event continues in the next packet, in this batch or the
         next.
         """
         length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER
         return length == PACKET_PAYLOAD_MAX
 
-    def behind_event(self, packet: int) -> int:
+    def next_event_packet(self, packet: int) -> int:
         """Return the next packet after `packet` that begins an event, or the number of packets if
         there is none.
         """
@@ -270,7 +270,7 @@ class ServedBatch:
         """Return the GTID set of the transactions that begin before this packet."""
         return gtids_of(self.runs_before(packet))
 
-    def cut(self, first: int, last: int, excluded: GtidsLeftOut, *, skipping: bool) -> list[Span]:
+    def cut(self, first: int, last: int, excluded: SkippedGtids, *, skipping: bool) -> list[Span]:
         """Split the packets from `first` to `last` - 1 into ranges to send, and ranges to skip as
         `excluded`.
 
@@ -378,7 +378,7 @@ def renumbered(batch: ServedBatch, first: int, last: int, sequence: int) -> npt.
     return scratch
 
 
-class LargeMarked:
+class LargeSemiSyncEvent:
     """Repacks an event of 16 MiB or more for a semi-sync replica, whose extra header shifts the
     packet boundaries.
 

@@ -15,7 +15,7 @@ from typing import Final, Protocol, TypeVar
 
 import trio
 
-from kingbus.binlog.gtid import GtidSet, GtidsHad
+from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
@@ -23,7 +23,7 @@ from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.contents import Contents
 from kingbus.relay.pacing import Pacing
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.state.batch_rows import forget_unread
+from kingbus.state.batch_rows import clear_sendfile_fields
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.rising_names import RisingNames
 
@@ -136,7 +136,7 @@ class ServedState(Protocol):
     def file(self, ordinal: int) -> FileRow | None: ...
     def file_named(self, served_name: str) -> FileRow | None: ...
     def previous_gtids(self, row: FileRow) -> bytes: ...
-    def file_before(self, gtids: GtidsHad) -> FileRow | None: ...
+    def file_before(self, gtids: ReplicaGtids) -> FileRow | None: ...
     def served_name_after(self, file: FileRow, name: str) -> str: ...
 
 
@@ -176,7 +176,7 @@ def clipped(row: Row, visible: VisibleEnd) -> Row:
         return row
     cut = BatchRow()
     cut.CopyFrom(row.row)
-    forget_unread(cut)
+    clear_sendfile_fields(cut)
     cut.packets = visible.packets
     cut.end_position = visible.position
     return Row(row.index, cut)
@@ -189,7 +189,7 @@ def shortened(row: Row, batch: ServedBatch, position: int) -> Row:
     packet = batch.packet_at(position)
     cut = BatchRow()
     cut.CopyFrom(row.row)
-    forget_unread(cut)
+    clear_sendfile_fields(cut)
     cut.packets = cut.packets if packet is None else min(packet, cut.packets)
     cut.end_position = position
     cut.first_transaction = min(cut.first_transaction, cut.packets)

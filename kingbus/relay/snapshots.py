@@ -96,7 +96,7 @@ class RelaySnapshots:
 
     def check(self, snapshot: Snapshot) -> None:
         """Raise a KingbusError if this snapshot cannot be installed."""
-        _state_of(snapshot)
+        _decode_snapshot(snapshot)
 
     async def begin(self, snapshot: Snapshot) -> None:
         """Stop all readers, then durably record that an installation has begun."""
@@ -105,7 +105,7 @@ class RelaySnapshots:
 
     async def finish(self, snapshot: Snapshot) -> None:
         """Store the snapshot's state, with which the log already agrees, and allow reads again."""
-        members, record, (state, *others) = _state_of(snapshot)
+        members, record, (state, *others) = _decode_snapshot(snapshot)
 
         def write() -> None:
             self._database.finish_install(snapshot, state=record, members=members)
@@ -155,7 +155,7 @@ class RelaySnapshots:
         )
 
 
-def _state_of(snapshot: Snapshot) -> tuple[Members, StateRecord, list[RelayState]]:
+def _decode_snapshot(snapshot: Snapshot) -> tuple[Members, StateRecord, list[RelayState]]:
     """Decode a snapshot into its membership, its record and the channels' states, the default
     channel's first.
     """

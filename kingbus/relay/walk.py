@@ -34,7 +34,7 @@ STEP_BYTES: Final = 1 << 20
 between steps.
 """
 
-Needs = Callable[[GtidSet, Contents | None], bool]
+NeedsPredicate = Callable[[GtidSet, Contents | None], bool]
 """A function that says whether a reader needs a row or a file, given its GTIDs and its summary, if
 known.
 
@@ -136,7 +136,7 @@ class Step:
     parts: Sequence[tuple[Row, ServedBatch]]
 
 
-class Steps:
+class FilteredWalk:
     """Iterates over the parts of `files` that a reader `needs`, up to `end`, a file ordinal and a
     position.
 
@@ -149,7 +149,7 @@ class Steps:
         self,
         log: Readable,
         files: Sequence[FileRow],
-        needs: Needs,
+        needs: NeedsPredicate,
         *,
         end: tuple[int, int] | None = None,
         first: int = 0,
@@ -182,7 +182,7 @@ class Steps:
         if walk is None or not (rows := await walk.rows()):
             self.leave_file()
             return Step(file=file, parts=())
-        passed, taken = await self._log.in_thread(partial(self._choose, rows))
+        passed, taken = await self._log.in_thread(partial(self._count_skipped_and_needed, rows))
         chosen = [rows.popleft() for _ in range(passed + taken)]
         self._note(self._before + chosen[-1].row.end_position)
         return Step(file=walk.file, parts=[(row, await walk.batch(row)) for row in chosen[passed:]])
@@ -207,7 +207,7 @@ class Steps:
             return await FileWalk.at(self._log, file, self._position, end=end)
         return FileWalk(self._log, file, first=self._first, end=end)
 
-    def _choose(self, rows: Sequence[Row]) -> tuple[int, int]:
+    def _count_skipped_and_needed(self, rows: Sequence[Row]) -> tuple[int, int]:
         """Return how many leading rows to skip, and how many rows after them to read in this
         step.
         """

@@ -21,14 +21,14 @@ from kingbus.relay.log_end import LogEnd
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.replica_acks import ReplicaAcks
 from kingbus.retention.departures import Departure, refusal_of
-from kingbus.security.requirement import PLAIN, Secured
+from kingbus.security.requirement import PLAIN, ConnectionTls
 from kingbus.sql.queries import ProcessRow, RegisteredReplica, ServerProperties, Session
 from kingbus.state.identity import identity_of
 from kingbus.texts import plain
 
 INFO_CHARACTERS_MAX = 1024
 """The limit for a statement's text in SHOW PROCESSLIST."""
-LEFT_MAX = 4096
+DEPARTURES_MAX = 4096
 """The most ended dumps that are remembered until `take_left` collects them, which happens every few
 seconds. A limit is needed because clients choose their own uuids.
 """
@@ -36,7 +36,7 @@ seconds. A limit is needed because clients choose their own uuids.
 SLEEP, QUERY, CONNECT = "Sleep", "Query", "Connect"
 """Values of the Command column of SHOW PROCESSLIST."""
 
-_Left: TypeAlias = tuple[int | None, int | None]
+_RemainingBytes: TypeAlias = tuple[int | None, int | None]
 """Bytes from the beginning of a file to the visible end, and bytes until that file is purged."""
 
 
@@ -137,7 +137,7 @@ class Connection:
     session: Session | None = None
     login: ServerUser | None = None
     """The user's account as it was when the client logged in."""
-    secured: Secured = PLAIN
+    secured: ConnectionTls = PLAIN
     registered: RegisterReplica | None = None
     dump: RunningDump | None = None
     command: str = CONNECT
@@ -249,14 +249,14 @@ class ConnectionRegistry:
         """Record that the dump on this connection has ended."""
         dump, connection.dump = connection.dump, None
         if dump is not None:
-            self._note_left(connection, dump)
+            self._record_departure(connection, dump)
 
     def refuse_dump(self, connection: Connection, request: DumpRequest, error: MySQLError) -> None:
         """Record that a dump was refused before it began, so that the refusal can be reported."""
         dump = RunningDump(request=request, progress=DumpProgress(), failure=error)
-        self._note_left(connection, dump)
+        self._record_departure(connection, dump)
 
-    def _note_left(self, connection: Connection, dump: RunningDump) -> None:
+    def _record_departure(self, connection: Connection, dump: RunningDump) -> None:
         request = dump.request
         if connection.end is not None or request.non_blocking:
             return  # these clients do not reconnect
@@ -264,7 +264,7 @@ class ConnectionRegistry:
         # name, and a replica whose dump was replaced is still attached.
         is_identified = (request.is_server or bool(request.replica_uuid)) and not dump.replaced
         left = Departure(
-            replica=self._name_of(dump),
+            replica=self._replica_identity(dump),
             host=_host(connection),
             file=dump.progress.file,
             refusal=refusal_of(dump.failure) if dump.failure and is_identified else "",
@@ -273,10 +273,10 @@ class ConnectionRegistry:
         if not left.file and not left.refusal:
             return  # there is nothing to report
         self._left[left.replica] = self._clock(), left
-        if len(self._left) > LEFT_MAX:
+        if len(self._left) > DEPARTURES_MAX:
             del self._left[next(iter(self._left))]
 
-    def end_overtaken(self, is_held: Callable[[str], bool]) -> None:
+    def end_dumps_in_purged_files(self, is_held: Callable[[str], bool]) -> None:
         """End dumps that hang while reading a purged file, whose disk space they keep in use.
 
         Call this periodically. A dump that still sends notices the purge by itself, so only those
@@ -316,7 +316,7 @@ class ConnectionRegistry:
         if dump is None:
             return math.nan
         file, position = dump.acknowledged
-        lag = _lag(_bytes_from(self._properties, file), position)
+        lag = _lag(_bytes_to_visible_end(self._properties, file), position)
         return math.nan if lag is None else lag
 
     @property
@@ -403,12 +403,17 @@ class ConnectionRegistry:
 
     def replicas(self) -> Sequence[ReplicaStatus]:
         """Return the status of the replica of each running dump."""
-        found: dict[tuple[int, str], _Left] = {}  # a thousand replicas read the same few files
+        found: dict[
+            tuple[int, str], _RemainingBytes
+        ] = {}  # a thousand replicas read the same few files
 
-        def left_from(properties: ServerProperties, file: str) -> _Left:
+        def left_from(properties: ServerProperties, file: str) -> _RemainingBytes:
             key = id(properties), file
             if key not in found:
-                found[key] = _bytes_from(properties, file), self._properties.bytes_until_purge(file)
+                found[key] = (
+                    _bytes_to_visible_end(properties, file),
+                    self._properties.bytes_until_purge(file),
+                )
             return found[key]
 
         return [
@@ -448,9 +453,9 @@ class ConnectionRegistry:
         """
         for connection in self:
             if connection.dump is not None and connection.end is None:
-                yield self._name_of(connection.dump), connection, connection.dump
+                yield self._replica_identity(connection.dump), connection, connection.dump
 
-    def _name_of(self, dump: RunningDump) -> str:
+    def _replica_identity(self, dump: RunningDump) -> str:
         """Return the identity under which purging tracks the dump's replica, normally its uuid.
 
         MariaDB replicas have no uuid and get the same substitute as a MariaDB source. Other
@@ -474,7 +479,7 @@ class ConnectionRegistry:
         self,
         connection: Connection,
         dump: RunningDump,
-        left_from: Callable[[ServerProperties, str], _Left],
+        left_from: Callable[[ServerProperties, str], _RemainingBytes],
     ) -> ReplicaStatus:
         registered, progress = connection.registered, dump.progress
         # `progress` has the served file names. A session's own properties may show renumbered
@@ -512,7 +517,7 @@ class ConnectionRegistry:
             acknowledged_position=dump.acks.position,
             tls=connection.secured.protocol,
             # A recovered server may have the uuid of the server that was backed up.
-            seen_as=self._name_of(dump) if connection.end is None else "",
+            seen_as=self._replica_identity(dump) if connection.end is None else "",
         )
 
 
@@ -522,7 +527,7 @@ def _host(connection: Connection) -> str:
     return (plain(registered.host) if registered is not None else "") or connection.host
 
 
-def _bytes_from(properties: ServerProperties, file: str) -> int | None:
+def _bytes_to_visible_end(properties: ServerProperties, file: str) -> int | None:
     """Return the bytes of the log from the start of `file` to the visible end, or None if
     unknown.
     """

@@ -22,7 +22,7 @@ class Channel(Protocol):
         """Return the UUID and current binlog file of each replica that is attached to this node."""
         ...
 
-    def end_overtaken(self) -> None:
+    def end_dumps_in_purged_files(self) -> None:
         """End the dumps that are reading purged files."""
 
     def description(self, file: FileRow, /) -> Awaitable[bytes]:

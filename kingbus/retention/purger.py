@@ -47,10 +47,10 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.command import NAME_RUNS_VERSION
 from kingbus.state.recoveries import needs_of_recoveries
 from kingbus.state.retention import (
-    Calendar,
     Decision,
     Need,
     Policy,
+    RetentionClock,
     Usage,
     decide,
     index_share,
@@ -74,7 +74,7 @@ divided by this number.
 """
 
 
-MARKS: Final = 4
+MARKS_PER_RESERVE: Final = 4
 """How many times a mark is set in a long-open file while the log fills the reserve once. Cutting a
 slow channel's file at its mark keeps the data after the mark.
 """
@@ -151,7 +151,7 @@ class Purger:
         self._others = others
         self._policy = policy
         self._clock = clock
-        self._calendar = Calendar()
+        self._calendar = RetentionClock()
         self._first_needed: dict[int, int] = {}  # the first index that fits each member's disk
         self._reserves: dict[int, int] = {}  # A new member's reserve reaches the log much later.
         self._has_asked = False
@@ -189,7 +189,7 @@ class Purger:
         oldest = min(held, key=lambda each: each.state.files[0].first_index)
         if len(oldest.state.files) > 1:
             return False
-        return len(channels) == 1 or self._fills(oldest, self._reserve_index())
+        return len(channels) == 1 or self._open_file_fills_reserve(oldest, self._reserve_index())
 
     def _seen(self) -> dict[int, VisibleEnd]:
         """Return the visible end of each channel, by channel number."""
@@ -332,7 +332,7 @@ class Purger:
                 if len(channels) > 1:
                     if made.is_too_large:
                         await self._cut_open_file(each)
-                    await self._mark(each)
+                    await self._mark_cut_position(each)
 
     def _needs_of(self, channel: Channel) -> list[Need]:
         seen = [each for each in self.replicas.needs() if each.channel == channel.number]
@@ -361,7 +361,7 @@ class Purger:
         is_empty = row.first_index > row.last_index  # Nothing was added since a cut.
         is_slow, is_marked = row.last_index >= index, False
         if is_slow:
-            if self._fills(channel, index):
+            if self._open_file_fills_reserve(channel, index):
                 return  # The `reserve-overflow` setting handles this case.
             # Cut at the mark if that frees enough space, and otherwise drop all of the file's
             # content.
@@ -371,7 +371,7 @@ class Purger:
             left = usage.target + usage.segment_bytes - usage.held_from(row.first_index)
             if is_slow and left > 0:
                 return  # the transaction may still end
-            await self._abandon(channel)
+            await self._abandon_transaction(channel)
         cut = Purge(channel=channel.number, first_index=index, description=description)
         await propose_and_apply(self._node, Command(purge=cut))
         if is_empty:
@@ -384,7 +384,7 @@ class Purger:
             position=row.cut_position,
         )
 
-    def _fills(self, channel: Channel, index: int) -> bool:
+    def _open_file_fills_reserve(self, channel: Channel, index: int) -> bool:
         """Return whether the channel's open file alone fills the reserve. `index` is the first
         entry that may stay.
 
@@ -395,7 +395,7 @@ class Purger:
         held = channel.state.open_end - max(row.start_position, row.cut_position)
         return row.last_index >= index and held * SLOW_SHARE > self._usage().target
 
-    async def _abandon(self, channel: Channel) -> None:
+    async def _abandon_transaction(self, channel: Channel) -> None:
         """End a channel's session, which abandons its open transaction.
 
         If the source is dead, or all receivers are paused because the reserve is full, the
@@ -407,7 +407,7 @@ class Purger:
         await propose_and_apply(self._node, Command(receiver_session=source))
         _log.warning("an incomplete transaction was dropped", channel=channel.name)
 
-    async def _mark(self, channel: Channel) -> None:
+    async def _mark_cut_position(self, channel: Channel) -> None:
         """Mark the current position of a long-open binlog file at intervals, so that it can later
         be cut there.
         """
@@ -416,7 +416,7 @@ class Purger:
             return
         row, usage = state.files[-1], self._usage()
         since = max(row.first_index, state.mark_index)
-        if row.last_index <= since or usage.held_from(since) * MARKS < usage.target:
+        if row.last_index <= since or usage.held_from(since) * MARKS_PER_RESERVE < usage.target:
             return
         description = await channel.description(row)
         if description:

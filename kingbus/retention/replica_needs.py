@@ -44,7 +44,7 @@ HOST_CHARACTERS_MAX: Final = 60
 
 
 @dataclass(slots=True)
-class _Sight:
+class _ReplicaObservation:
     index: int  # The first log index of the file that the replica is reading.
     seen_at: float
     host: str = ""
@@ -59,13 +59,15 @@ class ReplicaNeeds:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._sights: dict[tuple[str, int], _Sight] = {}  # by replica and channel
+        self._sights: dict[tuple[str, int], _ReplicaObservation] = {}  # by replica and channel
 
     def see(self, replica: str, index: int, channel: int = 0, host: str = "") -> None:
         """Note that the replica is attached here and reads the file that begins at `index`."""
-        self._note((replica, channel), _Sight(index, self._clock(), _shown(host)))
+        self._note(
+            (replica, channel), _ReplicaObservation(index, self._clock(), _sanitize_host(host))
+        )
 
-    def see_leave(self, need: Need) -> None:
+    def record_departure(self, need: Need) -> None:
         """Record how a replica's dump ended on this node, unless the replica has been seen
         since.
         """
@@ -74,7 +76,12 @@ class ReplicaNeeds:
         if need.refusal:  # A refusal must win over other nodes' entries for the same dump.
             seen_at = min(now, seen_at + DELAY_SECONDS)
         if known is None or seen_at >= known.seen_at:
-            self._note(key, _Sight(need.index, seen_at, _shown(need.host), refusal=need.refusal))
+            self._note(
+                key,
+                _ReplicaObservation(
+                    need.index, seen_at, _sanitize_host(need.host), refusal=need.refusal
+                ),
+            )
 
     def index_of(self, replica: str, channel: int) -> int | None:
         """Return the first log index of the file that a replica was reading, or None if it is
@@ -94,7 +101,9 @@ class ReplicaNeeds:
             may_be_echo = known is not None and is_marked(known) and not is_marked(need)
             margin = ECHO_SECONDS if may_be_echo else 0
             if known is None or seen_at - margin > known.seen_at:
-                sight = _Sight(need.index, seen_at, need.host, need.is_forgotten, need.refusal)
+                sight = _ReplicaObservation(
+                    need.index, seen_at, need.host, need.is_forgotten, need.refusal
+                )
                 self._note(key, sight)
 
     def forget_replica(
@@ -104,15 +113,15 @@ class ReplicaNeeds:
 
         Nodes of earlier versions treat it as a replica that reads the file at `index`.
         """
-        sight = _Sight(index, self._clock() - seconds_ago, is_forgotten=True)
+        sight = _ReplicaObservation(index, self._clock() - seconds_ago, is_forgotten=True)
         self._note((replica, channel), sight)
 
-    def _note(self, key: tuple[str, int], sight: _Sight) -> None:
+    def _note(self, key: tuple[str, int], sight: _ReplicaObservation) -> None:
         self._sights[key] = sight
         if len(self._sights) > 2 * REPLICAS_MAX:
-            self._leave_out()
+            self._drop_excess_replicas()
 
-    def _leave_out(self) -> None:
+    def _drop_excess_replicas(self) -> None:
         """Drop replicas if there are too many, while protecting as many different files as
         possible.
 
@@ -145,7 +154,7 @@ class ReplicaNeeds:
 
     def table(self) -> list[Need]:
         """List all entries for other nodes, including forgotten replicas, ordered by UUID."""
-        self._leave_out()
+        self._drop_excess_replicas()
         now = self._clock()
         return [
             Need(
@@ -161,7 +170,7 @@ class ReplicaNeeds:
         ]
 
 
-def _shown(host: str) -> str:
+def _sanitize_host(host: str) -> str:
     """Truncate a host name and reduce it to ASCII.
 
     Any other character takes six bytes in JSON, and the table must fit into one call.
@@ -169,7 +178,7 @@ def _shown(host: str) -> str:
     return host[:HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
 
 
-def is_marked(entry: Need | _Sight) -> bool:
+def is_marked(entry: Need | _ReplicaObservation) -> bool:
     """Return whether the replica is flagged as forgotten or refused."""
     return entry.is_forgotten or bool(entry.refusal)
 
@@ -178,10 +187,10 @@ def encode_needs(needs: Sequence[Need]) -> list[list[Any]]:
     """Encode the table of replicas for JSON. Channel, host and flags come last, and are left out if
     empty.
     """
-    return [_encoded(each) for each in needs]
+    return [_encode_need(each) for each in needs]
 
 
-def _encoded(need: Need) -> list[Any]:
+def _encode_need(need: Need) -> list[Any]:
     found = [need.replica, need.index, round(need.seen_seconds_ago, 3)]
     last = [need.channel, need.host, int(need.is_forgotten), REFUSALS.index(need.refusal)]
     while last and not last[-1]:
@@ -195,13 +204,13 @@ def decode_needs(reported: Any) -> list[Need]:
     """
     if not isinstance(reported, list):
         raise ValueError("not a table of replicas")  # noqa: TRY004 - as all that came wrong
-    needs = [need for each in reported[:REPLICAS_MAX] if (need := _need(each)) is not None]
+    needs = [need for each in reported[:REPLICAS_MAX] if (need := _decode_need(each)) is not None]
     if left_out := min(len(reported), REPLICAS_MAX) - len(needs):
         _log.warning("malformed entries in a member's table of replicas", replicas=left_out)
     return needs
 
 
-def _need(reported: Any) -> Need | None:
+def _decode_need(reported: Any) -> Need | None:
     try:
         replica, index, seconds, *rest = reported
         age = float(seconds)
@@ -214,13 +223,13 @@ def _need(reported: Any) -> Need | None:
             channel=int(rest[0]) if rest else 0,
             host=plain(str(rest[1]), HOST_CHARACTERS_MAX) if len(rest) > 1 else "",
             is_forgotten=len(rest) > 2 and bool(rest[2]),
-            refusal=_refusal(int(rest[3])) if len(rest) > 3 else "",
+            refusal=_decode_refusal(int(rest[3])) if len(rest) > 3 else "",
         )
     except (TypeError, ValueError, OverflowError):
         return None
 
 
-def _refusal(number: int) -> str:
+def _decode_refusal(number: int) -> str:
     """Decode the number of a refusal's reason. An unknown number, from a later version, becomes
     OTHER.
     """

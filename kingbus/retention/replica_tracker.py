@@ -114,7 +114,7 @@ class ReplicaTracker:
         """
         self.note_attached()
         for each in self._channels():
-            each.end_overtaken()
+            each.end_dumps_in_purged_files()
         self._forget_promoted()
         self._needs.forget(
             unseen_seconds=self._unseen_seconds,
@@ -211,7 +211,7 @@ class ReplicaTracker:
                 host=left.host,
                 refusal=left.refusal,
             )
-            self._needs.see_leave(need)
+            self._needs.record_departure(need)
             self._has_departures = True
 
     async def forget_replica(self, replica: str, *, channel: int = 0) -> None:

@@ -23,7 +23,7 @@ BLOBS: Final = {
     for prefix, size in enumerate(("tiny", "", "medium", "long"), 1)
     for kind in ("blob", "text")
 }
-_SHAPES: Final = (
+_GEOMETRY_TYPES: Final = (
     "geometry point linestring polygon multipoint multilinestring multipolygon"
     " geometrycollection geomcollection"
 )
@@ -49,7 +49,7 @@ LOGGED_AS: Final[dict[str, tuple[int, ...]]] = {
     **dict.fromkeys(("char", "binary", *FIXED_BINARY), (FIELD_TYPE.STRING,)),
     **dict.fromkeys(("varchar", "varbinary"), (FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED)),
     **dict.fromkeys(BLOBS, (FIELD_TYPE.BLOB, BLOB_COMPRESSED)),
-    **dict.fromkeys(_SHAPES.split(), (FIELD_TYPE.GEOMETRY,)),
+    **dict.fromkeys(_GEOMETRY_TYPES.split(), (FIELD_TYPE.GEOMETRY,)),
 }
 _MEMBER: Final = re.compile(r"'((?:[^']|'')*)'")
 _ESCAPE: Final = re.compile(r"''|\\[\\0nr]")

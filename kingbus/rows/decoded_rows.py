@@ -18,7 +18,7 @@ from kingbus.rows.json_values import decode_changes
 from kingbus.rows.layout import PARTIAL_JSON, ROW_EVENTS
 from kingbus.rows.row_values import decode_value
 from kingbus.rows.rows_events import decode_rows_event
-from kingbus.rows.table_maps import Bytes, MappedTable, decode_table_map
+from kingbus.rows.table_maps import ByteReader, MappedTable, decode_table_map
 
 ROWS_MAX: Final = 1000
 """The most rows that are shown for one event, which can have millions."""
@@ -90,7 +90,7 @@ def _changes(event: memoryview, table: MappedTable) -> Decoded:
     kind, is_partial, images, data = decode_rows_event(
         event, len(table.columns), bytes_max=_UNPACKED_BYTES_MAX
     )
-    body = Bytes(memoryview(data))
+    body = ByteReader(memoryview(data))
     has_columns = any(map(any, images))
     shown: Decoded = []
     left_out = 0
@@ -112,7 +112,7 @@ def _changes(event: memoryview, table: MappedTable) -> Decoded:
 
 
 def _image(
-    body: Bytes, table: MappedTable, present: Sequence[bool], *, may_be_partial: bool = False
+    body: ByteReader, table: MappedTable, present: Sequence[bool], *, may_be_partial: bool = False
 ) -> dict[str, Any]:
     """Decode one row image by column name. With `binlog_row_image=MINIMAL`, some columns are
     absent.

@@ -53,7 +53,7 @@ def stored_values(table: MappedTable, event: BytesLike) -> list[list[dict[int, b
     sizes = [size_of(each.type, each.metadata) for each in table.columns]
     rows = decode_rows_event(memoryview(event), len(sizes), bytes_max=VALUE_BYTES_MAX)
     documents = sum(each.type == FIELD_TYPE.JSON for each in table.columns)
-    count, sides, _ = _cut(rows, sizes, documents, [])
+    count, sides, _ = _split_into_values(rows, sizes, documents, [])
     return [[{at: side[at][row] for at in side} for row in range(count)] for side in sides]
 
 
@@ -132,10 +132,10 @@ class ExactTable:
     def _decode(self, rows: RowsEvent, ends: list[int]) -> Rows:
         """Decode an event's rows, and append the end offset of each to `ends`."""
         sizes = [each[:2] for each in self._formats]
-        count, sides, partial = _cut(rows, sizes, len(self._json), ends)
+        count, sides, partial = _split_into_values(rows, sizes, len(self._json), ends)
         sources = [self._sources.get(place, -1) for place in range(len(self.columns))]
         self.has_lost_updates |= any(sides[0].get(at) != sides[-1].get(at) for at in self.dropped)
-        patched = self._take_patched(sides[0], sides[-1], partial)
+        patched = self._apply_partial_updates(sides[0], sides[-1], partial)
         images = []
         for side in sides:
             columns = [
@@ -152,7 +152,7 @@ class ExactTable:
             after=images[-1] if has_after else [],
         )
 
-    def _take_patched(
+    def _apply_partial_updates(
         self, before: dict[int, _Values], after: dict[int, _Values], partial: dict[int, int]
     ) -> list[tuple[int, int, str]]:
         """Remove partial JSON updates from `after`, and return the row, column and full value of
@@ -189,7 +189,7 @@ class ExactTable:
         return InexactError(f"column {self._defined[at].name} of {self._name} has {what}")
 
 
-def _cut(
+def _split_into_values(
     rows: RowsEvent, sizes: Sequence[tuple[int, int]], documents: int, ends: list[int]
 ) -> tuple[int, list[dict[int, _Values]], dict[int, int]]:
     """Split an event's rows into values.

@@ -35,11 +35,11 @@ class ImageSizes:
         fixed: dict[int, int] = {}
         for number, (size, prefix) in enumerate(there):
             if prefix:
-                self._parts.append((_sums(fixed), prefix, number))
+                self._parts.append((_size_tables(fixed), prefix, number))
                 fixed = {}
             else:
                 fixed[number] = size
-        self._parts.append((_sums(fixed), 0, 0))
+        self._parts.append((_size_tables(fixed), 0, 0))
 
     def behind(self, data: _Bytes, places: Numbers) -> Numbers:
         """Return the end offsets of the row images that begin at the offsets `places`."""
@@ -58,7 +58,7 @@ class ImageSizes:
         return np.minimum(places, len(data))
 
 
-def _sums(fixed: dict[int, int]) -> list[tuple[int, Numbers]]:
+def _size_tables(fixed: dict[int, int]) -> list[tuple[int, Numbers]]:
     """Build, for each relevant byte of the NULL bitmap, a table from its value to the columns'
     total size.
     """

@@ -58,24 +58,24 @@ def json_literal(raw: bytes, defined: Definition, changes: bytes = b"") -> str:
     document = decode_json(raw, is_typed=True)
     for change in decode_changes(changes, is_typed=True) if changes else ():
         try:
-            document = _changed(document, change)
+            document = _apply_change(document, change)
         except (LookupError, ValueError) as error:
             raise InexactError(
                 f"a partial JSON update at {change['path']} that does not fit the former value"
             ) from error
-    built = _built(document, defined)
-    return f"CAST({built} AS JSON)" if built else _parsed(document)
+    built = _typed_expression(document, defined)
+    return f"CAST({built} AS JSON)" if built else _cast_from_text(document)
 
 
 def _string(text: str) -> str:
     return f"'{text}'" if _is_plain(text) else f"_utf8mb4 X'{text.encode().hex()}'"
 
 
-def _parsed(value: Any) -> str:
+def _cast_from_text(value: Any) -> str:
     return f"CAST({_string(_to_text(value))} AS JSON)"
 
 
-def _built(value: Any, defined: Definition) -> str:
+def _typed_expression(value: Any, defined: Definition) -> str:
     """Build an SQL expression for a JSON value, or return "" if JSON text represents it exactly."""
     match value:
         case dict() | list():
@@ -94,10 +94,10 @@ def _built(value: Any, defined: Definition) -> str:
 def _container(value: dict[str, Any] | list[Any], defined: Definition) -> str:
     keys = sorted(value) if isinstance(value, dict) else []
     members = [value[key] for key in keys] if isinstance(value, dict) else value
-    parts = [_built(each, defined) for each in members]
+    parts = [_typed_expression(each, defined) for each in members]
     if not any(parts):
         return ""
-    parts = [part or _parsed(each) for part, each in zip(parts, members, strict=True)]
+    parts = [part or _cast_from_text(each) for part, each in zip(parts, members, strict=True)]
     if not keys:
         return f"JSON_ARRAY({','.join(parts)})"
     pairs = (f"{_string(key)},{part}" for key, part in zip(keys, parts, strict=True))
@@ -128,7 +128,7 @@ def _opaque(value: Opaque, defined: Definition) -> str:
     raise InexactError(f"JSON with a value that this server's SQL cannot write: {text[:40]}")
 
 
-def _changed(document: Any, change: dict[str, Any]) -> Any:
+def _apply_change(document: Any, change: dict[str, Any]) -> Any:
     """Apply one partial update to a document. Raises LookupError or ValueError if it does not
     fit.
     """

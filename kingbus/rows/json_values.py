@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.rows.table_maps import Bytes
+from kingbus.rows.table_maps import ByteReader
 from kingbus.rows.times import clock_text, datetime_text, decode_decimal
 
 _DEPTH_MAX: Final = 100  # This is the server's own limit on nesting.
@@ -58,7 +58,7 @@ def decode_changes(data: bytes, *, is_typed: bool = False) -> list[dict[str, Any
     `value`.
     """
     changes = []
-    parts = Bytes(memoryview(data))
+    parts = ByteReader(memoryview(data))
     while parts.left:
         operation = parts.number(1)
         change: dict[str, Any] = {
@@ -85,16 +85,16 @@ def _value(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
     if type_ == _DOUBLE:
         return struct.unpack_from("<d", data)[0]
     if type_ == _STRING:
-        return str(_counted(data), "utf-8")
+        return str(_length_prefixed_bytes(data), "utf-8")
     if type_ == _OPAQUE:
-        opaque = Opaque(data[0], bytes(_counted(data[1:])))
+        opaque = Opaque(data[0], bytes(_length_prefixed_bytes(data[1:])))
         text = opaque_text(opaque)
         is_number = opaque.type == FIELD_TYPE.NEWDECIMAL and str(float(text)) == text
         return opaque if is_typed else float(text) if is_number else text
     raise ValueError(f"type {type_}")
 
 
-def _counted(data: memoryview) -> memoryview:
+def _length_prefixed_bytes(data: memoryview) -> memoryview:
     """Read bytes that are preceded by their length, which is encoded with seven bits per byte."""
     size = shift = at = 0
     while True:
@@ -142,7 +142,7 @@ def opaque_text(value: Opaque) -> str:
     type_, data = value
     match type_:
         case FIELD_TYPE.NEWDECIMAL:
-            return decode_decimal(data[0], data[1], Bytes(memoryview(data)[2:]))
+            return decode_decimal(data[0], data[1], ByteReader(memoryview(data)[2:]))
         case FIELD_TYPE.DATE:
             return datetime_text(int.from_bytes(data, "little") >> 24)[:10]
         case FIELD_TYPE.DATETIME | FIELD_TYPE.TIMESTAMP:

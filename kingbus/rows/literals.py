@@ -79,7 +79,9 @@ def _writer(column: Column, defined: Definition, digits: int) -> Write:
         return time_writer(column, digits)
     match column.type:
         case FIELD_TYPE.FLOAT | FIELD_TYPE.DOUBLE:
-            return _real(struct.Struct("<f" if column.type == FIELD_TYPE.FLOAT else "<d"), defined)
+            return _float_writer(
+                struct.Struct("<f" if column.type == FIELD_TYPE.FLOAT else "<d"), defined
+            )
         case FIELD_TYPE.NEWDECIMAL:
             return decimal_layout(column.metadata & 0xFF, column.metadata >> 8)[1]
         case FIELD_TYPE.BIT:
@@ -126,7 +128,7 @@ def _text(raw: bytes) -> str:
     return f"'{raw.decode()}'" if _is_plain(raw) else f"X'{raw.hex()}'"
 
 
-def _real(layout: struct.Struct, defined: Definition) -> Write:
+def _float_writer(layout: struct.Struct, defined: Definition) -> Write:
     """Return a function that formats FLOAT or DOUBLE values.
 
     A FLOAT is written as the double that it equals, so that nothing is rounded twice.

@@ -115,10 +115,10 @@ class TableRows:
         while at < len(data):
             for number, present in enumerate(body.images):
                 if number and body.is_partial:
-                    at = self._after_options(data, at)
+                    at = self._options_end(data, at)
                 if number == wanted:
                     found.append(_values(data, at, columns))
-                at = self._after(data, at, present)
+                at = self._image_end(data, at, present)
         return found
 
     def _hashes(self, body: "_Body") -> list[list[int]]:
@@ -129,8 +129,8 @@ class TableRows:
         while at < len(event) and any(widths):
             for number, (present, width) in enumerate(zip(body.images, widths, strict=True)):
                 if number and body.is_partial:
-                    at = self._after_options(event, at)
-                values, end = at + (width + 7) // 8, self._after(event, at, present)
+                    at = self._options_end(event, at)
+                values, end = at + (width + 7) // 8, self._image_end(event, at, present)
                 nulls = int.from_bytes(event[at:values], "little") & ((1 << width) - 1)
                 found[number].append(hash((nulls, event[values:end])))
                 at = end
@@ -159,11 +159,11 @@ class TableRows:
                 raise IndexError
             return 1
         while at < end:
-            at = self._after(event, at, body.images[0])
+            at = self._image_end(event, at, body.images[0])
             if len(body.images) > 1:
                 if body.is_partial:
-                    at = self._after_options(event, at)
-                at = self._after(event, at, body.images[1])
+                    at = self._options_end(event, at)
+                at = self._image_end(event, at, body.images[1])
             rows += 1
         if at > end:
             raise IndexError
@@ -188,7 +188,7 @@ class TableRows:
             for image in images:
                 places = image.behind(data, places)
 
-    def _after(self, event: bytes, at: int, present: bytes) -> int:
+    def _image_end(self, event: bytes, at: int, present: bytes) -> int:
         """Return the offset just past the row image that begins at `at`."""
         size = (int.from_bytes(present, "little").bit_count() + 7) // 8
         nulls = event[at : at + size]
@@ -202,7 +202,7 @@ class TableRows:
                 at += prefix + int.from_bytes(event[at : at + prefix], "little")
         return at
 
-    def _after_options(self, event: bytes, at: int) -> int:
+    def _options_end(self, event: bytes, at: int) -> int:
         """Return the offset just past a partial update's options and its bitmap of JSON columns."""
         options, at = packed(event, at)
         return at + (self._json_columns + 7) // 8 if options & PARTIAL_JSON else at

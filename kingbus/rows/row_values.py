@@ -20,7 +20,7 @@ from kingbus.rows.table_maps import (
     BLOB_COMPRESSED,
     VARCHAR_COMPRESSED,
     VECTOR,
-    Bytes,
+    ByteReader,
     Column,
 )
 from kingbus.rows.times import clock_text, datetime_text, decimal_layout
@@ -29,7 +29,7 @@ _DATETIME_OFFSET: Final = 1 << 39
 _TIME_OFFSET: Final = 1 << 23
 
 
-def decode_value(column: Column, data: Bytes) -> Any:
+def decode_value(column: Column, data: ByteReader) -> Any:
     """Decode the next value, which is not NULL. Raises MalformedEventError."""
     decode = _DECODERS.get(column.type)
     if decode is None:
@@ -38,7 +38,7 @@ def decode_value(column: Column, data: Bytes) -> Any:
     return decode(column, data.take(data.number(prefix) if prefix else size))
 
 
-def text_or_digits(data: bytes, collation: int | None) -> str:
+def text_or_hex(data: bytes, collation: int | None) -> str:
     """Decode bytes as text in their character set, or format them in hexadecimal if that fails.
 
     If the character set is unknown or binary, the bytes are tried as UTF-8.
@@ -50,11 +50,11 @@ def text_or_digits(data: bytes, collation: int | None) -> str:
     try:
         text = data.decode("utf-8")
     except UnicodeDecodeError:
-        return _digits(data)
-    return text if text.isprintable() or collation != charsets.BINARY else _digits(data)
+        return _hex_text(data)
+    return text if text.isprintable() or collation != charsets.BINARY else _hex_text(data)
 
 
-def _digits(data: bytes) -> str:
+def _hex_text(data: bytes) -> str:
     return f"0x{data.hex()}"
 
 
@@ -122,10 +122,10 @@ def _time(column: Column, raw: bytes) -> str:
 
 
 def _timestamp(column: Column, raw: bytes) -> str:
-    return moment_text(int.from_bytes(raw[:4])) + _fraction(column.metadata, raw[4:])
+    return timestamp_text(int.from_bytes(raw[:4])) + _fraction(column.metadata, raw[4:])
 
 
-def moment_text(seconds: int) -> str:
+def timestamp_text(seconds: int) -> str:
     """Format a Unix time as a timestamp in UTC. The value 0 is the zero date."""
     if not seconds:
         return "0000-00-00 00:00:00"
@@ -156,18 +156,18 @@ def _year(_: Column, raw: bytes) -> int:
 
 
 def _text(column: Column, raw: bytes) -> str:
-    return text_or_digits(raw, column.collation)
+    return text_or_hex(raw, column.collation)
 
 
 def _char(column: Column, raw: bytes) -> str:
     if column.collation == charsets.BINARY:
         # A BINARY value is logged without its trailing zero bytes.
         raw = raw.ljust(column.char_bytes, b"\0")
-    return text_or_digits(raw, column.collation)
+    return text_or_hex(raw, column.collation)
 
 
 def _opaque(_: Column, raw: bytes) -> str:
-    return _digits(raw)
+    return _hex_text(raw)
 
 
 def _enum(column: Column, raw: bytes) -> str | int:
@@ -182,7 +182,7 @@ def _enum(column: Column, raw: bytes) -> str | int:
         return number
     if number > len(column.members):
         raise MalformedEventError(f"column {column.name} has no member {number}")
-    return text_or_digits(column.members[number - 1], column.collation)
+    return text_or_hex(column.members[number - 1], column.collation)
 
 
 def _set(column: Column, raw: bytes) -> list[str] | int:
@@ -190,7 +190,7 @@ def _set(column: Column, raw: bytes) -> list[str] | int:
     if not column.members:
         return bits
     return [
-        text_or_digits(member, column.collation)
+        text_or_hex(member, column.collation)
         for number, member in enumerate(column.members)
         if bits & 1 << number
     ]
@@ -217,7 +217,7 @@ _DECODERS: Final[dict[int, Callable[[Column, bytes], Any]]] = {
     FIELD_TYPE.DATETIME2: _datetime,
     FIELD_TYPE.TIME: _old_time,
     FIELD_TYPE.TIME2: _time,
-    FIELD_TYPE.TIMESTAMP: lambda _, raw: moment_text(_number(raw)),
+    FIELD_TYPE.TIMESTAMP: lambda _, raw: timestamp_text(_number(raw)),
     FIELD_TYPE.TIMESTAMP2: _timestamp,
     FIELD_TYPE.VARCHAR: _text,
     FIELD_TYPE.VAR_STRING: _text,

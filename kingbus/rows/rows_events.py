@@ -6,7 +6,7 @@ from typing import NamedTuple
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.table_map import uncompressed
 from kingbus.rows.layout import COMPRESSED, PARTIAL, ROW_EVENTS, head_of
-from kingbus.rows.table_maps import Bytes
+from kingbus.rows.table_maps import ByteReader
 
 
 class RowsEvent(NamedTuple):
@@ -20,7 +20,7 @@ class RowsEvent(NamedTuple):
 
 @lru_cache(maxsize=256)
 def _present(bitmaps: bytes, width: int, count: int) -> tuple[tuple[bool, ...], ...]:
-    body = Bytes(memoryview(bitmaps))
+    body = ByteReader(memoryview(bitmaps))
     return tuple(tuple(body.bits(width)) for _ in range(count))
 
 

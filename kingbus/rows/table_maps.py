@@ -98,7 +98,7 @@ class MappedTable:
     columns: list[Column]
 
 
-class Bytes:
+class ByteReader:
     """Reads binary fields in order, and raises MalformedEventError when reading past the end."""
 
     def __init__(self, data: memoryview) -> None:
@@ -116,9 +116,9 @@ class Bytes:
         self._at += size
         return bytes(self._data[self._at - size : self._at])
 
-    def part(self, size: int) -> "Bytes":
+    def part(self, size: int) -> "ByteReader":
         """Consume the next `size` bytes, and return a separate reader for them."""
-        return Bytes(memoryview(self.take(size)))
+        return ByteReader(memoryview(self.take(size)))
 
     def number(self, size: int) -> int:
         """Read an unsigned little-endian integer of `size` bytes."""
@@ -152,7 +152,7 @@ def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
         if type_ == FIELD_TYPE.STRING and metadata & 0xFF in _MEMBERS:
             type_ = metadata & 0xFF  # noqa: PLW2901 - such columns hide behind strings
         columns.append(Column(type=type_, metadata=metadata, name=f"UNKNOWN_COL{number}"))
-    body = Bytes(event)
+    body = ByteReader(event)
     body.take(table.metadata_end)
     for column, is_nullable in zip(columns, body.bits(len(columns)), strict=True):
         column.is_nullable = is_nullable
@@ -163,7 +163,9 @@ def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
     return MappedTable(schema=schema, name=name, columns=columns)
 
 
-def _apply_optional(columns: list[Column], kind: int, values: Bytes, *, is_mariadb: bool) -> None:
+def _apply_optional(
+    columns: list[Column], kind: int, values: ByteReader, *, is_mariadb: bool
+) -> None:
     """Add one kind of optional metadata to the columns that it applies to.
 
     Each kind only counts columns of certain types. MySQL 9 counts vectors as text, and MariaDB
@@ -171,33 +173,35 @@ def _apply_optional(columns: list[Column], kind: int, values: Bytes, *, is_maria
     """
     match kind:
         case _Optional.SIGNEDNESS:
-            numeric = _of(columns, _NUMERIC)
+            numeric = _columns_of_types(columns, _NUMERIC)
             bits = values.take((len(numeric) + 7) // 8)
             for number, column in enumerate(numeric):
                 column.is_unsigned = bool(bits[number // 8] & 0x80 >> number % 8)
         case _Optional.DEFAULT_CHARSET | _Optional.COLUMN_CHARSET:
             texts = _TEXTS | {FIELD_TYPE.GEOMETRY if is_mariadb else VECTOR}
             _set_collations(
-                _of(columns, texts), values, by_default=kind == _Optional.DEFAULT_CHARSET
+                _columns_of_types(columns, texts),
+                values,
+                by_default=kind == _Optional.DEFAULT_CHARSET,
             )
         case _Optional.MEMBERS_DEFAULT_CHARSET | _Optional.MEMBERS_COLUMN_CHARSET:
             by_default = kind == _Optional.MEMBERS_DEFAULT_CHARSET
-            _set_collations(_of(columns, _MEMBERS), values, by_default=by_default)
+            _set_collations(_columns_of_types(columns, _MEMBERS), values, by_default=by_default)
         case _Optional.COLUMN_NAME:
             for column in columns:
                 column.is_named = True
                 column.name = values.take(values.packed()).decode(errors="replace")
         case _Optional.SET_MEMBERS | _Optional.ENUM_MEMBERS:
             type_ = FIELD_TYPE.SET if kind == _Optional.SET_MEMBERS else FIELD_TYPE.ENUM
-            for column in _of(columns, {type_}):
+            for column in _columns_of_types(columns, {type_}):
                 column.members = [values.take(values.packed()) for _ in range(values.packed())]
 
 
-def _of(columns: list[Column], types: Collection[int]) -> list[Column]:
+def _columns_of_types(columns: list[Column], types: Collection[int]) -> list[Column]:
     return [column for column in columns if column.type in types]
 
 
-def _set_collations(columns: list[Column], values: Bytes, *, by_default: bool) -> None:
+def _set_collations(columns: list[Column], values: ByteReader, *, by_default: bool) -> None:
     """Set the columns' collations from optional metadata.
 
     The metadata has either one collation per column or, with `by_default`, a default followed by

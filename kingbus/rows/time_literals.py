@@ -6,8 +6,8 @@ from typing import Final
 
 from pymysqlreplication.constants import FIELD_TYPE
 
-from kingbus.rows.row_values import decode_value, moment_text
-from kingbus.rows.table_maps import Bytes, Column
+from kingbus.rows.row_values import decode_value, timestamp_text
+from kingbus.rows.table_maps import ByteReader, Column
 from kingbus.rows.times import clock_text, datetime_text
 
 Write = Callable[[bytes], str]
@@ -41,13 +41,13 @@ def time_writer(column: Column, digits: int) -> Write:
             return functools.partial(_old_datetime, digits)
         case FIELD_TYPE.TIME if digits:
             return functools.partial(_old_time, digits)
-    return functools.partial(_displayed, column.type, column.metadata)
+    return functools.partial(_quoted_display_value, column.type, column.metadata)
 
 
 @functools.lru_cache(_DAYS_KEPT)
-def _displayed(type_: int, metadata: int, raw: bytes) -> str:
+def _quoted_display_value(type_: int, metadata: int, raw: bytes) -> str:
     column = Column(type=type_, metadata=metadata, name="")
-    return f"'{decode_value(column, Bytes(memoryview(raw)))}'"
+    return f"'{decode_value(column, ByteReader(memoryview(raw)))}'"
 
 
 @functools.lru_cache(_DAYS_KEPT)
@@ -57,7 +57,7 @@ def _packed_day(packed: int) -> str:
 
 @functools.lru_cache(_DAYS_KEPT)
 def _epoch_day(days: int) -> str:
-    return moment_text(days * _DAY + 1)[:10]
+    return timestamp_text(days * _DAY + 1)[:10]
 
 
 def _packed_clock(packed: int) -> str:

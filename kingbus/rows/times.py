@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.rows.layout import DIGIT_BYTES
-from kingbus.rows.table_maps import Bytes
+from kingbus.rows.table_maps import ByteReader
 
 
-def decode_decimal(precision: int, scale: int, data: Bytes) -> str:
+def decode_decimal(precision: int, scale: int, data: ByteReader) -> str:
     """Read the next packed decimal, and return it as text. Raises MalformedEventError."""
     size, text = decimal_layout(precision, scale)
     return text(data.take(size))

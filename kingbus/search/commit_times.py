@@ -86,11 +86,11 @@ def times_of(
     starts = batch.transaction_packets
     chosen = slice(np.searchsorted(starts, first), np.searchsorted(starts, packets))
     starts = starts[chosen]
-    logged, original = _exact(batch, starts)
+    logged, original = _exact_commit_times(batch, starts)
     is_exact = logged > 0
     is_replicated, is_timed = original != logged, is_exact
     if not is_exact.all():
-        begun, ended, has_end = _seconds(batch, starts, packets)
+        begun, ended, has_end = _times_from_headers(batch, starts, packets)
         logged = np.where(is_exact, logged, ended * MICROSECONDS)
         original = np.where(is_exact, original, np.minimum(begun, ended) * MICROSECONDS)
         is_timed = is_exact | has_end
@@ -118,7 +118,7 @@ def times_of(
     )
 
 
-def none_later(received_time: int) -> int:
+def latest_commit_time(received_time: int) -> int:
     """Return the latest commit time that a transaction received by this second can have."""
     return (received_time + 2) * MICROSECONDS + SLACK
 
@@ -128,12 +128,12 @@ def file_is_over(file: FileRow, following: FileRow | None, limit: int) -> bool:
     if file.last_time * MICROSECONDS > limit:
         return False
     if file.last_received:
-        return none_later(file.last_received) <= limit
+        return latest_commit_time(file.last_received) <= limit
     # The file was stored without times of receipt. The source had written all of it when it began
     # the next file.
     if following is None or not following.first_time:
         return False
-    return none_later(max(file.last_time, following.first_time)) <= limit
+    return latest_commit_time(max(file.last_time, following.first_time)) <= limit
 
 
 def file_is_later(file: FileRow, limit: int) -> bool:
@@ -142,7 +142,7 @@ def file_is_later(file: FileRow, limit: int) -> bool:
     return min(known, default=0) * MICROSECONDS > limit + SLACK
 
 
-def _exact(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, Numbers]:
+def _exact_commit_times(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, Numbers]:
     """Return the immediate and the original commit times in GTID events, or 0 where there is
     none.
     """
@@ -167,7 +167,9 @@ def _exact(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, Numbers]:
     return immediate, original
 
 
-def _seconds(batch: ServedBatch, starts: Numbers, packets: int) -> tuple[Numbers, Numbers, Flags]:
+def _times_from_headers(
+    batch: ServedBatch, starts: Numbers, packets: int
+) -> tuple[Numbers, Numbers, Flags]:
     """Estimate the times of transactions from event headers, in whole seconds.
 
     The results are when each committing statement began, the last second in which the transaction

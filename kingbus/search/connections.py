@@ -101,7 +101,7 @@ async def restarts(log: Readable, first: str, last: str) -> Sequence[FileRow]:
     found = []
     with log.reading():
         for former, file in pairwise(files[numbers.get(first, 0) : numbers.get(last, 0) + 1]):
-            if not _follows(former, file) or await _is_first(log, file):
+            if not _follows(former, file) or await _is_first_after_restart(log, file):
                 found.append(file)
     return found
 
@@ -117,7 +117,7 @@ def _follows(former: FileRow, file: FileRow) -> bool:
     return is_next and former.epoch == file.epoch
 
 
-async def _is_first(log: Readable, file: FileRow) -> bool:
+async def _is_first_after_restart(log: Readable, file: FileRow) -> bool:
     """Return whether the file is the first after a server's start; only then is `created` set."""
     if file.description:
         return bool(FormatDescription.decode(file.description).created)

@@ -28,7 +28,7 @@ _TABLE_MAP: Final = int(EventType.TABLE_MAP)
 _PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
 _GTID_MARIADB: Final = int(EventType.GTID_MARIADB)
 _XA_PREPARE: Final = int(EventType.XA_PREPARE)
-TEXTS: Final = frozenset({EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS})
+STATEMENT_TEXT_TYPES: Final = frozenset({EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS})
 _WEIGHTS: Final = {int(each): 256 for each in EventType if "ROWS_COMPRESSED" in each.name}
 """The factor by which compressed row events count towards UNCOUNTED_BYTES_MAX. They are
 decompressed together to be counted, and each may grow a thousandfold.
@@ -58,7 +58,7 @@ def prepared_xid(event: bytes) -> str:
     return "" if commits else f"X'{parts[0]}',X'{parts[1]}',{format_id}"
 
 
-class Tables:
+class TableMapCache:
     """A cache of decoded TABLE_MAP events, which stay the same until a table is altered."""
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ class Tables:
 class Description:
     """The description of one transaction, from the events read so far."""
 
-    def __init__(self, tables: Tables, criteria: Criteria, *, counts: bool = True) -> None:
+    def __init__(self, tables: TableMapCache, criteria: Criteria, *, counts: bool = True) -> None:
         """Start an empty description. Without `counts` the rows are not counted, which is
         faster.
         """
@@ -112,10 +112,10 @@ class Description:
         """
         if self._criteria.connection not in {0, self.connection}:
             return self._is_unreadable and self.connection == UNNAMED
-        return self.matches_otherwise
+        return self.matches_any_connection
 
     @property
-    def matches_otherwise(self) -> bool:
+    def matches_any_connection(self) -> bool:
         """Whether the transaction matches if the condition on its connection is ignored."""
         kind = self._criteria.kind
         if self._is_unreadable:
@@ -188,7 +188,7 @@ class Description:
                 self._read_rows(event, is_whole=is_whole)
             elif type_ in QUERIES:
                 self._read_query(event)
-            elif type_ in TEXTS:
+            elif type_ in STATEMENT_TEXT_TYPES:
                 text = rows_query_of(event)
                 self._say(text, "")
                 self._annotation = (
@@ -208,7 +208,7 @@ class Description:
         kind = ROW_EVENTS[event[4]]
         name = Table(table.schema, table.name)
         # An event of 16 MiB has one row, because servers start new events much earlier.
-        self._changed(name, kind, 0 if is_whole else 1)
+        self._add_changed_rows(name, kind, 0 if is_whole else 1)
         if is_whole and self.is_counted:
             self._uncounted.setdefault((name, kind, id(table)), (table, []))[1].append(event)
             self._uncounted_bytes += len(event) * _WEIGHTS.get(event[4], 1)
@@ -220,11 +220,11 @@ class Description:
         uncounted, self._uncounted, self._uncounted_bytes = self._uncounted, {}, 0
         try:
             for (name, kind, _), (table, events) in uncounted.items():
-                self._changed(name, kind, table.count(events))
+                self._add_changed_rows(name, kind, table.count(events))
         except MalformedEventError:
             self.is_counted = False
 
-    def _changed(self, table: Table, kind: str, rows: int) -> None:
+    def _add_changed_rows(self, table: Table, kind: str, rows: int) -> None:
         self.changes[table, kind] = self.changes.get((table, kind), 0) + rows
         self.kinds[kind] = self.kinds.get(kind, 0) + rows
 
@@ -240,7 +240,7 @@ class Description:
         self._has_unknown_tables |= found.has_unknown_tables
         self.kinds.setdefault(found.kind, 0)
         for table in found.tables:
-            self._changed(table, found.kind, 0)
+            self._add_changed_rows(table, found.kind, 0)
         if found.kind != DDL:
             self.is_counted = False
 

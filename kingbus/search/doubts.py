@@ -14,7 +14,7 @@ from kingbus.search.commit_times import MICROSECONDS, Flags, Times
 
 
 @dataclass(frozen=True, slots=True)
-class _One:
+class _Transaction:
     """One transaction, identified by its index (`place`) among those that start in the batch."""
 
     batch: ServedBatch
@@ -44,7 +44,7 @@ class _One:
         return f"{self.gtid or 'a transaction without a GTID'} ({', '.join(parts)})"
 
 
-class Doubts:
+class EndUncertainty:
     """Collects evidence that the end of the log at the time `limit` may be in the wrong position.
 
     Pass the transactions before the end, and then some after the end, in log order.
@@ -52,11 +52,11 @@ class Doubts:
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self._last: _One | None = None
-        self._ahead: _One | None = None  # first of the last transactions stamped too late
-        self._next: _One | None = None
-        self._behind: _One | None = None  # last of the next transactions that may be early
-        self._stray: _One | None = None  # may be early, but follows a late transaction
+        self._last: _Transaction | None = None
+        self._ahead: _Transaction | None = None  # first of the last transactions stamped too late
+        self._next: _Transaction | None = None
+        self._behind: _Transaction | None = None  # last of the next transactions that may be early
+        self._stray: _Transaction | None = None  # may be early, but follows a late transaction
         self._is_past = False
         self._is_skipped = False  # `_last` is known to be early enough
 
@@ -64,40 +64,42 @@ class Doubts:
         """Record the first `count` transactions of the batch, which are before the end."""
         if not count:
             return
-        self._last = _One(batch, times, count - 1)
+        self._last = _Transaction(batch, times, count - 1)
         is_ahead = np.maximum(times.logged, times.first)[:count] > self.limit
-        ahead = _leading(is_ahead[::-1])
+        ahead = _count_leading_true(is_ahead[::-1])
         if ahead < count or self._ahead is None:
-            self._ahead = _One(batch, times, count - ahead) if ahead else None
+            self._ahead = _Transaction(batch, times, count - ahead) if ahead else None
 
     def take_last(self, batch: ServedBatch, times: Times) -> None:
         """Record the batch's last transaction as the last before the end, if the search skipped
         it.
         """
-        last = _One(batch, times, len(times.time) - 1)
+        last = _Transaction(batch, times, len(times.time) - 1)
         if self._last is None or self._last.gtid != last.gtid:
             self._last, self._ahead, self._is_skipped = last, None, True
 
     def take_after(self, batch: ServedBatch, times: Times, place: int) -> None:
         """Record the batch's transactions from index `place` on, which are after the end."""
-        self._next = self._next or _One(batch, times, place)
+        self._next = self._next or _Transaction(batch, times, place)
         is_early = np.minimum(times.time, times.first)[place:] <= self.limit
         if not self._is_past:
-            early = _leading(is_early)
+            early = _count_leading_true(is_early)
             if early:
-                self._behind = _One(batch, times, place + early - 1)
+                self._behind = _Transaction(batch, times, place + early - 1)
             self._is_past = early < len(is_early)
         # A statement that only began early, and is known to have ended late, is rightly after the
         # end.
         is_early &= (times.is_replicated | (times.time <= self.limit))[place:]
         if self._is_past and self._stray is None and is_early.any():
-            self._stray = _One(batch, times, place + int(is_early.argmax()))
+            self._stray = _Transaction(batch, times, place + int(is_early.argmax()))
 
     def sentence(self) -> str:
         """Return a warning about the uncertain end with advice, without a full stop, or "" if
         none.
         """
-        reasons = [each for each in (self._too_much(), self._too_little()) if each]
+        reasons = [
+            each for each in (self._why_end_may_be_late(), self._why_end_may_be_early()) if each
+        ]
         if not reasons:
             return ""
         sides = [f"after {self._last}"] if self._last else []
@@ -108,7 +110,7 @@ class Doubts:
             reasons.append(f"{self._last.option('--after')} confirms this end")
         return f"the end is {' and '.join(sides)}, but {'; '.join(reasons)}"
 
-    def _too_much(self) -> str:
+    def _why_end_may_be_late(self) -> str:
         last, ahead = self._last, self._ahead
         if ahead is not None:
             return (
@@ -124,7 +126,7 @@ class Doubts:
             f"been committed after that time: {last.option('--before')} leaves it out"
         )
 
-    def _too_little(self) -> str:
+    def _why_end_may_be_early(self) -> str:
         last, early = self._last, self._behind or self._stray
         if early is not None:
             which = "the latter" if early.gtid == (self._next or early).gtid else early
@@ -138,7 +140,7 @@ class Doubts:
         return ""
 
 
-def _leading(flags: Flags) -> int:
+def _count_leading_true(flags: Flags) -> int:
     """Return how many flags are true before the first false one."""
     return len(flags) if flags.all() else int(flags.argmin())
 

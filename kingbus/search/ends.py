@@ -19,10 +19,10 @@ from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, gtids_of
 from kingbus.search.commit_times import MICROSECONDS
-from kingbus.search.doubts import Doubts
+from kingbus.search.doubts import EndUncertainty
 from kingbus.search.file_scan import FileScan, begins_transaction
 from kingbus.search.moments import Moments
-from kingbus.state.gaps import before_files
+from kingbus.state.gaps import purged_before_first_file
 
 
 class EndError(KingbusError):
@@ -81,7 +81,7 @@ async def find_end(
         return (await find_moment(log, until)).end
     end: LogEnd | None = None
     with log.reading():
-        search = _Search(log)
+        search = _EndSearch(log)
         if before is not None:
             end = await search.beside(before, is_after=False)
         elif after is not None:
@@ -118,13 +118,13 @@ async def find_moment(
     """
     found: FoundEnd | None = None
     with log.reading():
-        found = await _Search(log).at(until, received_until or 0.0)
+        found = await _EndSearch(log).at(until, received_until or 0.0)
     assert found is not None, "`reading` raises if it ends early"
     _check_rises(found.end)
     return found
 
 
-class _Search:
+class _EndSearch:
     """A search for an end in the log's current files, which are numbered from 0."""
 
     def __init__(self, log: Readable) -> None:
@@ -134,7 +134,9 @@ class _Search:
         self._moments = Moments(log)
         self._files = self._moments.files
 
-    async def _last_before(self, number: int, doubts: Doubts | None = None) -> LogEnd | None:
+    async def _last_before(
+        self, number: int, doubts: EndUncertainty | None = None
+    ) -> LogEnd | None:
         """Return the end after the last transaction in the files before the file `number`.
 
         The end includes the accepted gaps from there to that file, because a recovery needs them
@@ -161,7 +163,7 @@ class _Search:
     # -- by transaction ---------------------------------------------------------------------
 
     async def beside(self, gtids: GtidSet, *, is_after: bool) -> LogEnd:
-        uuid, tag, number = _one_of(gtids)
+        uuid, tag, number = _single_gtid(gtids)
         gtids = GtidSet()
         gtids.add(uuid, tag, number, number)
         name = format_gtid(uuid, tag, number)
@@ -175,7 +177,7 @@ class _Search:
             if is_found or not gtids_of(row.row.gtids).contains(gtids):
                 continue
             is_found, batch = True, await scan.batch(row)
-            place = _place_of(batch, uuid, tag, number) + is_after
+            place = _transaction_index(batch, uuid, tag, number) + is_after
             if place < int(np.count_nonzero(batch.transaction_packets < row.row.packets)):
                 end = await scan.end_before(row, place) or await self._last_before(at)
                 if end is None:
@@ -189,7 +191,7 @@ class _Search:
     def _file_with(self, gtids: GtidSet, name: str) -> int:
         """Return the number of the file that contains this transaction. Raises EndError."""
         state = self._log.state
-        if before_files(state).contains(gtids):
+        if purged_before_first_file(state).contains(gtids):
             raise EndError(f"{name} is older than everything in log and archive")
         if state.purged.contains(gtids):
             raise EndError(f"{name} is in an accepted gap: it was never received")
@@ -207,7 +209,7 @@ class _Search:
         now = time.time()
         if until > now:
             raise EndError(f"the end is in the future: it is only {_time_text(now)} now")
-        doubts = Doubts(round(until * MICROSECONDS))
+        doubts = EndUncertainty(round(until * MICROSECONDS))
         later = await self._moments.first_later(doubts.limit, doubts)
         if later is None:
             end = await self._last_before(len(self._files), doubts)
@@ -216,7 +218,7 @@ class _Search:
             if not later.place and (last := await later.scan.last_times()) is not None:
                 doubts.take_last(*last)
             end = end or await self._last_before(later.file, doubts)
-            await self._moments.check_beyond(later, doubts)
+            await self._moments.scan_for_earlier_times(later, doubts)
         if end is None:
             raise before_all(until, self._files)
         doubt = doubts.sentence()
@@ -228,7 +230,7 @@ class _Search:
         return FoundEnd(end=end, certain=False, received_until=received_until, doubt=doubt)
 
 
-def _one_of(gtids: GtidSet) -> tuple[bytes, str, int]:
+def _single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
     """Return the single GTID that a set names. A parsed MariaDB GTID includes all earlier
     numbers.
     """
@@ -240,7 +242,7 @@ def _one_of(gtids: GtidSet) -> tuple[bytes, str, int]:
     raise EndError(f"{str(gtids)[:200]!r} is not the GTID of one transaction")
 
 
-def _place_of(batch: ServedBatch, uuid: bytes, tag: str, number: int) -> int:
+def _transaction_index(batch: ServedBatch, uuid: bytes, tag: str, number: int) -> int:
     """Return a transaction's index among those that start in the batch."""
     place = 0
     for run in batch.meta.gtid_runs:

@@ -20,7 +20,7 @@ from kingbus.relay.served_rows import INDEX_BASE, PurgedWhileReadingError, Reada
 from kingbus.relay.walk import FileWalk
 from kingbus.search.commit_times import MICROSECONDS, Times, commit_times, times_of
 
-_BETWEEN: Final = frozenset(
+_BETWEEN_TRANSACTIONS: Final = frozenset(
     {
         EventType.ROTATE,
         EventType.STOP,
@@ -179,7 +179,7 @@ def behind_transaction(batch: ServedBatch, stop: int) -> int:
     """Move `stop` back over events between transactions, to the packet after the last
     transaction.
     """
-    while stop and batch.event_type(stop - 1) in _BETWEEN:
+    while stop and batch.event_type(stop - 1) in _BETWEEN_TRANSACTIONS:
         stop -= 1
     return stop
 

@@ -10,8 +10,8 @@ from typing import Final
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import INDEX_BASE, Readable, Row
 from kingbus.relay.walk import FileWalk
-from kingbus.search.commit_times import file_is_later, file_is_over, none_later, times_of
-from kingbus.search.doubts import Doubts
+from kingbus.search.commit_times import file_is_later, file_is_over, latest_commit_time, times_of
+from kingbus.search.doubts import EndUncertainty
 from kingbus.search.file_scan import FileScan, begins_transaction
 
 NEAR_BYTES: Final = 16 << 20
@@ -22,7 +22,7 @@ BEYOND_ROWS: Final = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Later:
+class FirstLaterTransaction:
     """The first transaction after a moment: its file's number, its index in `row`, and its
     position.
     """
@@ -41,12 +41,14 @@ class Moments:
         self._log = log
         self.files = list(log.state.files)
 
-    async def first_later(self, limit: int, doubts: Doubts | None = None) -> Later | None:
+    async def first_later(
+        self, limit: int, doubts: EndUncertainty | None = None
+    ) -> FirstLaterTransaction | None:
         """Find the first transaction that may have been committed after the time `limit`, or None.
 
         The transactions that are read before it are recorded in `doubts`.
         """
-        for number in await self.not_over(limit):
+        for number in await self.files_reaching_past(limit):
             file = self.files[number]
             scan = FileScan(self._log, file)
             near = await self.near(file, limit)
@@ -61,10 +63,14 @@ class Moments:
                     doubts.take_before(batch, times, place)
                 if place < len(is_later):
                     position = batch.position_of(int(batch.transaction_packets[place]))
-                    return Later(file=number, scan=scan, row=row, place=place, position=position)
+                    return FirstLaterTransaction(
+                        file=number, scan=scan, row=row, place=place, position=position
+                    )
         return None
 
-    async def check_beyond(self, later: Later, doubts: Doubts) -> None:
+    async def scan_for_earlier_times(
+        self, later: FirstLaterTransaction, doubts: EndUncertainty
+    ) -> None:
         """Scan up to BEYOND_BYTES past the end for earlier timestamps, and record them in
         `doubts`.
         """
@@ -85,7 +91,7 @@ class Moments:
                     return
             first = 0
 
-    async def not_over(self, limit: int) -> list[int]:
+    async def files_reaching_past(self, limit: int) -> list[int]:
         """Return the numbers of the files that may have a transaction committed after `limit`."""
         following = [*self.files[1:], None]
         left = [
@@ -131,7 +137,7 @@ class Moments:
             received = batch.meta.received_time
             # Do not skip transactions that a source with a fast clock stamped later, so that a
             # warning can name them.
-            if received and none_later(max(received, batch.meta.last_time)) <= limit:
+            if received and latest_commit_time(max(received, batch.meta.last_time)) <= limit:
                 low, index = middle, row.index
             else:
                 high = middle

@@ -61,7 +61,7 @@ kind.
 """
 
 
-class Relevant:
+class Prefilter:
     """Finds the events that may match a search. Pass it the batches of one file in order.
 
     The order matters because it remembers the table ids of the requested tables.
@@ -137,7 +137,7 @@ class Relevant:
             others = [word for word, does in _KIND_OF_WORD.items() if does != self._criteria.kind]
             matters = ~np.isin(words, others)
             queries, texts, ends = queries[matters], texts[matters], ends[matters]
-        names = _names(self._tables)
+        names = _statement_keywords(self._tables)
         if not names:
             return queries
         view = batch.packets
@@ -178,24 +178,24 @@ def _maps_of(table: Table, batch: ServedBatch, maps: Numbers) -> Numbers:
         return maps[_with_names(data, batch.offsets[maps] + EVENT_AT + BODY_AT, table)]
     # Non-ASCII names cannot be case-folded byte by byte, so compare the folded names.
     named = mapped_tables(batch, maps).items()
-    own = [number for number, names in named if any(_is(table, *it) for it in names)]
+    own = [number for number, names in named if any(_is_same_table(table, *it) for it in names)]
     return maps[np.isin(table_ids(batch, maps), own)]
 
 
 def may_match(criteria: Criteria, contents: Contents | None) -> bool:
-    """Return False only if `Relevant.packets` would find nothing in a log part with these
+    """Return False only if `Prefilter.packets` would find nothing in a log part with these
     contents.
     """
     if contents is None or contents.has_compressed:
         return True
     if criteria.text:
         return contents.has_annotations or all(
-            map(contents.may_say, _words(criteria.text) or [b""])
+            map(contents.may_contain_word, _words(criteria.text) or [b""])
         )
     tables = criteria.candidates
     if not tables and not criteria.kind:
         return True
-    has_name = any(map(contents.may_say, _names(tables) or [b""]))
+    has_name = any(map(contents.may_contain_word, _statement_keywords(tables) or [b""]))
     return has_name or _may_have_rows(tables, criteria.kind, contents)
 
 
@@ -207,19 +207,19 @@ def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: Contents) -> 
         return bool(events)
     # An event without names is of a table that was mapped in the batch before.
     return any(
-        _is(table, schema, name) or (kind and not name)
+        _is_same_table(table, schema, name) or (kind and not name)
         for schema, name, _ in events
         for table in tables
     )
 
 
-def _is(table: Table, schema: bytes, name: bytes) -> bool:
+def _is_same_table(table: Table, schema: bytes, name: bytes) -> bool:
     """Return whether this schema and name, both case-folded by `folded`, belong to the table."""
     is_named = table.name == ALL_TABLES or name == folded(table.name.encode())
     return is_named and schema == folded(table.schema.encode())
 
 
-def _names(tables: tuple[Table, ...]) -> list[bytes]:
+def _statement_keywords(tables: tuple[Table, ...]) -> list[bytes]:
     """Return texts of which every statement about the tables contains one; none if uncertain."""
     names = names_in_text(tables)
     # Servers log any call of a function that writes as a SELECT, even a call by DO or SET.

@@ -25,7 +25,7 @@ from kingbus.search.limits import Code, Limits, no_connection, not_logged
 from kingbus.search.search import Search, find_beside
 from kingbus.search.times import TimeError, parse_time
 from kingbus.search.xa_outcomes import PREPARED, ROLLED_BACK, with_outcomes
-from kingbus.state.gaps import before_files, missing_before
+from kingbus.state.gaps import missing_before, purged_before_first_file
 from kingbus.statements.statement import KINDS, Table
 from kingbus.texts import plain
 
@@ -157,7 +157,7 @@ def _microseconds(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answered:
+class SearchSummary:
     """The summary of a finished search.
 
     `is_cut` says that there may be more results than the limit. `limits` has the warnings about
@@ -169,7 +169,7 @@ class Answered:
     limits: Limits
 
 
-async def answer(log: Readable, question: Question, report: Report) -> Answered:
+async def answer(log: Readable, question: Question, report: Report) -> SearchSummary:
     """Run the search, and pass the results to `report`, oldest first.
 
     Raises EndError for a moment before all transactions, and any error of reading the log.
@@ -179,7 +179,7 @@ async def answer(log: Readable, question: Question, report: Report) -> Answered:
         for side, found in (("before", before), ("after", after)):
             for ended in await with_outcomes(log, [found] if found else []):
                 await report([{"found": {**found_as_json(ended), "side": side}}])
-        return Answered(is_cut=False, is_empty=False, limits=await outside(log, question))
+        return SearchSummary(is_cut=False, is_empty=False, limits=await outside(log, question))
     search = Search(log, question.criteria, limit=question.limit, follows_renames=True)
     results = _Results(log, question.criteria, report)
     reported_at = trio.current_time()
@@ -198,7 +198,7 @@ async def answer(log: Readable, question: Question, report: Report) -> Answered:
     if question.criteria.connection:
         limits[Code.NO_CONNECTION] = no_connection(search.unnamed)
         limits[Code.CONNECTION_REUSED] = await results.reuse()
-    return Answered(
+    return SearchSummary(
         is_cut=search.left <= 0, is_empty=results.is_empty, limits=limits | dict(results.limits())
     )
 
@@ -281,9 +281,9 @@ async def outside(log: Readable, question: Question) -> Limits:
     Errors of reading the log are passed on.
     """
     criteria, state = question.criteria, log.state
-    older = before_files(state)
+    older = purged_before_first_file(state)
     times = [time for time in (criteria.since, criteria.until) if time is not None]
-    begins = await _beginning(log) if state.files and older and times else 0
+    begins = await _log_start_time(log) if state.files and older and times else 0
     is_early = any(time < begins for time in times)
     early = f"log and archive only begin at {time_text(begins)}" if is_early else ""
     gtids = criteria.gtids
@@ -291,7 +291,7 @@ async def outside(log: Readable, question: Question) -> Limits:
         return {Code.BEFORE_LOG: early, Code.GAP: _gaps_in_time(state, question, older)}
 
     def said(missing: GtidSet, why: str) -> str:
-        return f"{_named(missing)} {why}" if missing else ""
+        return f"{_format_gtids(missing)} {why}" if missing else ""
 
     def compare() -> Limits:
         too_old = said(gtids.intersect(older), "is older than log and archive")
@@ -304,7 +304,7 @@ async def outside(log: Readable, question: Question) -> Limits:
     return await log.in_thread(compare)
 
 
-async def _beginning(log: Readable) -> int:
+async def _log_start_time(log: Readable) -> int:
     """Return the time at which log and archive begin, in microseconds.
 
     A partly purged file still has the time of its purged beginning, so its first transaction is
@@ -334,10 +334,10 @@ def _gaps_in_time(state: ServedState, question: Question, older: GtidSet) -> str
         is_earlier = since is not None and since > (following.last_time + 1) * MICROSECONDS
         if following.missing_before and (is_later or is_earlier):
             gaps = gaps.subtract(missing_before(following))
-    return f"{_named(gaps)} {_IN_GAP}" if gaps else ""
+    return f"{_format_gtids(gaps)} {_IN_GAP}" if gaps else ""
 
 
-def _named(gtids: GtidSet) -> str:
+def _format_gtids(gtids: GtidSet) -> str:
     """Format a GTID set as users write it, where a MariaDB GTID means a single transaction."""
     if gtids.count() == 1:
         uuid, tag, number, _ = next(iter(gtids.runs()))

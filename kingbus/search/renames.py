@@ -19,9 +19,9 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.relay.contents import Contents, may_have_statement, statements_with
 from kingbus.relay.served_rows import Readable
-from kingbus.relay.walk import Needs, Step, Steps
+from kingbus.relay.walk import FilteredWalk, NeedsPredicate, Step
 from kingbus.search.criteria import Criteria
-from kingbus.search.prefilter import Relevant, may_match, names_in_text
+from kingbus.search.prefilter import Prefilter, may_match, names_in_text
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import DDL, Statement, Table, statement_of
 
@@ -32,7 +32,7 @@ RENAMING: Final = (b"rename",)
 NAMING: Final = (*RENAMING, b"create", b"drop")
 """The words of which one is in every statement that gives a table a name or takes it away."""
 
-_Place = tuple[int, int]
+_LogPosition = tuple[int, int]
 """A file's ordinal, and a position."""
 
 
@@ -41,15 +41,17 @@ class Renames:
     end.
     """
 
-    def __init__(self, log: Readable, criteria: Criteria, walk: Callable[[Needs], Steps]) -> None:
+    def __init__(
+        self, log: Readable, criteria: Criteria, walk: Callable[[NeedsPredicate], FilteredWalk]
+    ) -> None:
         self._log = log
         self._criteria = criteria
         self._walk = walk
         self._words: tuple[bytes, ...] = RENAMING
         self._wanted = Criteria(tables=criteria.tables)
         self._steps = walk(self._needs)
-        self._read: deque[tuple[_Place, Statement]] = deque(maxlen=STATEMENTS_MAX)
-        self._places: list[_Place] = []
+        self._read: deque[tuple[_LogPosition, Statement]] = deque(maxlen=STATEMENTS_MAX)
+        self._places: list[_LogPosition] = []
         self._by_point = [criteria]
         self._has_match = False
         self._files: set[int] = set()
@@ -90,7 +92,7 @@ class Renames:
             return False
         if self._wanted.tables:
             self._wanted = Criteria()
-        elif names := await self._log.in_thread(self._linked):
+        elif names := await self._log.in_thread(self._linked_names):
             self._words, self._wanted = NAMING, Criteria(tables=names)
         else:
             return False
@@ -107,10 +109,10 @@ class Renames:
             names += [b"database", b"schema"]
         return may_have_statement(gtids, contents, names)
 
-    def _statements(self, step: Step) -> Iterator[tuple[_Place, Statement]]:
+    def _statements(self, step: Step) -> Iterator[tuple[_LogPosition, Statement]]:
         crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
         verbs = {"CREATE", "DROP"} if self._words is NAMING else set()
-        relevant = Relevant(replace(self._wanted, kind=DDL), crc_bytes=crc_bytes)
+        relevant = Prefilter(replace(self._wanted, kind=DDL), crc_bytes=crc_bytes)
         for row, batch in step.parts:
             packets = relevant.statements(batch, row.row.packets)
             for packet, event in statements_with(self._words, batch, packets, crc_bytes=crc_bytes):
@@ -123,7 +125,7 @@ class Renames:
                         place = step.file.ordinal, batch.position_of(packet)
                         yield place, replace(found, text=text)
 
-    def _linked(self) -> tuple[Table, ...]:
+    def _linked_names(self) -> tuple[Table, ...]:
         """Return all names that a chain of renames connects with the tables, at any time."""
         links: dict[Table, set[Table]] = defaultdict(set)
         for _, statement in self._read:

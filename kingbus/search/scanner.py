@@ -22,15 +22,15 @@ from kingbus.relay.served_rows import Row
 from kingbus.search.commit_times import SLACK, Flags, commit_times, times_of
 from kingbus.search.connections import UNNAMED, UNREAD, connections_of
 from kingbus.search.criteria import Criteria, Found
-from kingbus.search.descriptions import Description, Tables
+from kingbus.search.descriptions import Description, TableMapCache
 from kingbus.search.file_scan import behind_transaction, position_at
-from kingbus.search.prefilter import Relevant
+from kingbus.search.prefilter import Prefilter
 
 KEPT_BYTES_MAX: Final = 64 << 20
 """The most bytes of a transaction that are kept until it is known to match. If it matches only
 after that, its number of rows is unknown.
 """
-TURN: Final = 32
+YIELD_EVERY: Final = 32
 """How many transactions are read before other threads may run: a few milliseconds of work."""
 
 _Part = tuple[ServedBatch, int, int]
@@ -38,7 +38,7 @@ _Part = tuple[ServedBatch, int, int]
 
 
 @dataclass(slots=True, kw_only=True)
-class _Begun:
+class _OpenTransaction:
     """A transaction that the scanner has begun to read, with the parts seen so far."""
 
     gtid: str
@@ -57,7 +57,7 @@ class FileScanner:
         self,
         file: FileRow,
         criteria: Criteria,
-        tables: Tables,
+        tables: TableMapCache,
         criteria_at: Callable[[int, int], Criteria] | None = None,
     ) -> None:
         """Create a scanner. `criteria_at` returns narrower criteria for a file ordinal and
@@ -68,9 +68,9 @@ class FileScanner:
         self._criteria = criteria
         self._tables = tables
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        self._relevant = Relevant(criteria, crc_bytes=self._crc_bytes)
+        self._relevant = Prefilter(criteria, crc_bytes=self._crc_bytes)
         self._has_window = criteria.since is not None or criteria.until is not None
-        self._open: _Begun | None = None
+        self._open: _OpenTransaction | None = None
         self.is_past = False
         """Whether everything after the last batch was committed too late."""
         self.unnamed = 0
@@ -88,10 +88,10 @@ class FileScanner:
         if self._open is not None:
             stop = int(starts[0]) if len(starts) else count
             self._open.matters |= relevant is None or bool((relevant < stop).any())
-            self._go_on(self._open, (batch, 0, stop))
+            self._add_part(self._open, (batch, 0, stop))
             if not batch.meta.closes_transaction:
                 return found
-            found += self._ended(self._open, batch, stop)
+            found += self._finish_transaction(self._open, batch, stop)
             self._open = None
         matters = np.ones(len(starts), dtype=np.bool_)
         closed = len(starts) - self._is_last_open(batch, count)
@@ -113,20 +113,20 @@ class FileScanner:
         for turn, (number, gtid) in enumerate(zip(selected, gtids, strict=True)):
             if len(found) >= limit:
                 return found
-            if turn % TURN == 0:
+            if turn % YIELD_EVERY == 0:
                 time.sleep(0)  # otherwise the event loop waits 5 ms for the interpreter
             start = int(starts[number])
             begun = self._begin(batch, start, gtid, int(times[number]))
             begun.matters = True
             self._describe(begun.description, (batch, start, stops[number]))
-            found += self._ended(begun, batch, stops[number])
+            found += self._finish_transaction(begun, batch, stops[number])
         if closed < len(starts) and allowed[-1]:
             last = int(starts[-1])
             (committed,) = commit_times(batch, count, first=last, file=self._file).tolist()
             (gtid,) = _gtids_of(batch, [len(starts) - 1])
             self._open = self._begin(batch, last, gtid, committed)
             self._open.matters = bool(matters[-1])
-            self._go_on(self._open, (batch, last, count))
+            self._add_part(self._open, (batch, last, count))
         return found
 
     def _by_connection(
@@ -176,17 +176,17 @@ class FileScanner:
                 at = end
         return allowed
 
-    def _begin(self, batch: ServedBatch, start: int, gtid: str, committed: int) -> _Begun:
+    def _begin(self, batch: ServedBatch, start: int, gtid: str, committed: int) -> _OpenTransaction:
         """Start describing the transaction that begins with the packet `start`."""
         position = batch.position_of(start)
-        return _Begun(
+        return _OpenTransaction(
             gtid=gtid,
             time=committed,
             position=position,
             description=Description(self._tables, self._criteria_at(self._file.ordinal, position)),
         )
 
-    def _go_on(self, begun: _Begun, part: _Part) -> None:
+    def _add_part(self, begun: _OpenTransaction, part: _Part) -> None:
         """Add the next part of a transaction."""
         begun.kept.append(part)
         begun.kept_bytes += len(part[0].packets)
@@ -205,12 +205,14 @@ class FileScanner:
             else:
                 description.take_more(data)
 
-    def _ended(self, begun: _Begun, batch: ServedBatch, stop: int) -> Sequence[Found]:
+    def _finish_transaction(
+        self, begun: _OpenTransaction, batch: ServedBatch, stop: int
+    ) -> Sequence[Found]:
         """Finish a transaction that ends before the packet `stop`, and return it if it matches."""
         description = begun.description
         if not (begun.matters and description.matches):
             if begun.matters and description.connection == UNNAMED:
-                self.unnamed += description.matches_otherwise
+                self.unnamed += description.matches_any_connection
             return ()
         rows, end = description.rows(), position_at(batch, behind_transaction(batch, stop))
         return (

@@ -14,10 +14,10 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
-from kingbus.relay.walk import FileWalk, Progress, Steps
+from kingbus.relay.walk import FileWalk, FilteredWalk, Progress
 from kingbus.search.commit_times import MICROSECONDS, file_is_later
 from kingbus.search.criteria import Criteria, Found
-from kingbus.search.descriptions import Tables
+from kingbus.search.descriptions import TableMapCache
 from kingbus.search.ends import before_all
 from kingbus.search.file_scan import FileScan
 from kingbus.search.moments import Moments
@@ -40,11 +40,11 @@ class Search:
         self._log = log
         self._criteria = criteria
         self._end = log.state.visible.file, log.state.visible.position
-        self._tables = Tables()
+        self._tables = TableMapCache()
         self._follows = follows_renames and any(it.name != ALL_TABLES for it in criteria.tables)
         self._renames: Renames | None = None
         self._range: tuple[Sequence[FileRow], int] | None = None
-        self._steps: Steps | None = None
+        self._steps: FilteredWalk | None = None
         self._scanner: tuple[FileRow, FileScanner] | None = None
 
     @property
@@ -67,21 +67,23 @@ class Search:
             found = await self._step(self._steps) if self._steps else ()
         return found  # noqa: RET504 - `reading` may end the block early, and then raises
 
-    async def _begin(self) -> Steps | None:
+    async def _begin(self) -> FilteredWalk | None:
         """Set up the walk through the log. Return None while renames are still being followed."""
         files, first = self._range = self._range or await self._choose_files()
         if self._follows and files:
             start = files[0].ordinal
             if self._renames is None:
                 rest = [each for each in self._log.state.files if each.ordinal > start]
-                walk = partial(Steps, self._log, [files[0], *rest], end=self._end, first=first)
+                walk = partial(
+                    FilteredWalk, self._log, [files[0], *rest], end=self._end, first=first
+                )
                 self._renames = Renames(self._log, self._criteria, walk)
             if await self._renames.step():
                 return None
             self._criteria = self._renames.criteria
             files = [each for each in files if self._renames.may_match(each.ordinal)]
             first = first if self._renames.may_match(start) else 0
-        return Steps(self._log, files, self._needs, end=self._end, first=first)
+        return FilteredWalk(self._log, files, self._needs, end=self._end, first=first)
 
     async def _choose_files(self) -> tuple[Sequence[FileRow], int]:
         """Return the files that the requested GTIDs and times allow, and the entry to begin
@@ -94,7 +96,7 @@ class Search:
         if criteria.until is not None:
             files = [each for each in files if not file_is_later(each, criteria.until)]
         if criteria.since is not None:
-            numbers = await moments.not_over(criteria.since - 1)
+            numbers = await moments.files_reaching_past(criteria.since - 1)
             left = {moments.files[each].ordinal for each in numbers}
             files = [each for each in files if each.ordinal in left]
             if files:
@@ -136,7 +138,7 @@ class Search:
         wanted = self._criteria.gtids
         return (wanted is None or gtids.overlaps(wanted)) and may_match(self._criteria, contents)
 
-    async def _step(self, steps: Steps) -> Sequence[Found] | None:
+    async def _step(self, steps: FilteredWalk) -> Sequence[Found] | None:
         step = await steps.next() if self.left > 0 else None
         if step is None or not step.parts:
             return None if step is None else ()
@@ -196,7 +198,7 @@ async def find_beside(log: Readable, moment: int) -> tuple[Found | None, Found |
 async def _found_at(log: Readable, file: FileRow, row: Row, position: int) -> Found | None:
     """Describe the transaction that begins at this position of this index row."""
     walk = FileWalk(log, file, first=row.first)
-    scanner = FileScanner(walk.file, Criteria(position=position), Tables())
+    scanner = FileScanner(walk.file, Criteria(position=position), TableMapCache())
     while (each := await walk.next_row()) is not None:
         batch = await walk.batch(each)
         found = await log.in_thread(partial(scanner.take, each, batch, 1))

@@ -17,9 +17,9 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch, event_bytes
 from kingbus.relay.served_rows import Readable, Row
-from kingbus.relay.walk import Progress, Steps
+from kingbus.relay.walk import FilteredWalk, Progress
 from kingbus.search.criteria import Criteria
-from kingbus.search.prefilter import Relevant, may_match
+from kingbus.search.prefilter import Prefilter, may_match
 from kingbus.statements.statement import Table
 
 
@@ -45,30 +45,32 @@ async def read_table_log(
     wanted = [Criteria(tables=(each,)) for each in tables]
 
     def needs(_gtids: GtidSet, contents: Contents | None) -> bool:
-        if not wanted or contents is None or contents.may_say(b""):
+        if not wanted or contents is None or contents.may_contain_word(b""):
             return True
         return any(may_match(each, contents) for each in wanted)
 
     files = [each for each in log.state.files if each.ordinal >= first.ordinal]
-    steps = Steps(log, files, needs, position=position)
-    pickers: dict[int, _Picker] = {}
+    steps = FilteredWalk(log, files, needs, position=position)
+    pickers: dict[int, _TransactionPicker] = {}
     with log.reading():
         while (step := await steps.next()) is not None:
             ordinal, has_checksums = step.file.ordinal, bool(step.file.start.checksum_algorithm)
             if ordinal not in pickers:
                 start = position if ordinal == first.ordinal else 0
-                pickers = {ordinal: _Picker(wanted, start, crc_bytes=CRC_BYTES * has_checksums)}
+                pickers = {
+                    ordinal: _TransactionPicker(wanted, start, crc_bytes=CRC_BYTES * has_checksums)
+                }
             pick = partial(pickers[ordinal].pick, step.parts)
             data = await log.in_thread(pick) if step.parts else b""
             await take(Part(data, has_checksums, steps.progress))
 
 
-class _Picker:
+class _TransactionPicker:
     """Selects the wanted transactions from one file's batches, in order. It may run in a thread."""
 
     def __init__(self, wanted: Sequence[Criteria], position: int, *, crc_bytes: int) -> None:
-        self._filters = [Relevant(each, crc_bytes=crc_bytes) for each in wanted]
-        self._of_any_table = Relevant(Criteria(), crc_bytes=crc_bytes)
+        self._filters = [Prefilter(each, crc_bytes=crc_bytes) for each in wanted]
+        self._of_any_table = Prefilter(Criteria(), crc_bytes=crc_bytes)
         self._position = position
         self._keeps_last = False
 

@@ -54,10 +54,10 @@ def parse_time(text: str, *, zone: tzinfo, now: datetime | None = None) -> datet
     if len(text) > _TEXT_MAX:
         raise TimeError(f"a text of {len(text)} characters is not a time")
     now = (now or datetime.now(UTC)).astimezone(zone)
-    return _Reading(" ".join(text.split()), zone, now).moment()
+    return _TimeParser(" ".join(text.split()), zone, now).moment()
 
 
-class _Reading:
+class _TimeParser:
     """The parser for one text that names a time. `now` is in `zone`."""
 
     def __init__(self, text: str, zone: tzinfo, now: datetime) -> None:
@@ -88,7 +88,9 @@ class _Reading:
         if clock is not None and clock[6]:
             self._zone_words.insert(0, clock[6])
         try:
-            found = self._combined(self._date(has_clock=clock is not None), _time_of_day(clock))
+            found = self._combine_with_zone(
+                self._date(has_clock=clock is not None), _time_of_day(clock)
+            )
             found.astimezone(UTC)
         except (ValueError, OverflowError):  # in another time zone it is in the year 0 or 10000
             raise self._refused("has a date that does not exist") from None
@@ -116,7 +118,7 @@ class _Reading:
         elif (found := _YEAR_FIRST.fullmatch(word)) is not None:
             self._set(year=int(found[1]), month=int(found[3]), day=int(found[4]))
         elif (found := _YEAR_LAST.fullmatch(word)) is not None:
-            day, month = self._ordered(int(found[1]), int(found[3]), dots=found[2] == ".")
+            day, month = self._day_and_month(int(found[1]), int(found[3]), dots=found[2] == ".")
             self._set(year=int(found[4]), month=month, day=day)
         elif (found := _SHORT.fullmatch(word)) is not None:
             self._set(year=2000 + int(found[1]), month=int(found[2]), day=int(found[3]))
@@ -134,7 +136,7 @@ class _Reading:
             year or self._year, month or self._month, day or self._day,
         )  # fmt: skip
 
-    def _ordered(self, one: int, two: int, *, dots: bool) -> tuple[int, int]:
+    def _day_and_month(self, one: int, two: int, *, dots: bool) -> tuple[int, int]:
         """Return two numbers as (day, month), or refuse them if the order is ambiguous.
 
         With dots the day is first; otherwise the order depends on the country.
@@ -164,7 +166,7 @@ class _Reading:
 
     # -- the time zone ----------------------------------------------------------------------
 
-    def _combined(self, day: date, clock: tuple[int, int, int, int] | None) -> datetime:
+    def _combine_with_zone(self, day: date, clock: tuple[int, int, int, int] | None) -> datetime:
         if clock is None:
             raise self._refused("has a time of day that does not exist")
         local = datetime(day.year, day.month, day.day, *clock)  # noqa: DTZ001 - found below

@@ -19,9 +19,9 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row
-from kingbus.relay.walk import Steps
+from kingbus.relay.walk import FilteredWalk
 from kingbus.search.criteria import Criteria, Found
-from kingbus.search.prefilter import Relevant, may_match
+from kingbus.search.prefilter import Prefilter, may_match
 from kingbus.search.scanner import events_in
 from kingbus.statements.statement import QUERIES, statement_of
 
@@ -32,7 +32,7 @@ ROLLED_BACK: Final = "rolled back"
 _XA: Final = Criteria(text="XA")
 _OUTCOMES: Final = {("XA", "COMMIT"): COMMITTED, ("XA", "ROLLBACK"): ROLLED_BACK}
 
-_End = tuple[int, str, str]
+_XaEnd = tuple[int, str, str]
 """An XA COMMIT or XA ROLLBACK in the log: its position, its XID in lower case, and the outcome."""
 
 
@@ -52,12 +52,12 @@ async def with_outcomes(log: Readable, every: Sequence[Found]) -> list[Found]:
     if first.file not in numbers:
         raise PurgedWhileReadingError(f"{first.file} was purged while it was read")
     prepared: dict[str, int] = {}
-    steps = Steps(log, files[numbers[first.file] :], _needs, position=first.position)
+    steps = FilteredWalk(log, files[numbers[first.file] :], _needs, position=first.position)
     with log.reading():
         while (ahead or prepared) and (step := await steps.next()) is not None:
             number = numbers[step.file.served_name]
             for position, xid, outcome in await log.in_thread(
-                partial(_ends, step.file, step.parts)
+                partial(_find_xa_ends, step.file, step.parts)
             ):
                 while ahead:
                     found = every[ahead[0]]
@@ -80,9 +80,9 @@ def _ended(found: Found, outcome: str) -> Found:
     return replace(found, xa=outcome)
 
 
-def _ends(file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> list[_End]:
+def _find_xa_ends(file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> list[_XaEnd]:
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-    relevant = Relevant(_XA, crc_bytes=crc_bytes)
+    relevant = Prefilter(_XA, crc_bytes=crc_bytes)
     ends = []
     for row, batch in parts:
         packets = relevant.packets(batch, row.row.packets)

@@ -38,7 +38,7 @@ AUTHORITY_NAME: Final = "kingbus cluster CA"
 """The prefix of the common name of every generation of the certificate authority."""
 VALID: Final = timedelta(days=90)
 RENEWED_BEFORE: Final = timedelta(days=30)
-CLOCKS_APART: Final = timedelta(days=1)
+CLOCK_SKEW_MAX: Final = timedelta(days=1)
 """New certificates are valid from this much earlier, for members with slow clocks."""
 GENERATIONS_AHEAD: Final = 4
 """How many later generations of the CA are trusted, for a member that was down while they
@@ -73,7 +73,7 @@ class Identity:
         """Read the member's identity from a verified certificate (DER), or None if it names
         none.
         """
-        shown = parsed(certificate)
+        shown = parse_certificate(certificate)
         if shown is None:
             return None
         subject = shown.subject
@@ -103,7 +103,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Issued:
+class IssuedCertificate:
     """A certificate and its key, both PEM."""
 
     certificate: str
@@ -117,7 +117,7 @@ class Issued:
         members would refuse it for a long time.
         """
         issued_at = self.renewed_at - VALID + RENEWED_BEFORE
-        return not issued_at - CLOCKS_APART <= now < self.renewed_at
+        return not issued_at - CLOCK_SKEW_MAX <= now < self.renewed_at
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -146,23 +146,23 @@ class Authority:
 
     @cached_property
     def _own(self) -> x509.Certificate:
-        return _certified(self, by=self)
+        return _sign_ca_certificate(self, by=self)
 
-    def followed_by(self, successor: "Authority") -> "Former":
+    def followed_by(self, successor: "Authority") -> "FormerAuthority":
         """Cross-sign `successor`, and return the record that is kept of this replaced authority."""
         der = serialization.Encoding.DER
-        return Former(
+        return FormerAuthority(
             certificate=self._own.public_bytes(der),
-            successor=_certified(successor, by=self).public_bytes(der),
+            successor=_sign_ca_certificate(successor, by=self).public_bytes(der),
         )
 
     def issue(
         self, identity: Identity, now: datetime, *, hosts: Sequence[x509.GeneralName] = ()
-    ) -> Issued:
+    ) -> IssuedCertificate:
         """Issue a certificate with a new key, valid for both the client and the server side."""
         key = ec.generate_private_key(_CURVE)
         builder = self._builder(identity.name(), key.public_key(), now=now, until=now + VALID)
-        builder = builder.add_extension(_for(*_BOTH_ENDS), critical=False)
+        builder = builder.add_extension(_extended_key_usage(*_BOTH_ENDS), critical=False)
         if hosts:
             builder = builder.add_extension(x509.SubjectAlternativeName(hosts), critical=False)
         made = builder.sign(self.key, hashes.SHA256())
@@ -171,7 +171,7 @@ class Authority:
             serialization.PrivateFormat.PKCS8,
             serialization.NoEncryption(),
         )
-        return Issued(
+        return IssuedCertificate(
             certificate=made.public_bytes(serialization.Encoding.PEM).decode(),
             key=Secret(pem.decode()),
             renewed_at=now + VALID - RENEWED_BEFORE,
@@ -186,7 +186,9 @@ class Authority:
         """
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         builder = self._builder(subject, key, now=now, until=min(until, _END), prefix=serial_prefix)
-        builder = builder.add_extension(_for(ExtendedKeyUsageOID.CLIENT_AUTH), critical=False)
+        builder = builder.add_extension(
+            _extended_key_usage(ExtendedKeyUsageOID.CLIENT_AUTH), critical=False
+        )
         made = builder.sign(self.key, hashes.SHA256())
         return made.public_bytes(serialization.Encoding.PEM).decode()
 
@@ -202,7 +204,7 @@ class Authority:
             .issuer_name(self.name)
             .public_key(key)
             .serial_number(serial)
-            .not_valid_before(now - CLOCKS_APART)
+            .not_valid_before(now - CLOCK_SKEW_MAX)
             .not_valid_after(until)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_usage(signs=False), critical=True)
@@ -225,12 +227,14 @@ class Authority:
         """Sign a statement that another CA's certificate, given by fingerprint, is this
         member's.
         """
-        return self.key.sign(_vouched(member, fingerprint), _SIGNATURE)
+        return self.key.sign(_statement_to_sign(member, fingerprint), _SIGNATURE)
 
     def has_vouched(self, member: Identity, fingerprint: bytes, signature: bytes) -> bool:
         """Return whether `signature` was made by `vouch` of this generation."""
         try:
-            self.key.public_key().verify(signature, _vouched(member, fingerprint), _SIGNATURE)
+            self.key.public_key().verify(
+                signature, _statement_to_sign(member, fingerprint), _SIGNATURE
+            )
         except InvalidSignature:
             return False
         return True
@@ -240,16 +244,18 @@ class Authority:
         """The authority certificate's subject."""
         # The name contains the key's fingerprint, so a chain is never tried with another
         # generation's key.
-        return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, _named(self.fingerprint))])
+        return x509.Name(
+            [x509.NameAttribute(NameOID.COMMON_NAME, _ca_common_name(self.fingerprint))]
+        )
 
 
-def _vouched(member: Identity, fingerprint: bytes) -> bytes:
+def _statement_to_sign(member: Identity, fingerprint: bytes) -> bytes:
     # No certificate begins with this text, so the signature cannot be misused to forge one.
     named = f"kingbus {member.role} {member.cluster_id:x} {member.member_id:x} "
     return named.encode() + fingerprint
 
 
-def _certified(authority: Authority, *, by: Authority) -> x509.Certificate:
+def _sign_ca_certificate(authority: Authority, *, by: Authority) -> x509.Certificate:
     own, theirs = authority.key.public_key(), by.key.public_key()
     return (
         x509.CertificateBuilder()
@@ -269,10 +275,10 @@ def _certified(authority: Authority, *, by: Authority) -> x509.Certificate:
 
 @lru_cache(maxsize=4 * (GENERATIONS_AHEAD + 1))
 def _authority(key: bytes, generation: int) -> Authority:
-    return Authority(generation=generation, key=_derived(key, generation))
+    return Authority(generation=generation, key=_derive_ca_key(key, generation))
 
 
-def _derived(key: bytes, generation: int) -> ec.EllipticCurvePrivateKey:
+def _derive_ca_key(key: bytes, generation: int) -> ec.EllipticCurvePrivateKey:
     info = b"kingbus certificate authority %d" % generation
     derived = HKDF(algorithm=hashes.SHA256(), length=_KEY_BYTES, salt=None, info=info).derive(key)
     number = int.from_bytes(derived) % (_ORDER - 1) + 1
@@ -281,10 +287,10 @@ def _derived(key: bytes, generation: int) -> ec.EllipticCurvePrivateKey:
 
 @lru_cache(maxsize=4 * GENERATIONS_MAX)
 def _name_of(key: bytes, generation: int) -> str:
-    return _named(fingerprint_of(_derived(key, generation).public_key()))
+    return _ca_common_name(fingerprint_of(_derive_ca_key(key, generation).public_key()))
 
 
-def _named(fingerprint: str) -> str:
+def _ca_common_name(fingerprint: str) -> str:
     return f"{AUTHORITY_NAME} {fingerprint[:16]}"
 
 
@@ -292,7 +298,7 @@ def _generation_of(shown: x509.Certificate, key: bytes, first: int, ahead: int) 
     """Return the CA generation that a certificate names as its issuer, or None if none matches."""
     names = shown.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
     name = str(names[0].value) if names else ""
-    if not name.startswith(_named("")):
+    if not name.startswith(_ca_common_name("")):
         return None
     generations = range(first, first + ahead + 1)
     return next((each for each in generations if _name_of(key, each) == name), None)
@@ -356,13 +362,13 @@ class Trust:
 
     def has_vouched(self, member: Identity, fingerprint: bytes, signature: bytes) -> bool:
         """Return whether an accepted authority signed that a certificate is this member's."""
-        accepted = [*_coming(self.secret, self.generation)]
+        accepted = [*_accepted_generations(self.secret, self.generation)]
         if self.next_secret is not None:
-            accepted += _coming(self.next_secret, 1)
+            accepted += _accepted_generations(self.next_secret, 1)
         return any(each.has_vouched(member, fingerprint, signature) for each in accepted)
 
     def _issuer(self, certificate: bytes, ahead: int) -> "Trust | None":
-        shown = parsed(certificate)
+        shown = parse_certificate(certificate)
         if shown is None:
             return None
         for secret, first in ((self.secret, self.generation), (self.next_secret, 1)):
@@ -374,7 +380,7 @@ class Trust:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Former:
+class FormerAuthority:
     """A former authority's certificate, and the certificate that it signed for its successor
     (DER).
     """
@@ -392,7 +398,7 @@ class Lineage:
     """The current certificate authority, and `former` ones that clients may trust, latest first."""
 
     trust: Trust
-    former: tuple[Former, ...] = ()
+    former: tuple[FormerAuthority, ...] = ()
 
     def chain(self) -> str:
         """Return the certificate chain (PEM) that links the current CA to each former CA."""
@@ -407,7 +413,9 @@ class Lineage:
         return self.trust.accepted() + "".join(map(ssl.DER_cert_to_PEM_cert, before))
 
 
-def is_or_follows(authority: x509.Certificate, former: Sequence[Former], fingerprint: str) -> bool:
+def is_or_follows(
+    authority: x509.Certificate, former: Sequence[FormerAuthority], fingerprint: str
+) -> bool:
     """Return whether `authority` has this fingerprint, or is a proven successor of a CA that has.
 
     The arguments are untrusted: both the certificates and their order are checked.
@@ -429,7 +437,7 @@ def is_or_follows(authority: x509.Certificate, former: Sequence[Former], fingerp
     return fingerprint_of(authority.public_key()) == fingerprint
 
 
-def parsed(certificate: bytes) -> x509.Certificate | None:
+def parse_certificate(certificate: bytes) -> x509.Certificate | None:
     """Parse a peer's certificate (DER), or return None if only OpenSSL can read it."""
     try:
         return x509.load_der_x509_certificate(certificate)
@@ -439,7 +447,7 @@ def parsed(certificate: bytes) -> x509.Certificate | None:
 
 def trusted(secret: ClusterSecret, generation: int) -> str:
     """Return the CA certificates (PEM) of `generation` and the next GENERATIONS_AHEAD ones."""
-    return "".join(each.certificate() for each in _coming(secret, generation))
+    return "".join(each.certificate() for each in _accepted_generations(secret, generation))
 
 
 def of_any_generation(secret: ClusterSecret) -> str:
@@ -448,7 +456,7 @@ def of_any_generation(secret: ClusterSecret) -> str:
     return "".join(Authority.of(secret, each).certificate() for each in generations)
 
 
-def _coming(secret: ClusterSecret, generation: int) -> Iterator[Authority]:
+def _accepted_generations(secret: ClusterSecret, generation: int) -> Iterator[Authority]:
     for each in range(generation, generation + GENERATIONS_AHEAD + 1):
         yield Authority.of(secret, each)
 
@@ -463,7 +471,7 @@ def fingerprint_of(key: object) -> str:
     return hashlib.sha256(der).hexdigest()
 
 
-def _for(*purposes: x509.ObjectIdentifier) -> x509.ExtendedKeyUsage:
+def _extended_key_usage(*purposes: x509.ObjectIdentifier) -> x509.ExtendedKeyUsage:
     return x509.ExtendedKeyUsage(purposes)
 
 

@@ -51,7 +51,7 @@ class CertificateError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pair:
+class CertificatePair:
     """A certificate with its chain, and its key."""
 
     cert: Path
@@ -76,10 +76,11 @@ class Pair:
             return ""
         begins, expires = self.chain[0].not_valid_before_utc, self.chain[0].not_valid_after_utc
         if now > expires:
-            return f"{self.cert} expired on {_shown(expires)}"
+            return f"{self.cert} expired on {_format_time(expires)}"
         if now < begins:
             return (
-                f"{self.cert} is not valid before {_shown(begins)}: check the clock of this machine"
+                f"{self.cert} is not valid before {_format_time(begins)}: "
+                "check the clock of this machine"
             )
         return ""
 
@@ -93,7 +94,7 @@ class Pair:
 
     def check_host(self, host: str) -> None:
         """Raise CertificateError if clients would refuse the certificate for this host."""
-        if problem := misfit(self.chain[0] if self.chain else None, host):
+        if problem := host_mismatch(self.chain[0] if self.chain else None, host):
             raise CertificateError("cert", f"{self.cert} {problem}")
 
     def server_context(self) -> ssl.SSLContext:
@@ -139,7 +140,7 @@ class Authorities:
         """Whether at least one of the certificates belongs to a CA, not to a server or a client."""
         return not self.chain or any(map(_can_sign, self.chain))
 
-    def refusal(self, pair: Pair) -> str:
+    def refusal(self, pair: CertificatePair) -> str:
         """Return why a client with these CAs would refuse `pair`, or "" if it would accept it.
 
         A handshake in memory decides, because a chain can be wrong in many ways. Raises OSError.
@@ -173,27 +174,36 @@ class Authorities:
         """Return a message if all CA certificates or a revocation list have expired, or else ""."""
         for each in self.lists:
             if each.expires is not None and now > each.expires:
-                return f"{self.path} has a revocation list that expired on {_shown(each.expires)}"
+                return (
+                    f"{self.path} has a revocation list that expired "
+                    f"on {_format_time(each.expires)}"
+                )
         if not self.chain or any(now <= each.not_valid_after_utc for each in self.chain):
             return ""
         last = max(each.not_valid_after_utc for each in self.chain)
-        return f"{self.path} expired on {_shown(last)}"
+        return f"{self.path} expired on {_format_time(last)}"
 
 
-def read_pair(cert: Path, key: Path) -> Pair:
+def read_pair(cert: Path, key: Path) -> CertificatePair:
     """Read a certificate and its key. Does not check dates and names. Raises CertificateError."""
     certificates, private = _read(cert, "cert"), _read(key, "key")
     if not _has_certificate(certificates):
         if _has_key(certificates) and _has_certificate(private) and not _has_key(private):
             raise CertificateError("", f"{cert} holds the key and {key} the certificate: swap them")
-        raise CertificateError("cert", f"{cert} holds {_content(certificates)}, not a certificate")
+        raise CertificateError(
+            "cert", f"{cert} holds {_describe_content(certificates)}, not a certificate"
+        )
     if not _has_key(private):
-        raise CertificateError("key", f"{key} holds {_content(private)}, not a private key")
+        raise CertificateError(
+            "key", f"{key} holds {_describe_content(private)}, not a private key"
+        )
     if b"BEGIN ENCRYPTED PRIVATE KEY" in private or b"Proc-Type: 4,ENCRYPTED" in private:
         raise CertificateError(
             "key", f"{key}: the key has a passphrase; store it without one, mode 0600"
         )
-    pair = Pair(cert=cert, chain=_parsed(certificates), certificates=certificates, key=private)
+    pair = CertificatePair(
+        cert=cert, chain=_parse_certificates(certificates), certificates=certificates, key=private
+    )
     try:
         pair.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
     except OSError as error:
@@ -203,10 +213,10 @@ def read_pair(cert: Path, key: Path) -> Pair:
     return pair
 
 
-def misfit(certificate: x509.Certificate | None, host: str) -> str:
+def host_mismatch(certificate: x509.Certificate | None, host: str) -> str:
     """Return why clients would refuse a certificate for `host`, or "" if they would accept it."""
     names = _names(certificate) if certificate is not None else []
-    if any(_fits(name, host) for name in names):
+    if any(_name_matches_host(name, host) for name in names):
         return ""
     shown = ", ".join(map(str, names)) if names else "no host at all (it has no subjectAltName)"
     return f"is for {shown}, not for {host}"
@@ -216,16 +226,16 @@ def read_authorities(path: Path) -> Authorities:
     """Read the authorities in a file. Does not check dates. Raises CertificateError."""
     text = _read(path, "ca")
     if not _has_certificate(text):
-        raise CertificateError("ca", f"{path} holds {_content(text)}, not a certificate")
+        raise CertificateError("ca", f"{path} holds {_describe_content(text)}, not a certificate")
     try:
         with _in_memory(text) as (file,):  # a pipe can be read only once
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)
     except OSError as error:
         _check_complete(path, text, "ca")
         for each in _LIST.findall(text):
-            _parsed_list(path, each)  # OpenSSL does not say what is damaged
+            _parse_revocation_list(path, each)  # OpenSSL does not say what is damaged
         raise CertificateError("ca", f"{path} cannot be used: {_reason(error)}") from None
-    return Authorities(path=path, chain=_parsed(text), text=text)
+    return Authorities(path=path, chain=_parse_certificates(text), text=text)
 
 
 def read_authorities_of_clients(path: Path) -> Authorities:
@@ -306,7 +316,7 @@ def _has_key(text: bytes) -> bool:
     return any(label.endswith(b"PRIVATE KEY") for label in _LABEL.findall(text))
 
 
-def _content(text: bytes) -> str:
+def _describe_content(text: bytes) -> str:
     """Describe what a PEM file contains, for an error message."""
     labels = [label.decode().lower() for label in _LABEL.findall(text)]
     return f"a {labels[0]}" if labels else "nothing in PEM form"
@@ -320,14 +330,14 @@ def _check_complete(path: Path, text: bytes, part: str) -> None:
         raise CertificateError(part, f"{path} is not complete: it ends in the middle of a {shown}")
 
 
-def _parsed(text: bytes) -> tuple[x509.Certificate, ...]:
+def _parse_certificates(text: bytes) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(x509.load_pem_x509_certificates(text))
     except UNREADABLE:
         return ()  # leave the verdict to OpenSSL, which is less strict
 
 
-def _parsed_list(path: Path, text: bytes) -> x509.CertificateRevocationList:
+def _parse_revocation_list(path: Path, text: bytes) -> x509.CertificateRevocationList:
     try:
         return x509.load_pem_x509_crl(text)
     except ValueError:
@@ -335,7 +345,7 @@ def _parsed_list(path: Path, text: bytes) -> x509.CertificateRevocationList:
 
 
 def _revocation_list(path: Path, text: bytes, chain: Iterable[x509.Certificate]) -> RevocationList:
-    found = _parsed_list(path, text)
+    found = _parse_revocation_list(path, text)
     for authority in chain:
         if authority.subject == found.issuer and _is_signed(found, authority):
             return RevocationList(
@@ -365,10 +375,10 @@ def _subject(authority: x509.Certificate) -> Name:
     return found[0]["subject"] if found else ()
 
 
-def _refusal(pair: Pair, key: Path, error: OSError) -> CertificateError:
+def _refusal(pair: CertificatePair, key: Path, error: OSError) -> CertificateError:
     if getattr(error, "reason", "") not in _NO_PAIR:
         return CertificateError("", f"{pair.cert} and {key} cannot be used: {_reason(error)}")
-    if any(_belongs(pair.key, each) for each in pair.chain[1:]):
+    if any(_key_matches(pair.key, each) for each in pair.chain[1:]):
         return CertificateError("cert", f"{pair.cert}: the certificate of {key} must come first")
     return CertificateError("", f"{pair.cert} and {key} are not a certificate and its key")
 
@@ -381,7 +391,7 @@ def _can_sign(certificate: x509.Certificate) -> bool:
     return found.value.ca or certificate.issuer == certificate.subject
 
 
-def _belongs(key: bytes, certificate: x509.Certificate) -> bool:
+def _key_matches(key: bytes, certificate: x509.Certificate) -> bool:
     try:
         return (
             serialization.load_pem_private_key(key, password=None).public_key()
@@ -406,7 +416,7 @@ def _names(certificate: x509.Certificate) -> list[object]:
     return [each.value for each in found if isinstance(each, (x509.DNSName, x509.IPAddress))]
 
 
-def _fits(name: object, host: str) -> bool:
+def _name_matches_host(name: object, host: str) -> bool:
     try:
         return ipaddress.ip_address(host) == name  # clients want it as an IP address
     except ValueError:
@@ -416,5 +426,5 @@ def _fits(name: object, host: str) -> bool:
     return known == host or (known.startswith("*.") and host.partition(".")[2] == known[2:])
 
 
-def _shown(when: datetime) -> str:
+def _format_time(when: datetime) -> str:
     return when.strftime("%Y-%m-%d %H:%M UTC")

@@ -37,7 +37,7 @@ class CertificateState:
     """Whether the certificate in use has expired or is not valid yet."""
 
 
-class KeptFiles(Generic[T]):
+class ReloadedFiles(Generic[T]):
     """A `value` that is read from files, and read again when the files change.
 
     `key` is the configuration key that names the files. The class is thread-safe, and its methods
@@ -80,7 +80,7 @@ class KeptFiles(Generic[T]):
             stamps = self._stamps()
             if stamps == self._taken:
                 self.newest = self.value
-                self._tell(self._outdated(self.value, datetime.now(UTC)))
+                self._report_problem(self._outdated(self.value, datetime.now(UTC)))
                 return False
             try:
                 value = self._read()
@@ -91,14 +91,14 @@ class KeptFiles(Generic[T]):
                     raise CertificateError("", problem)
             except CertificateError as error:
                 if stamps == self._failed:
-                    self._tell(f"{error}; the previous one is still used")
+                    self._report_problem(f"{error}; the previous one is still used")
                 self._failed = stamps
                 return False
             self.value, self._taken, self.problem = value, stamps, ""
             _log.info("new certificate files are in use", key=self.key)
             return True
 
-    def _tell(self, problem: str) -> None:
+    def _report_problem(self, problem: str) -> None:
         if problem and problem != self.problem:
             _log.error("certificate files cannot be used", key=self.key, reason=problem)
         self.problem = problem

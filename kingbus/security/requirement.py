@@ -24,7 +24,7 @@ _SHORT: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Secured:
+class ConnectionTls:
     """The TLS properties of a connection, and the client's certificate if one was verified.
 
     `name` is the certificate's common name, and is empty if there are several. `serial` is the
@@ -49,21 +49,21 @@ class Secured:
         return f"{self.protocol}, {self.cipher}, {shown if self.is_verified else 'no certificate'}"
 
 
-PLAIN: Final = Secured()
+PLAIN: Final = ConnectionTls()
 """The properties of a connection without TLS."""
 
 
-def secured(protocol: str, cipher: str, certificate: Mapping[str, Any] | None) -> Secured:
+def secured(protocol: str, cipher: str, certificate: Mapping[str, Any] | None) -> ConnectionTls:
     """Collect the TLS properties of a connection.
 
     `certificate` is the result of `SSLSocket.getpeercert`, which is empty if no certificate was
     verified.
     """
     if not certificate:
-        return Secured(protocol=protocol, cipher=cipher)
+        return ConnectionTls(protocol=protocol, cipher=cipher)
     subject = certificate["subject"]
     names = [text for part in subject for attribute, text in part if attribute == "commonName"]
-    return Secured(
+    return ConnectionTls(
         protocol=protocol,
         cipher=cipher,
         subject=one_line(subject),
@@ -130,7 +130,7 @@ class Requirement:
         """Whether the client needs a certificate. As in MySQL, CIPHER alone requires one too."""
         return self.kind in {"X509", "SPECIFIED"}
 
-    def is_met(self, by: Secured) -> bool:
+    def is_met(self, by: ConnectionTls) -> bool:
         """Return whether an account with this requirement may log in over this connection."""
         match self.kind:
             case "":

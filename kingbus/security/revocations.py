@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Self
 
 from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.authority import AUTHORITY_NAME, CLOCKS_APART, SERIAL_SUFFIX_BITS
+from kingbus.security.authority import AUTHORITY_NAME, CLOCK_SKEW_MAX, SERIAL_SUFFIX_BITS
 from kingbus.security.certificate_files import RevocationList
-from kingbus.security.requirement import Secured, one_line
+from kingbus.security.requirement import ConnectionTls, one_line
 
 CLOCK_TOLERANCE_SECONDS: Final = 3600
 """The margin for revocations that go by time instead of a serial prefix. The leader that issued a
@@ -59,7 +59,7 @@ class Revocations:
         """Return a copy of these revocations with the revocation lists of other authorities."""
         return replace(self, lists=tuple(lists))
 
-    def include(self, client: Secured) -> bool:
+    def include(self, client: ConnectionTls) -> bool:
         """Return whether a client's certificate is revoked."""
         if not client.is_verified:
             return False
@@ -70,7 +70,7 @@ class Revocations:
             for each in self.lists
         )
 
-    def _precedes_revocation(self, client: Secured) -> bool:
+    def _precedes_revocation(self, client: ConnectionTls) -> bool:
         if prefix := self.serial_prefixes.get(client.name):
             return client.serial >> SERIAL_SUFFIX_BITS != prefix
-        return client.valid_from + CLOCKS_APART.total_seconds() < self.next_issue(client.name)
+        return client.valid_from + CLOCK_SKEW_MAX.total_seconds() < self.next_issue(client.name)

@@ -165,7 +165,7 @@ class ClusterSecret:
         found = next((each for each in self.others if each.key_id == key_id), None)
         return self.followed_by(found) if found is not None else None
 
-    def joined_by(self, key: ClusterSecret) -> ClusterSecret:
+    def with_other_key(self, key: ClusterSecret) -> ClusterSecret:
         """Return this secret with `key` added to its `others`."""
         return replace(self, others=(replace(key, others=()), *self.others)[: KEYS_MAX - 1])
 

@@ -65,7 +65,7 @@ _CODEC: Final = codecs.CodecInfo(
 codecs.register({_ANY_BYTES: _CODEC}.get)
 
 
-def connected(
+def open_connection(
     address: Address | Path,
     *,
     user: str,
@@ -177,8 +177,8 @@ class Client:
 
     def ask(self, statement: str, *, seconds: float = 0.0) -> list[Row]:
         """Run a statement, and return its rows by column name."""
-        connection = self._opened(seconds)
-        with self._explained(), connection.cursor(pymysql.cursors.DictCursor) as cursor:
+        connection = self._ensure_connected(seconds)
+        with self._close_if_lost(), connection.cursor(pymysql.cursors.DictCursor) as cursor:
             cursor.execute(statement)
             return [dict(row) for row in cursor.fetchall()]
 
@@ -186,15 +186,15 @@ class Client:
         self, query: str, arguments: Sequence[Any] = (), *, seconds: float = 0.0
     ) -> list[tuple[Any, ...]]:
         """Run a query with an argument for each `%s`, and return its rows as tuples."""
-        connection = self._opened(seconds)
-        with self._explained(), connection.cursor() as cursor:
+        connection = self._ensure_connected(seconds)
+        with self._close_if_lost(), connection.cursor() as cursor:
             cursor.execute(query, tuple(arguments) or None)
             return list(cursor.fetchall())
 
     def change(self, statement: str) -> tuple[int, int]:
         """Run a statement, and return the numbers of its changed rows and of its warnings."""
-        connection = self._opened(0.0)
-        with self._explained(), connection.cursor() as cursor:
+        connection = self._ensure_connected(0.0)
+        with self._close_if_lost(), connection.cursor() as cursor:
             return cursor.execute(statement), cursor.warning_count
 
     def interrupt(self) -> None:
@@ -261,9 +261,9 @@ class Client:
         """
         command = by_set(skipped, server_id=0, flags=DumpFlag.NON_BLOCK)
         is_mariadb = self.dialect().is_mariadb
-        connection = self._logged_in()
+        connection = self._log_in()
         parts = cast("Parts", connection)
-        with contextlib.closing(connection), _mapped(self.address):
+        with contextlib.closing(connection), _translate_errors(self.address):
             # Without this, a server with checksums refuses the dump.
             connection.query("SET @master_binlog_checksum='NONE', @source_binlog_checksum='NONE'")
             if is_mariadb:
@@ -274,10 +274,10 @@ class Client:
             while not (packet := parts._read_packet()).is_eof_packet():  # noqa: SLF001
                 yield packet.get_all_data()[1:]
 
-    def _logged_in(self) -> "pymysql.Connection[Any]":
+    def _log_in(self) -> "pymysql.Connection[Any]":
         self._policy.check_address(self.address)
-        with _mapped(self.address):
-            connection = connected(
+        with _translate_errors(self.address):
+            connection = open_connection(
                 Path(self.address) if self.address.startswith("/") else Address.parse(self.address),
                 user=self._user,
                 password=self._password,
@@ -291,11 +291,11 @@ class Client:
         cast("Parts", connection)._read_timeout = self._seconds  # noqa: SLF001
         return connection
 
-    def _opened(self, seconds: float) -> "pymysql.Connection[Any]":
+    def _ensure_connected(self, seconds: float) -> "pymysql.Connection[Any]":
         if self._connection is None:
             if not self._may_connect:
                 raise ServerLostError(f"{self.address}: connection lost")
-            self._connection, self._dialect = self._logged_in(), None
+            self._connection, self._dialect = self._log_in(), None
             self._may_connect = self._reconnects
             self._after_login()
         cast("Parts", self._connection)._read_timeout = seconds or self._seconds  # noqa: SLF001
@@ -315,14 +315,14 @@ class Client:
         return replace(channel, apply_error=ThreadError(*failed[0])) if failed else channel
 
     @contextlib.contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _close_if_lost(self) -> Iterator[None]:
         """Translate the driver's errors, and close the connection if it is lost.
 
         The connection is also closed after Ctrl-C, which may leave half an answer unread. The
         statements with which a command then cleans up get a new connection.
         """
         try:
-            with _mapped(self.address):
+            with _translate_errors(self.address):
                 yield
         except (ServerLostError, KeyboardInterrupt):
             self.close()
@@ -330,7 +330,7 @@ class Client:
 
 
 @contextlib.contextmanager
-def _mapped(address: str) -> Iterator[None]:
+def _translate_errors(address: str) -> Iterator[None]:
     try:
         yield
     except pymysql.err.MySQLError as error:

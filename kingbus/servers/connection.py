@@ -34,13 +34,13 @@ from kingbus.servers.errors import (
     SourceUnfitError,
     SourceUnreachableError,
 )
-from kingbus.servers.questions import SPARE_IDLE_SECONDS, Questions
-from kingbus.servers.reader import Reader
+from kingbus.servers.questions import SPARE_IDLE_SECONDS, SourceQueries
+from kingbus.servers.reader import ServerQueries
 from kingbus.servers.server_info import (
     ANSWER_SECONDS,
-    Pulse,
     Replication,
     SourceInfo,
+    SourcePoll,
     SourceSettings,
     SpareAccount,
 )
@@ -97,7 +97,7 @@ class SourceConnection:
         self._user = user
         self._silence_max = max(seconds, SILENCE_SECONDS_MAX)
         self._parts = cast("Parts", connection)
-        self._questions = Questions(connection, address)
+        self._questions = SourceQueries(connection, address)
         self._socket: socket.socket | CompressedSocket | None = None
         self._is_sending = False
         self._poll: select.poll | None = None
@@ -235,7 +235,7 @@ class SourceConnection:
     async def started(self) -> int:
         return await self._run(self._questions.started)
 
-    async def read(self, ask: Callable[[Reader], _T]) -> _T:
+    async def read(self, ask: Callable[[ServerQueries], _T]) -> _T:
         """Run a function with blocking queries on this connection, in a thread."""
         return await self._run(lambda: ask(self._questions))
 
@@ -275,7 +275,7 @@ class SourceConnection:
         finally:
             parts._read_timeout = usual  # noqa: SLF001
 
-    async def pulse(self) -> Pulse:
+    async def pulse(self) -> SourcePoll:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         return await self._run(self._questions.pulse)
 
@@ -298,9 +298,9 @@ class SourceConnection:
         """
         return await self._run(self._questions.newest_end)
 
-    async def has_place(self, file: str, position: int) -> bool:
+    async def reaches_position(self, file: str, position: int) -> bool:
         """Return whether the source's binary log reaches at least this file and position."""
-        return await self._run(lambda: self._questions.has_place(file, position))
+        return await self._run(lambda: self._questions.reaches_position(file, position))
 
     async def begins_empty(self) -> bool:
         """Return whether a dump by GTID set would skip the source's first files because they are
@@ -344,11 +344,11 @@ class SourceConnection:
         await self._run(register)
         self.registered = host, port
 
-    async def go_on_from(self, position: str) -> None:
+    async def set_gtid_start_position(self, position: str) -> None:
         """Send the relay's GTID position to MariaDB, so that the dump starts after that
         position.
         """
-        await self._run(lambda: self._questions.go_on_from(position))
+        await self._run(lambda: self._questions.set_gtid_start_position(position))
 
     # -- a client's statements --------------------------------------------------------------
 

@@ -157,7 +157,7 @@ class Dialect:
             return f"{verb} {quoted(name)} {rest}".rstrip()
         return f"{f'{verb} {rest}'.rstrip()} FOR CHANNEL {quoted(name)}"
 
-    def undelaying(self, name: str) -> list[str]:
+    def remove_delay_statements(self, name: str) -> list[str]:
         """Build the statements that remove a channel's replication delay."""
         word = self.source_word
         verb = "CHANGE REPLICATION SOURCE" if word == "SOURCE" else "CHANGE MASTER"

@@ -91,5 +91,5 @@ class SourceUnfitError(KingbusError):
     """The configuration of the relay or of the source makes replication impossible."""
 
 
-class SourceMissesError(SourceUnfitError):
+class MissingTransactionsError(SourceUnfitError):
     """The source or the relay lacks transactions that the other has."""

@@ -9,8 +9,8 @@ from kingbus.servers.server_info import EXPIRY_VARIABLES, kept_seconds
 
 VARIABLES: Final = (*EXPIRY_VARIABLES, "aad_auth_only", "aurora_version", "basedir")
 """The server variables that the functions in this module read."""
-RDS_QUESTION: Final = "CALL mysql.rds_show_configuration"
-AT_ONCE: Final = -1
+RDS_RETENTION_QUERY: Final = "CALL mysql.rds_show_configuration"
+PURGED_AT_ONCE: Final = -1
 """The retention value for a server that deletes closed files at once. The value 0 means that files
 stay.
 """
@@ -48,7 +48,7 @@ def keeps_seconds(version: str, variables: Mapping[str, str], hours: str | None)
     if hours is not None:
         if hours.isdecimal() and int(hours):
             return int(hours) * 3600
-        return _AURORA_SECONDS if "aurora_version" in variables else AT_ONCE
+        return _AURORA_SECONDS if "aurora_version" in variables else PURGED_AT_ONCE
     if is_rds(variables):
         return 0
-    return kept_seconds(variables) or (AT_ONCE if is_azure(version, variables) else 0)
+    return kept_seconds(variables) or (PURGED_AT_ONCE if is_azure(version, variables) else 0)

@@ -13,7 +13,12 @@ from kingbus.servers.privileges import Grants, Needs
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import SemiSync
 
-GUARDS: Final = ("tx_read_only", "transaction_read_only", "super_read_only", "read_only")
+READ_ONLY_VARIABLES: Final = (
+    "tx_read_only",
+    "transaction_read_only",
+    "super_read_only",
+    "read_only",
+)
 """The read-only variables in the order in which they are switched off. The last one lets
 applications write.
 """
@@ -84,8 +89,8 @@ class Facts:
     """The session that is loading a dump, as far as the user can see."""
     is_applier_blocked: bool = False
     set_by_hand: frozenset[str] = frozenset()
-    """The variables among `GUARDS` and semi-sync's `enabled` that are known to have been set since
-    the server started.
+    """The variables among `READ_ONLY_VARIABLES` and semi-sync's `enabled` that are known to have
+    been set since the server started.
     """
     is_full: bool = False
     """Whether this check may have used the extra connection that is reserved for administrators."""

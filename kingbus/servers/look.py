@@ -12,7 +12,7 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.servers import locks, sighting
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.facts import GUARDS, Facts
+from kingbus.servers.facts import READ_ONLY_VARIABLES, Facts
 from kingbus.servers.privileges import SEE_FILTERS, SEE_GROUP, SEE_REPLICATION, Grants
 from kingbus.servers.reader import LOGS_APPLIED
 from kingbus.servers.semi_sync import MARKER_VALUE, OFF_BY_HAND, SemiSync
@@ -37,7 +37,7 @@ _ACTIVE: Final = (
 _READ_ONLY: Final = ("read_only", "super_read_only")
 _VARIABLES: Final = (
     *LOGS_APPLIED,
-    *GUARDS,
+    *READ_ONLY_VARIABLES,
     *("version", "server_id", "server_uuid", "master_info_repository", "relay_log_info_repository"),
     *("group_replication_group_name", "wsrep_on", "event_scheduler"),
     *sighting.VARIABLES,
@@ -84,7 +84,7 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
         server_id=server_id,
         executed=executed,
         purged=purged,
-        guards=frozenset(n for n in GUARDS if values.get(n, "OFF") != "OFF"),
+        guards=frozenset(n for n in READ_ONLY_VARIABLES if values.get(n, "OFF") != "OFF"),
         persisted=frozenset(name for name in _READ_ONLY if persisted.get(name) == "ON"),
         persisted_guard=persisted.get("super_read_only", ""),
         runs_events=values.get("event_scheduler") == "ON",
@@ -92,7 +92,8 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
         binlog_filters=server.known_filters,
         semi_sync=semi_sync,
         persisted_semi_sync=_own_variables(semi_sync, persisted),
-        configures_semi_sync=dialect.can_persist and _configures(server, semi_sync, persisted),
+        configures_semi_sync=dialect.can_persist
+        and _config_enables_semi_sync(server, semi_sync, persisted),
         links=links,
         has_one_channel="FILE"
         in {values.get("master_info_repository"), values.get("relay_log_info_repository")},
@@ -143,7 +144,7 @@ def _set_by_hand(server: Server, dialect: Dialect, semi_sync: SemiSync | None) -
         marker = server.rows(f"SELECT @@GLOBAL.{semi_sync.marker}")[0][0] if semi_sync else 0
         return frozenset([switch] if int(marker) & OFF_BY_HAND else [])
     query = f"SELECT LOWER(variable_name) FROM {rows}"  # noqa: S608
-    return frozenset(name for (name,) in server.rows(query)) & {*GUARDS, switch}
+    return frozenset(name for (name,) in server.rows(query)) & {*READ_ONLY_VARIABLES, switch}
 
 
 def _persisted(server: Server) -> dict[str, str]:
@@ -153,7 +154,9 @@ def _persisted(server: Server) -> dict[str, str]:
     return {str(name): {"1": "ON", "0": "OFF"}.get(value, str(value)) for name, value in rows}
 
 
-def _configures(server: Server, semi_sync: SemiSync | None, persisted: Mapping[str, str]) -> bool:
+def _config_enables_semi_sync(
+    server: Server, semi_sync: SemiSync | None, persisted: Mapping[str, str]
+) -> bool:
     if semi_sync is None:
         return False
     enabled = semi_sync.variable("enabled")

@@ -2,8 +2,8 @@
 grants.
 
 Without some privileges a server hides rows and reports no error, so the privileges are checked
-beforehand. A procedure declares tuples of `Need`. Tuples can be concatenated, and each privilege
-counts once.
+beforehand. A procedure declares tuples of `PrivilegeNeed`. Tuples can be concatenated, and each
+privilege counts once.
 """
 
 import re
@@ -64,7 +64,7 @@ instead.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Need:
+class PrivilegeNeed:
     """The privileges that are needed for one purpose, by their names in the latest releases.
 
     `purpose` completes a phrase that begins with "to". `on` is the privilege level. If `on` is
@@ -90,31 +90,31 @@ class Need:
         return [Table(table.schema, "") if self.on_schemas else table for table in tables]
 
 
-Needs: TypeAlias = tuple[Need, ...]
+Needs: TypeAlias = tuple[PrivilegeNeed, ...]
 
 SEE_REPLICATION: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="read the replica status",
         mysql=("REPLICATION CLIENT",),
         mariadb=("SLAVE MONITOR",),
     ),
 )
 SEE_FILTERS: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="see the filters of the binary log",
         mysql=("REPLICATION CLIENT",),
         mariadb=("BINLOG MONITOR",),
     ),
 )
 SEE_GROUP: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="see whether a server that is set up for Group Replication is a member",
         mysql=("SELECT",),
         on=Table("performance_schema", "replication_group_members"),
     ),
 )
 EXPLAIN_WORKERS: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="see why a parallel worker has stopped",
         mysql=("SELECT",),
         on=Table("performance_schema", "replication_applier_status_by_worker"),
@@ -122,14 +122,14 @@ EXPLAIN_WORKERS: Final[Needs] = (
 )
 """This need is not checked, because without it the replica status still has the error's number."""
 CONTROL_REPLICATION: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="set up and remove replication",
         mysql=("REPLICATION_SLAVE_ADMIN",),
         mariadb=("REPLICATION SLAVE ADMIN",),
         both=("RELOAD",),
     ),
 )
-SET_VARIABLES: Final = Need(
+SET_VARIABLES: Final = PrivilegeNeed(
     purpose="set read-only and semi-sync",
     mysql=("SYSTEM_VARIABLES_ADMIN",),
     # SUPER is needed to set `tx_read_only`.
@@ -139,9 +139,9 @@ PROMOTE: Final[Needs] = (*SEE_REPLICATION, *CONTROL_REPLICATION, SET_VARIABLES, 
 """The privileges that a promotion needs on the candidate."""
 _INSTALLING: Final = "install the semi-sync plugin"
 INSTALL_PLUGIN: Final[Needs] = (
-    Need(purpose=_INSTALLING, mysql=("INSERT",), on=Table("mysql", "plugin")),
+    PrivilegeNeed(purpose=_INSTALLING, mysql=("INSERT",), on=Table("mysql", "plugin")),
     # This is needed because `read_only` is on.
-    Need(purpose=_INSTALLING, mysql=("CONNECTION_ADMIN",)),
+    PrivilegeNeed(purpose=_INSTALLING, mysql=("CONNECTION_ADMIN",)),
 )
 """The privileges that are needed on a candidate without the semi-sync plugin. MariaDB has it built
 in.
@@ -183,7 +183,7 @@ class Grants:
         }
 
     def meet(self, needs: Needs, dialect: Dialect) -> bool:
-        return not any(self._lacked(needs, dialect, ()))
+        return not any(self._missing_privileges(needs, dialect, ()))
 
     def check(
         self,
@@ -197,7 +197,7 @@ class Grants:
         is_super_read_only: bool = False,
     ) -> None:
         """Raise `error` if a privilege is lacking, with the statements that grant all of them."""
-        lacked = list(self._lacked(needs, dialect, tables))
+        lacked = list(self._missing_privileges(needs, dialect, tables))
         if not lacked:
             return
         statements = self.granting(
@@ -227,7 +227,7 @@ class Grants:
         Unless `is_logged` is set, the statements bypass the binary log and leave the server's GTID
         set unchanged.
         """
-        lacked = self._lacked(needs, dialect, tables)
+        lacked = self._missing_privileges(needs, dialect, tables)
         granted = _by_place((name, place) for _, name, place in lacked)
         if not granted:
             return []
@@ -240,9 +240,9 @@ class Grants:
             statements = ["SET sql_log_bin = 0", *statements, "SET sql_log_bin = 1"]
         return statements
 
-    def _lacked(
+    def _missing_privileges(
         self, needs: Needs, dialect: Dialect, tables: Collection[Table]
-    ) -> Iterator[tuple[Need, str, Table]]:
+    ) -> Iterator[tuple[PrivilegeNeed, str, Table]]:
         implied = _implied_by_super(dialect) if self.allow("SUPER") else frozenset()
         for need in needs:
             for place in need.places(tables):

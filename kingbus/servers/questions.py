@@ -36,13 +36,13 @@ from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerError, SourceBusyError, SourceRefusedError
 from kingbus.servers.group import Group, group_of
 from kingbus.servers.privileges import Grants
-from kingbus.servers.reader import LOGS_APPLIED, VARIABLE_CHARS_MAX, Reader
+from kingbus.servers.reader import LOGS_APPLIED, VARIABLE_CHARS_MAX, ServerQueries
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.reserved_connection import lockout, pool_lockout
 from kingbus.servers.server_info import (
-    Pulse,
     Replication,
     SourceInfo,
+    SourcePoll,
     SourceSettings,
     SpareAccount,
     owned_set,
@@ -67,7 +67,7 @@ _MARIADB_CAPABILITY: Final = 4
 _MARIADB_PREFIX: Final = "5.5.5-"
 """The prefix of the version in greetings of MariaDB 10, for replicas that expect one digit."""
 
-_UNSEEN_CODES: Final = frozenset((1044, 1049, 1054, 1109, 1142, 1143, 1146, 1235))
+_NOT_READABLE_CODES: Final = frozenset((1044, 1049, 1054, 1109, 1142, 1143, 1146, 1235))
 """The error numbers that mean that a table does not exist, or that the user may not read it."""
 
 EMPTY_FILES_MAX: Final = 20
@@ -96,7 +96,7 @@ and NO_LOCK_NO_ADMIN."""
 _SEMI_SYNC: Final = ("rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled")
 
 
-class Questions(Reader):
+class SourceQueries(ServerQueries):
     """The receiver's queries to a source, as blocking calls on a connection that is logged in."""
 
     def __init__(self, connection: "Connection[Any]", address: str) -> None:
@@ -323,7 +323,7 @@ class Questions(Reader):
     def is_read_only(self) -> bool:
         return self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0") not in _WRITABLE
 
-    def pulse(self) -> Pulse:
+    def pulse(self) -> SourcePoll:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         read_only = self.is_read_only()
         if self._flavor != MARIADB:
@@ -333,7 +333,7 @@ class Questions(Reader):
             position = Position.parse(self._value("SELECT @@GLOBAL.GTID_BINLOG_POS", unknown=""))
             for domain, (server, last) in position.last.items():
                 logging.add(key_of(domain, server), "", last, last)
-        return Pulse(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
+        return SourcePoll(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
 
     def replication(self, files: Sequence[str]) -> Replication:
         """Find out whether the server replicates. `files` are binlog file names of its possible
@@ -396,7 +396,7 @@ class Questions(Reader):
         return SourceSettings(
             gtid_mode="ON" if self._flavor == MARIADB else gtid_mode,
             variables=values,
-            unlogged=next(iter(logs)) if is_off and self._applies() else "",
+            unlogged=next(iter(logs)) if is_off and self._is_replica() else "",
             group=self._group() if self._flavor != MARIADB else None,
             keeps_seconds=expiry.keeps_seconds(self.version, of_expiry, self._hours),
             has_semi_sync=bool(semi_sync),
@@ -408,7 +408,7 @@ class Questions(Reader):
         it.
         """
         try:
-            return expiry.rds_hours(self.rows(expiry.RDS_QUESTION))
+            return expiry.rds_hours(self.rows(expiry.RDS_RETENTION_QUERY))
         except (SourceRefusedError, SourceBusyError):
             return None
 
@@ -421,7 +421,7 @@ class Questions(Reader):
             name = self._group_name()
             primaries = self._primaries() if rows and name else set()
         except ServerError as error:
-            if error.code in _UNSEEN_CODES | _TIMED_OUT:
+            if error.code in _NOT_READABLE_CODES | _TIMED_OUT:
                 return None
             raise
         members = [
@@ -444,13 +444,13 @@ class Questions(Reader):
         try:
             rows = self._group_members("MEMBER_ID", " WHERE MEMBER_ROLE = 'PRIMARY'")
         except ServerError as error:
-            if error.code not in _UNSEEN_CODES:
+            if error.code not in _NOT_READABLE_CODES:
                 raise
             # MySQL 5.7 has no such column.
             rows = self.rows("SHOW GLOBAL STATUS LIKE 'group_replication_primary_member'")
         return {str(row[-1]).lower() for row in rows} - {"", "undefined"}
 
-    def _applies(self) -> bool:
+    def _is_replica(self) -> bool:
         """Return whether the server is also a replica.
 
         The replica status is used if the user may see it. Otherwise the server counts as a replica
@@ -544,7 +544,7 @@ class Questions(Reader):
             raise SourceRefusedError(f"{self._address}: it has no binary log")
         return str(rows[0][0]), int(rows[0][1])
 
-    def has_place(self, file: str, position: int) -> bool:
+    def reaches_position(self, file: str, position: int) -> bool:
         """Return whether the binary log reaches at least this file and position, or True if that is
         unknown.
 
@@ -611,7 +611,7 @@ class Questions(Reader):
                 return name
         return ""
 
-    def go_on_from(self, position: str) -> None:
+    def set_gtid_start_position(self, position: str) -> None:
         """Send the relay's GTID position to MariaDB, so that the dump starts after that
         position.
         """

@@ -16,7 +16,7 @@ LOGS_APPLIED: Final = ("log_replica_updates", "log_slave_updates")
 _CLOCK_TRIES: Final = 5
 
 
-class Reader(ABC):
+class ServerQueries(ABC):
     """Common queries to a server. All methods raise ServerLostError and ServerRefusedError."""
 
     @abstractmethod

@@ -9,14 +9,14 @@ from typing import Final
 
 from kingbus.problems import LOCKOUT, Problem
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import Grants, Need
+from kingbus.servers.privileges import Grants, PrivilegeNeed
 from kingbus.texts import sql_string
 
 POOL_OPTIONS: Final = {"extra_port": "3307", "extra_max_connections": "5"}
 """The options that let the relay bypass MariaDB's thread pool."""
 
 _UNUSED_PASSWORD: Final = "Unused-While-Locked-1"
-_CONNECTION_ADMIN: Final = Need(
+_CONNECTION_ADMIN: Final = PrivilegeNeed(
     purpose="use the reserved connection",
     mysql=("CONNECTION_ADMIN",),
     mariadb=("CONNECTION ADMIN",),

@@ -109,7 +109,7 @@ class SemiSync:
         names = _SETTINGS[setting]
         return f"{SEMI_SYNC_PREFIX}{self.word}_{names[0 if self.word == 'source' else -1]}"
 
-    def needing(self, count: int) -> str:
+    def wait_count_statement(self, count: int) -> str:
         """Build the statement that makes each commit wait for `count` acknowledgements."""
         return _set(self, "wait_for_replica_count", str(count))
 
@@ -157,7 +157,9 @@ def semi_sync_of(variables: Mapping[str, str], status: Mapping[str, str]) -> Sem
     return None
 
 
-def breach(address: str, semi_sync: SemiSync | None, *, others: int) -> Problem | None:
+def unsafe_commits_problem(
+    address: str, semi_sync: SemiSync | None, *, others: int
+) -> Problem | None:
     """Return a problem if a commit that the source confirms now may be missing from the relay, or
     else None.
 
@@ -188,7 +190,7 @@ def breach(address: str, semi_sync: SemiSync | None, *, others: int) -> Problem 
     if others >= semi_sync.needed:
         more = ""
         if "wait_for_replica_count" in semi_sync.settings:
-            statement = semi_sync.needing(others + 1)
+            statement = semi_sync.wait_count_statement(others + 1)
             more = f". Or let commits wait for all of them, at the source: `{statement}`"
         word = "replica" if semi_sync.word == "source" else "slave"
         thread = f"{word.upper()} IO_THREAD"
@@ -200,14 +202,14 @@ def breach(address: str, semi_sync: SemiSync | None, *, others: int) -> Problem 
             "semi-sync-shared",
             f"the source needs {semi_sync.needed} acknowledgement(s), and gets them from "
             f"{others} other replica(s) without the relay",
-            f"on these replicas: `{statements}`{_kept(semi_sync)}{more}",
+            f"on these replicas: `{statements}`{_config_file_advice(semi_sync)}{more}",
             f"on the source's other replicas: {statements}",
         )
     return None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Loophole:
+class UnsafeSetting:
     """A semi-sync setting that can lose confirmed commits later, although the source waits for the
     relay now.
     """
@@ -219,13 +221,13 @@ class Loophole:
     """The safe value for the setting."""
 
 
-def loopholes(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Loophole]:
+def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[UnsafeSetting]:
     """Yield the settings that may lose confirmed commits, for both `source check` and the
     status.
     """
     settings = semi_sync.settings
     if (point := settings.get("wait_point", "AFTER_SYNC")) != "AFTER_SYNC":
-        yield Loophole(
+        yield UnsafeSetting(
             setting="wait_point",
             shown=point,
             effect="clients see transactions that are lost if the source dies before it sends them",
@@ -233,7 +235,7 @@ def loopholes(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Loophole]:
         )
     if "timeout" in settings and semi_sync.timeout_seconds < TIMEOUT_SECONDS_MIN:
         seconds = f"{semi_sync.timeout_seconds:g} s"
-        yield Loophole(
+        yield UnsafeSetting(
             setting="timeout",
             shown=f"timeout {seconds}",
             effect=f"after {seconds} it confirms commits without the relay, also when it wakes up "
@@ -242,7 +244,7 @@ def loopholes(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Loophole]:
         )
     # The secondaries of a group would stop applying if they waited.
     if settings.get("wait_no_replica") == "OFF" and not is_in_group:
-        yield Loophole(
+        yield UnsafeSetting(
             setting="wait_no_replica",
             shown="only with a replica",
             effect="while the relay is not attached, it confirms commits without waiting",
@@ -258,13 +260,15 @@ def waits_longer(settings: Mapping[str, str], seconds: float) -> bool:
     return semi_sync.lacks_acknowledger and semi_sync.timeout_seconds >= seconds
 
 
-def weakness(address: str, semi_sync: SemiSync | None, *, is_in_group: bool) -> Problem | None:
+def weak_settings_problem(
+    address: str, semi_sync: SemiSync | None, *, is_in_group: bool
+) -> Problem | None:
     """Combine all unsafe semi-sync settings into one problem whose action corrects them, or return
     None.
     """
     if semi_sync is None or not semi_sync.is_enabled:
         return None
-    found = list(loopholes(semi_sync, is_in_group=is_in_group))
+    found = list(unsafe_settings(semi_sync, is_in_group=is_in_group))
     if not found:
         return None
     effects = "; ".join(f"{each.effect} ({semi_sync.variable(each.setting)})" for each in found)
@@ -284,7 +288,7 @@ def _scope(semi_sync: SemiSync) -> str:
     return "PERSIST" if semi_sync.word == "source" else "GLOBAL"
 
 
-def _kept(semi_sync: SemiSync) -> str:
+def _config_file_advice(semi_sync: SemiSync) -> str:
     return "" if semi_sync.word == "source" else ", and the same in its configuration file"
 
 

@@ -10,7 +10,7 @@ from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
 from kingbus.servers.privileges import Grants
-from kingbus.servers.reader import Reader
+from kingbus.servers.reader import ServerQueries
 from kingbus.texts import shell_word
 
 _NOT_IN_GALERA: Final = 1235
@@ -52,7 +52,7 @@ class Account:
         )
 
 
-class Server(Client, Reader):
+class Server(Client, ServerQueries):
     """A connection to a database server with the operator's login. It is not thread-safe.
 
     All methods block, and raise ServerLostError and ServerRefusedError.

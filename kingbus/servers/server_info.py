@@ -122,7 +122,7 @@ class SourceInfo:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pulse:
+class SourcePoll:
     """The result of the poll that the receiver sends to the source every second."""
 
     read_only: bool

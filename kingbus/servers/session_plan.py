@@ -13,7 +13,7 @@ from kingbus.binlog.mariadb_order import ending_at
 from kingbus.inputs.addresses import Address
 from kingbus.mysql.compression import Algorithm
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
-from kingbus.servers.errors import SourceMissesError
+from kingbus.servers.errors import MissingTransactionsError
 from kingbus.servers.group import PRIMARY
 from kingbus.servers.server_info import ANSWER_SECONDS, GTID, POSITION, SourceInfo, is_present
 from kingbus.state.relay_state import RelayState
@@ -23,7 +23,7 @@ _EARLIEST: Final = "earliest"
 _NOW: Final = "now"
 
 
-def unfit_config(config: SourceConfig) -> str:
+def config_problem(config: SourceConfig) -> str:
     """Return why a source configuration cannot work, or an empty string if it is valid."""
     if config.flavor not in {"", MYSQL, MARIADB}:
         return f"unknown flavor {config.flavor!r} of a source; it is mysql or mariadb"
@@ -84,7 +84,7 @@ def changes_mode(state: RelayState, config: SourceConfig) -> bool:
     return not state.is_empty and (config.mode or GTID) != (begun or GTID)
 
 
-def other_mode(state: RelayState, config: SourceConfig) -> str:
+def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
     """Return why this log cannot continue in the configured mode, or "" if it can. See
     `mode_change`.
     """
@@ -135,14 +135,14 @@ def starts_now(config: SourceConfig) -> bool:
     return config.start_from == _NOW
 
 
-class FileQuestions(Protocol):
+class BinlogFileQueries(Protocol):
     """The queries about the source's binlog files that `start_file` needs."""
 
     async def newest_end(self) -> tuple[str, int]: ...
     async def begins_empty(self) -> bool: ...
 
 
-async def start_file(config: SourceConfig, source: FileQuestions) -> str | None:
+async def start_file(config: SourceConfig, source: BinlogFileQueries) -> str | None:
     """Return the source's file at which an empty relay starts: a name, "" for the oldest, or None
     to use GTIDs.
 
@@ -158,11 +158,11 @@ async def start_file(config: SourceConfig, source: FileQuestions) -> str | None:
     return (await source.newest_end())[0] if config.start_from == _NOW else config.start_from
 
 
-def lost_way(error: SourceError) -> SourceError | SourceMissesError:
+def fatal_in_position_mode(error: SourceError) -> SourceError | MissingTransactionsError:
     """In position mode, turn a missing or replaced file into a fatal error."""
     if not isinstance(error, (UnknownFileError, DifferentFileError)):
         return error
-    return SourceMissesError(
+    return MissingTransactionsError(
         f"{error}; without GTIDs the relay cannot tell where to resume",
         hint="Start again with an empty relay.",
     )

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from kingbus.servers.reader import Reader
+from kingbus.servers.reader import ServerQueries
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import identity_of
 from kingbus.state.suspects import Shutdown, Sighting
@@ -70,7 +70,7 @@ def lax_flushing_in(variables: Mapping[str, str]) -> tuple[str, ...]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Signs:
+class RowLossSigns:
     """The part of a server's `Facts` that shows whether rows may be missing. The relay's account
     can read it.
     """
@@ -87,22 +87,22 @@ class Signs:
 
     def sighting(self) -> Sighting:
         filters = [each for link in self.links for each in link.filters] or self.filters
-        omissions = _listed([*filters, *self.skips])
+        omissions = _join_settings([*filters, *self.skips])
         is_known = self.links or (self.are_links_hidden and omissions)
         return Sighting(
             identity=self.uuid,
             address=self.address,
             started=self.started,
-            lax_flushing=_listed(self.lax_flushing),
+            lax_flushing=_join_settings(self.lax_flushing),
             omissions=omissions if is_known else None,
         )
 
 
-def _listed(settings: Iterable[str]) -> str:
+def _join_settings(settings: Iterable[str]) -> str:
     return plain(", ".join(settings), _SETTINGS_CHARS_MAX)
 
 
-def read_signs(reader: Reader, address: str) -> Signs:
+def read_signs(reader: ServerQueries, address: str) -> RowLossSigns:
     """Read a server's filters, skip and flush settings, and the replication channels that the
     account may see.
     """
@@ -110,7 +110,7 @@ def read_signs(reader: Reader, address: str) -> Signs:
     is_mariadb = "server_uuid" not in variables
     words = ("ALL SLAVES",) if is_mariadb else ("REPLICA", "SLAVE")
     rows = reader.first_allowed(*(f"SHOW {each} STATUS" for each in words))
-    return Signs(
+    return RowLossSigns(
         address=address,
         uuid=identity_of(variables.get("server_uuid", ""), int(variables["server_id"])),
         started=reader.started(),
@@ -122,7 +122,7 @@ def read_signs(reader: Reader, address: str) -> Signs:
     )
 
 
-def with_binlog(reader: Reader, sighting: Sighting, *, since: str | None) -> Sighting:
+def with_binlog(reader: ServerQueries, sighting: Sighting, *, since: str | None) -> Sighting:
     """Add the newest binlog file's name to a sighting, and optionally how the server was shut down.
 
     `since` is the file that the server was writing at the previous sighting, "" if that is unknown,
@@ -135,7 +135,9 @@ def with_binlog(reader: Reader, sighting: Sighting, *, since: str | None) -> Sig
     return replace(sighting, binlog=str(files[-1]["Log_name"]), shutdown=shutdown)
 
 
-def _shutdown(reader: Reader, files: Sequence[Mapping[str, Any]], since: str) -> Shutdown | None:
+def _shutdown(
+    reader: ServerQueries, files: Sequence[Mapping[str, Any]], since: str
+) -> Shutdown | None:
     """Find out how the server's earlier runs ended, or return None if that cannot be examined.
 
     A running server ends a file with a ROTATE event, and an orderly shutdown ends it with a STOP
@@ -170,7 +172,7 @@ def _shutdown(reader: Reader, files: Sequence[Mapping[str, Any]], since: str) ->
     return "orderly" if is_covered and len(names) - first <= _FILES_MAX else "last-orderly"
 
 
-def _event_type(reader: Reader, file: str, position: int) -> str | None:
+def _event_type(reader: ServerQueries, file: str, position: int) -> str | None:
     """Return the type of the event at a position; None if no event begins there."""
     name = file.replace("'", "''")
     rows = reader.first_allowed(f"SHOW BINLOG EVENTS IN '{name}' FROM {position} LIMIT 1")

@@ -26,7 +26,7 @@ earlier statement.
 """
 
 
-def probe_often(connection: socket.socket | trio.socket.SocketType) -> None:
+def set_short_keepalive(connection: socket.socket | trio.socket.SocketType) -> None:
     """Tune TCP keepalive so that a vanished peer is noticed within half a minute instead of two
     hours.
     """
@@ -55,7 +55,7 @@ class StatementLink:
         self.opened_at = self._sent_at = trio.current_time()
         self.status = ServerStatus.AUTOCOMMIT
         """The server's status flags in the last answer that the relay has read."""
-        probe_often(self._socket)
+        set_short_keepalive(self._socket)
 
     @property
     def silent_seconds(self) -> float:
@@ -90,13 +90,13 @@ class StatementLink:
         self._listens_since = trio.current_time()
         try:
             await trio.lowlevel.wait_readable(self._socket)
-            while not (block := self._arrived()):
+            while not (block := self._read_available()):
                 await trio.lowlevel.wait_readable(self._socket)
         finally:
             self._listens_since = None
         return block
 
-    def _arrived(self) -> bytes:
+    def _read_available(self) -> bytes:
         """Read the data that has arrived, without waiting.
 
         Each read is larger than a TLS record, so TLS buffers no data that polling the socket would

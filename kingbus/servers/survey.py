@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kingbus.servers import expiry
-from kingbus.servers.questions import Questions
+from kingbus.servers.questions import SourceQueries
 from kingbus.servers.semi_sync import SemiSync
 
 _VARIABLES: Final = (
@@ -45,7 +45,7 @@ class Survey:
     semi_sync: SemiSync | None = None
 
 
-def ask_survey(questions: Questions) -> Survey:
+def ask_survey(questions: SourceQueries) -> Survey:
     """Read the settings, replicas and filters of a source for an operator's check. This call
     blocks.
     """

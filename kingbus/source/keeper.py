@@ -10,7 +10,7 @@ from collections.abc import Callable
 import trio
 
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.servers.semi_sync import SemiSync, breach
+from kingbus.servers.semi_sync import SemiSync, unsafe_commits_problem
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor import safety
@@ -19,7 +19,7 @@ from kingbus.source.status import SessionFacts, lag_of, semi_sync_guarantee
 from kingbus.state.instances import note_writable
 
 
-class Keeper:
+class SafetyRecorder:
     """Keeps the log's record of commit safety and incidents current during one session. `is_on`
     says whether the source had semi-sync on when the session began.
     """
@@ -94,7 +94,7 @@ async def note_start(records: SourceRecords, config: SourceConfig, info: SourceI
     if not config.semi_sync or is_on or info.read_only or not records.keeps_promotions:
         return
     off = SemiSync(word="", settings={}) if info.has_semi_sync else None
-    broken = breach(info.address, off, others=0)
+    broken = unsafe_commits_problem(info.address, off, others=0)
     found = safety.with_semi_sync(Safety(), holds=False, breach=broken, has_caught_up=False)
     await records.amend(lambda choice: _store(choice, found))
 

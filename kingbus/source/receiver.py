@@ -52,19 +52,19 @@ from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.candidates import Candidates
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.history import HistoryDiffersError, problem_of
-from kingbus.source.choice.inquiry import Connect, Examined, Identity, Inquiry
+from kingbus.source.choice.inquiry import Connect, ExaminationResult, Identity, Inquiry
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.keeper import note_error
 from kingbus.source.monitor.group_role import OtherMemberError
-from kingbus.source.monitor.lapses import Lapses
-from kingbus.source.monitor.monitor import Monitor, Pace, SessionState, divergence
+from kingbus.source.monitor.lapses import AsyncCommitTracker
+from kingbus.source.monitor.monitor import Monitor, PollIntervals, SessionState, divergence
 from kingbus.source.monitor.watch import SemiSyncInstalledError
-from kingbus.source.sessions import NotPulledError, Retry, Sessions
+from kingbus.source.sessions import NotPulledError, RetryPlan, Sessions
 from kingbus.source.spare import SILENT_SECONDS, SpareConnections
 from kingbus.source.status import (
     Outcome,
     ReceiverStatus,
-    Surroundings,
+    StatusContext,
     quiet_at,
     seconds_behind,
     status_of,
@@ -95,7 +95,7 @@ class Timings:
     """
     silent: float = 3.0
     """A source that has not answered the login, or sent a heartbeat, for so long is silent."""
-    pace: Pace = field(default_factory=Pace)
+    pace: PollIntervals = field(default_factory=PollIntervals)
 
 
 class Receiver:
@@ -176,7 +176,7 @@ class Receiver:
             spare=self.spare,
             is_full=is_full,
             lowest_version=lowest_version,
-            going_on=self._goes_on,
+            going_on=self._mark_running,
             clock=clock,
             full_wait_seconds=timings.full_wait,
             batch_bytes=batch_bytes,
@@ -200,14 +200,14 @@ class Receiver:
         """Set while the receiver pulls nothing."""
         self._halted.set()
         self._looking = trio.CancelScope()
-        self._show("stopped")
+        self._set_status("stopped")
 
     # -- status -----------------------------------------------------------------------------
 
     def status(self) -> ReceiverStatus:
         """Return the receiver's current status, which is `stopped` on a node that does not lead."""
         config = self._relay.state.source_config
-        around = Surroundings(
+        around = StatusContext(
             now=self._clock(),
             silent_seconds_max=self._timings.silent,
             channel=self._channel_name,
@@ -218,7 +218,7 @@ class Receiver:
         )
         return status_of(self._outcome, self._sessions.facts(), around)
 
-    def last_poll(self, address: str) -> Examined | None:
+    def last_poll(self, address: str) -> ExaminationResult | None:
         """Return the monitor's latest result for a configured address other than the source's."""
         return self._monitor.at(address).other
 
@@ -281,7 +281,7 @@ class Receiver:
         config = self._relay.state.source_config
         return config is None or self.records.choice(config).server_uuid in {"", server_uuid}
 
-    def _show(self, status: str, error: str = "", stop: Problem | None = None) -> None:
+    def _set_status(self, status: str, error: str = "", stop: Problem | None = None) -> None:
         source = self._relay.state.source
         if status in {"connecting", "stopped"} and source is not None:
             # An operator has to know what the source lost, even while it does not answer.
@@ -317,9 +317,9 @@ class Receiver:
             self._holds -= 1
             self._looking.cancel()
 
-    def note_opened(self, address: str) -> None:
+    def note_made_writable(self, address: str) -> None:
         """Record that a promotion has made the source at `address` writable."""
-        self._monitor.at(address).note_opened()
+        self._monitor.at(address).note_made_writable()
 
     def note_return(self) -> None:
         """Reconnect at once because the source's address answers again, and applications may be
@@ -349,14 +349,14 @@ class Receiver:
             while True:
                 term = await self._node.leadership.wait_ready()
                 self.records.forget_choice()
-                self._sessions.lapses = Lapses()
+                self._sessions.lapses = AsyncCommitTracker()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._lead)
                     await self._node.leadership.wait_lost(term)
                     nursery.cancel_scope.cancel()
-                self._show("stopped")
+                self._set_status("stopped")
 
-    async def parted(self) -> None:
+    async def wait_for_handoff(self) -> None:
         """Wait, after this node has lost leadership, until the source no longer needs the old
         semi-sync connection.
         """
@@ -366,7 +366,7 @@ class Receiver:
         while True:
             config = self._relay.state.source_config
             if config is None or not config.started or self._holds:
-                self._show("stopped")
+                self._set_status("stopped")
                 await self._wait_for_change(config)
                 continue
             self._halted = trio.Event()
@@ -403,7 +403,7 @@ class Receiver:
                 self._heard_at = trio.current_time() - self._sessions.silent_seconds
             if self._outcome.is_running and self._sessions.silent_seconds >= self._timings.silent:
                 self._note_code(Code.UNREACHABLE)
-                self._show("connecting")
+                self._set_status("connecting")
                 self._monitor.wake()
                 await self._replace_lost_dump()
 
@@ -435,10 +435,10 @@ class Receiver:
         timings = self._timings
         backoff = Backoff(timings.retry_min, timings.retry_max)
         fatal_backoff = Backoff(timings.operator_retry, timings.fatal_retry_max)
-        self._sessions.retry = Retry()
+        self._sessions.retry = RetryPlan()
         self._failures = self._unanswered = 0
         self._note_code(None)
-        self._show("connecting")
+        self._set_status("connecting")
         while True:
             started, proposed = trio.current_time(), self._sessions.proposed
             error = await self._attempt(config)
@@ -453,20 +453,20 @@ class Receiver:
                 continue
             if isinstance(error, ReserveFullError):
                 self._outcome = replace(self._outcome, fault="reserve-full")
-                self._show("error", RESERVE_FULL)
+                self._set_status("error", RESERVE_FULL)
                 await self._note_error()
                 await trio.sleep(timings.full_retry)
                 continue
             if (
                 isinstance(error, SourceError)
                 and not error.fatal
-                and await self._is_dealt_with(error)
+                and await self._can_retry_at_once(error)
             ):
                 continue
             decision = error.decision if isinstance(error, NotPulledError) else None
             self._count(error)
             if isinstance(error, SourceError) and error.fatal:
-                self._show("error", error.explain(), self._divergence(config, error))
+                self._set_status("error", error.explain(), self._divergence(config, error))
                 await self._note_error()
                 await trio.sleep(fatal_backoff.next())
                 continue
@@ -477,7 +477,7 @@ class Receiver:
             )
             needs_operator = stops or is_behind or any(self._monitor.problems())
             status = "error" if needs_operator else "connecting"
-            self._show(status, error.explain(), self._divergence(config, error))
+            self._set_status(status, error.explain(), self._divergence(config, error))
             if stops and not is_behind:
                 await self._note_error()
                 await trio.sleep(timings.operator_retry)
@@ -498,7 +498,7 @@ class Receiver:
         if self._is_full():
             return ReserveFullError(RESERVE_FULL)
         if self._outcome.is_running:  # left over from the last session
-            self._show("connecting")
+            self._set_status("connecting")
         try:
             await self._sessions.run(config)
         except KingbusError as error:
@@ -545,7 +545,7 @@ class Receiver:
             self._unanswered = self._unanswered + 1 if is_unanswered else 0
         self._monitor.wake()
 
-    async def _is_dealt_with(self, error: SourceError) -> bool:
+    async def _can_retry_at_once(self, error: SourceError) -> bool:
         """Handle a stream error, and return whether the next session avoids it and so can start at
         once.
         """
@@ -559,7 +559,7 @@ class Receiver:
                 await self._node.read_index()
         return False
 
-    def _goes_on(self) -> None:
+    def _mark_running(self) -> None:
         """Mark the receiver as running, because events are arriving."""
         if not self._outcome.is_running:
             self._has_run = True
@@ -567,7 +567,7 @@ class Receiver:
             self._failures = self._unanswered = 0
             self._sessions.retry.events_came()
             self._monitor.logged_in()
-            self._show("running")
+            self._set_status("running")
             self._monitor.wake()
 
     async def ask_info(self, config: SourceConfig, password: str) -> SourceInfo:

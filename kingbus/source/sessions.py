@@ -45,12 +45,12 @@ from kingbus.servers.group import Group, known_group, with_group
 from kingbus.servers.server_info import (
     GTID,
     POSITION,
-    Pulse,
     SourceInfo,
+    SourcePoll,
     SourceSettings,
     warnings_of,
 )
-from kingbus.servers.session_plan import lost_way, plan_session, start_file
+from kingbus.servers.session_plan import fatal_in_position_mode, plan_session, start_file
 from kingbus.servers.wire.commands import (
     by_gtid,
     dump_command,
@@ -61,13 +61,13 @@ from kingbus.servers.wire.commands import (
 )
 from kingbus.source.choice.decision import Context, Decision, decide
 from kingbus.source.choice.history import Difference, HistoryDiffersError, differing
-from kingbus.source.choice.inquiry import Examined, Identity, Inquiry, Login
+from kingbus.source.choice.inquiry import ExaminationResult, Identity, Inquiry, Login
 from kingbus.source.choice.mode_change import kept_settings
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.keeper import Keeper, note_start
+from kingbus.source.keeper import SafetyRecorder, note_start
 from kingbus.source.monitor.address import AddressMonitor
-from kingbus.source.monitor.group_role import Following, role_choice
-from kingbus.source.monitor.lapses import Lapses
+from kingbus.source.monitor.group_role import GroupRoleFollower, role_choice
+from kingbus.source.monitor.lapses import AsyncCommitTracker
 from kingbus.source.monitor.monitor import Monitor
 from kingbus.source.monitor.safety import keeps_settings
 from kingbus.source.monitor.watch import SourceWatch, beside
@@ -79,7 +79,7 @@ from kingbus.source.stream.pump import Pump
 from kingbus.source.stream.semi_sync_exit import Handoff
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.choice import FAILOVER, NAMED, amended, written_by
-from kingbus.state.command import in_older_words, version_needed
+from kingbus.state.command import downgrade_session, version_needed
 from kingbus.state.records import RECEIVED_VERSION
 
 _log = log.get_logger("receiver")
@@ -101,7 +101,7 @@ class NotPulledError(KingbusError):
 
 
 @dataclass(slots=True)
-class Retry:
+class RetryPlan:
     """What the next session must do differently because of the previous session's error."""
 
     new_epoch: bool = False
@@ -196,10 +196,10 @@ class Sessions:
         self._batch_interval = batch_interval
         self._metrics = counts
         self._named = named
-        self.retry = Retry()
-        self.following = Following(relay=relay, inquiry=inquiry, records=records)
+        self.retry = RetryPlan()
+        self.following = GroupRoleFollower(relay=relay, inquiry=inquiry, records=records)
         self.handoff = Handoff()
-        self.lapses = Lapses()
+        self.lapses = AsyncCommitTracker()
         self.proposed = 0
         """The number of Raft proposals made by all finished sessions."""
         self._facts = SessionFacts()
@@ -298,7 +298,7 @@ class Sessions:
                 clock_difference=info.clock - self._clock(),
                 is_in_group=bool(info.group_name),
             )
-            self._note(info)
+            self._note_settings(info)
             word = await connection.request_semi_sync() if config.semi_sync else ""
             self._facts = replace(self._facts, semi_sync_word=word)
             if config.semi_sync and not word:
@@ -312,7 +312,7 @@ class Sessions:
             await note_start(self._records, config, info)
             self._decide_again(login, examined, context())
             if word and info.flavor == MARIADB:  # the logged session proves that this node leads
-                await connection.end_former_dump(self._known_as(config)[0])
+                await connection.end_former_dump(self._identity_at_source(config)[0])
             self._metrics.sessions.inc()
             await self._dump(config, connection, info, session, first_file)
         finally:
@@ -344,7 +344,7 @@ class Sessions:
         return state.resume_point().last_transaction is not None
 
     async def _take(
-        self, config: SourceConfig, connection: SourceConnection, examined: Examined
+        self, config: SourceConfig, connection: SourceConnection, examined: ExaminationResult
     ) -> None:
         """Register at the server as a replica, and store the choice of this server as the
         source.
@@ -352,7 +352,7 @@ class Sessions:
         info, identity = examined.report.info, self._identity
         assert info is not None
         host, port = identity.reported(info.address)
-        server_id, server_uuid = self._known_as(config)
+        server_id, server_uuid = self._identity_at_source(config)
         await connection.introduce(replica_uuid=server_uuid)
         # A waiting commit can block the registration. For a spare connection, `SourceWatch`
         # registers later.
@@ -366,7 +366,7 @@ class Sessions:
         if examined.decision.action == "change":
             _log.warning("the address leads to another server", source=info.address)
 
-    def _known_as(self, config: SourceConfig) -> tuple[int, str]:
+    def _identity_at_source(self, config: SourceConfig) -> tuple[int, str]:
         """Return the server id and UUID that the relay uses at the source. The source ends a dump
         when another dump arrives with the same identity.
         """
@@ -374,7 +374,7 @@ class Sessions:
             return 1 << 30 | int(config.trial[:7], 16), config.trial
         return self._identity.server_id_of(config), self._identity.server_uuid_of(config)
 
-    def _decide_again(self, login: Login, examined: Examined, context: Context) -> None:
+    def _decide_again(self, login: Login, examined: ExaminationResult, context: Context) -> None:
         """Repeat the decision to pull if the relay has more transactions by now.
 
         Batches of an earlier session may have been applied since the decision.
@@ -433,7 +433,7 @@ class Sessions:
             gtid_mode=info.gtid_mode.upper(),
         )
         if self._lowest_version() < version_needed(Command(receiver_session=proposed)):
-            in_older_words(proposed)
+            downgrade_session(proposed)
         session = await propose_and_apply(self._node, Command(receiver_session=proposed))
         state = self._relay.state
         if state.session != session:
@@ -469,14 +469,14 @@ class Sessions:
             is_numbered=not config.compression,
             head_only=head_only,
         )
-        server_id, server_uuid = self._known_as(config)
+        server_id, server_uuid = self._identity_at_source(config)
         if head_only:
             command, body = head_command(self.retry.head_of, server_id=server_id)
         else:
             had = mariadb_position(point) if info.flavor == MARIADB else None
             # With a position, MariaDB ignores the file's name and skips its empty files.
             if had is not None and (first_file is None or config.mode == POSITION):
-                await connection.go_on_from(had)
+                await connection.set_gtid_start_position(had)
             command, body = dump_command(
                 point, server_id=server_id, flavor=info.flavor, first_file=first_file
             )
@@ -507,7 +507,7 @@ class Sessions:
         )
         self._note_semi_sync(is_on=info.semi_sync)
         acknowledger = self._pump.acknowledger
-        keeper = Keeper(
+        keeper = SafetyRecorder(
             self._records, config, facts=self.facts, clock=self._clock, is_on=info.semi_sync
         )
         watch = SourceWatch(
@@ -518,8 +518,8 @@ class Sessions:
             session=session,
             info=info,
             lowest_version=self._lowest_version,
-            changed=self._note,
-            pulsed=partial(self._note_pulse, config, info, keeper),
+            changed=self._note_settings,
+            pulsed=partial(self._handle_poll, config, info, keeper),
             asked=lambda: 0 if acknowledger is None else acknowledger.asked,
             follow=lambda group: self._follow(config, group),
             identity=(server_id, server_uuid),
@@ -553,14 +553,14 @@ class Sessions:
         except SourceError as error:
             if point.gtid_mode:
                 raise
-            raise lost_way(error) from error
+            raise fatal_in_position_mode(error) from error
 
     async def _reach(self, config: SourceConfig, info: SourceInfo) -> SourceConnection:
         """Open another connection to the server of the current session."""
         return (await self._inquiry.reach(Login(config=config, address=info.address), info))[0]
 
-    async def _note_pulse(
-        self, config: SourceConfig, info: SourceInfo, keeper: Keeper, pulse: Pulse
+    async def _handle_poll(
+        self, config: SourceConfig, info: SourceInfo, keeper: SafetyRecorder, pulse: SourcePoll
     ) -> None:
         """Process a poll of the source: count unacknowledged commits, and store in the log what a
         failover needs to know.
@@ -595,7 +595,7 @@ class Sessions:
         if self._pump is not None and self._pump.acknowledger is not None:
             self._pump.acknowledger.is_on = is_on
 
-    def _note(self, reported: SourceInfo | SourceSettings) -> None:
+    def _note_settings(self, reported: SourceInfo | SourceSettings) -> None:
         """Remember the source's current settings and log new warnings."""
         self._inquiry.note_size(reported.variables)
         self._note_semi_sync(is_on=reported.semi_sync)

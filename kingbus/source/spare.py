@@ -33,7 +33,7 @@ from kingbus.servers.server_info import SpareAccount
 from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.login_check import LoginCheck
-from kingbus.source.monitor.restarts import Process, Restarts
+from kingbus.source.monitor.restarts import RestartDetector, ServerProcess
 
 _log = log.get_logger("receiver")
 
@@ -69,11 +69,11 @@ def allowed_spares(connections_max: int, voters: int) -> int:
 
 
 @dataclass(slots=True, eq=False)
-class _Held:
+class _SpareConnection:
     connection: SourceConnection
     scope: trio.CancelScope
     account: SpareAccount
-    process: Process
+    process: ServerProcess
     asked_at: float | None = None
     """When the ping that is under way was sent."""
 
@@ -96,15 +96,15 @@ class SpareConnections:
         self._relay = relay
         self._records = records
         self._inquiry = inquiry
-        self._restarts = Restarts(relay=relay, records=records, inquiry=inquiry)
+        self._restarts = RestartDetector(relay=relay, records=records, inquiry=inquiry)
         self._gauge = counts.spare_connections
-        self._held: list[_Held] = []
+        self._held: list[_SpareConnection] = []
         self._kept_for: tuple[object, ...] | None = None
         self._changed = Broadcast()
         self._ping_wanted = Broadcast()
         self._answered_at = self._lost_at = -math.inf
         self._is_read_only = False
-        self.process: Process | None = None
+        self.process: ServerProcess | None = None
         """The identity and start time of the server that last answered a ping."""
         self._complete_at = math.inf
         self._failure: KingbusError | None = None
@@ -163,7 +163,7 @@ class SpareConnections:
             await self._changed.wait()
         return None
 
-    def _release(self, held: _Held) -> None:
+    def _release(self, held: _SpareConnection) -> None:
         self._held.remove(held)
         self._gauge.set(len(self._held))
         held.scope.cancel()
@@ -259,7 +259,9 @@ class SpareConnections:
                         max(self._held, key=lambda each: each.is_silent).scope.cancel()
                         await self._changed.wait()
 
-    async def _attempt(self, config: SourceConfig, check: LoginCheck, voters: int) -> _Held | None:
+    async def _attempt(
+        self, config: SourceConfig, check: LoginCheck, voters: int
+    ) -> _SpareConnection | None:
         """Try once to open a spare connection. On failure, return None and set the time of the next
         attempt in `check`.
         """
@@ -278,7 +280,7 @@ class SpareConnections:
         check.accepted(trio.current_time(), with_privilege=False)
         return held
 
-    async def _open(self, config: SourceConfig, voters: int) -> _Held:
+    async def _open(self, config: SourceConfig, voters: int) -> _SpareConnection:
         choice = self._records.choice(config)
         login = Login(config=config, address=choice.address)
         await self._inquiry.check_privilege(login)
@@ -298,9 +300,9 @@ class SpareConnections:
         except BaseException:
             connection.close()
             raise
-        return _Held(connection, trio.CancelScope(), account, process)
+        return _SpareConnection(connection, trio.CancelScope(), account, process)
 
-    async def _keep(self, held: _Held) -> None:
+    async def _keep(self, held: _SpareConnection) -> None:
         """Ping a spare connection until it is taken, replaced or lost.
 
         A silent connection is kept, because once the network is back, it may be the only way to

@@ -8,12 +8,17 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
-from kingbus.servers.semi_sync import TIMEOUT_SECONDS_MIN, SemiSync, breach, weakness
-from kingbus.servers.server_info import Pulse
+from kingbus.servers.semi_sync import (
+    TIMEOUT_SECONDS_MIN,
+    SemiSync,
+    unsafe_commits_problem,
+    weak_settings_problem,
+)
+from kingbus.servers.server_info import SourcePoll
 from kingbus.source.choice.codes import Code
-from kingbus.source.monitor.lapses import Lapse, lost_protection
+from kingbus.source.monitor.lapses import Lapse, missing_replicas_problem
 from kingbus.source.monitor.safety import is_holding
-from kingbus.source.monitor.stalls import is_unreleased, lost_acknowledgements, stall
+from kingbus.source.monitor.stalls import are_commits_stuck, lost_acknowledgements, stall
 from kingbus.state.promotion import BEGUN, CALLING_OFF, open_promotion
 from kingbus.texts import for_channel, shell_word
 
@@ -128,7 +133,7 @@ class SessionFacts:
     lapse: Lapse | None = None
     lockout: Problem | None = None
     """Set if the relay's account may not use the source's reserved connection."""
-    pulses: tuple[Pulse, ...] = ()
+    pulses: tuple[SourcePoll, ...] = ()
     """The last few polls of the source's semi-sync and read-only state, the newest last."""
     unsent: GtidSet = field(default_factory=GtidSet)
     """The transactions that the source was writing to its binary log at the last poll, and that the
@@ -141,7 +146,7 @@ class SessionFacts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Surroundings:
+class StatusContext:
     """The inputs to the receiver's status that come from the log, the monitor and the clock."""
 
     now: float
@@ -156,7 +161,7 @@ class Surroundings:
     """Why the relay does not pull from each of the other servers that answer."""
 
 
-def status_of(outcome: Outcome, session: SessionFacts, around: Surroundings) -> ReceiverStatus:
+def status_of(outcome: Outcome, session: SessionFacts, around: StatusContext) -> ReceiverStatus:
     """Derive the status that operators see."""
     choice, channel, is_running = around.choice, around.channel, outcome.is_running
     if is_running and choice is not None and choice.address != session.address:
@@ -164,11 +169,11 @@ def status_of(outcome: Outcome, session: SessionFacts, around: Surroundings) -> 
     is_safe = broken = weak = lockout = None
     if around.wants_semi_sync:
         is_safe, broken = semi_sync_guarantee(session) if is_running else (False, None)
-        weak, lockout = _weakness(session), _lockout(session)
+        weak, lockout = _weak_settings_problem(session), _lockout(session)
     elif is_running:
-        broken = lost_protection(session.address, session.pulses)
+        broken = missing_replicas_problem(session.address, session.pulses)
     stalled = _stall(session, around) if is_running and not is_holding(broken) else None
-    error = _trouble(outcome, session, around) or _warnings(outcome, session)
+    error = _error_text(outcome, session, around) or _warnings(outcome, session)
     acknowledged = session.dump.acknowledged if session.dump is not None else None
     quiet = quiet_at(outcome, session, around.now)
     return ReceiverStatus(
@@ -192,7 +197,7 @@ def status_of(outcome: Outcome, session: SessionFacts, around: Surroundings) -> 
                 broken,
                 weak,
                 lockout,
-                *_on_record(choice),
+                *_recorded_problems(choice),
             )
             if problem is not None
         ),
@@ -259,7 +264,7 @@ def _warnings(outcome: Outcome, session: SessionFacts) -> str:
     return "; ".join(filter(None, found)) if outcome.is_running else ""
 
 
-def _trouble(outcome: Outcome, session: SessionFacts, around: Surroundings) -> str:
+def _error_text(outcome: Outcome, session: SessionFacts, around: StatusContext) -> str:
     """Return why no events arrive. A silent source is reported early, because its connection is
     given up only after a minute.
     """
@@ -277,14 +282,14 @@ def _is_quiet(session: SessionFacts) -> bool:
     return quiet is not None and quiet < QUIET_SECONDS
 
 
-def _stall(session: SessionFacts, around: Surroundings) -> Problem | None:
+def _stall(session: SessionFacts, around: StatusContext) -> Problem | None:
     unsent = session.unsent if _is_quiet(session) else GtidSet()
     return stall(
         session.address, session.pulses, acknowledges=around.wants_semi_sync, unsent=unsent
     )
 
 
-def _on_record(choice: SourceChoice | None) -> Iterator[Problem]:
+def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
     """Yield the problems that are stored in the log, an incident or an unfinished promotion,
     regardless of the receiver's state.
     """
@@ -328,15 +333,15 @@ def semi_sync_guarantee(session: SessionFacts) -> tuple[bool | None, Problem | N
             return None, None
         word = session.semi_sync_word
         switched_off = SemiSync(word=word, settings={}) if word else None
-        return False, breach(address, switched_off, others=0)
+        return False, unsafe_commits_problem(address, switched_off, others=0)
     # The dump of the last leader counts as a replica for a moment.
     clients = min(pulse.semi_sync.clients if pulse.semi_sync else 0 for pulse in pulses)
     others = clients - 1 if len(pulses) > 1 else 0
-    broken = breach(address, pulses[-1].semi_sync, others=others)
+    broken = unsafe_commits_problem(address, pulses[-1].semi_sync, others=others)
     if _is_quiet(session) and dump.acknowledged.position:
         broken = lost_acknowledgements(address, session.pulses) or broken
     # Commits that wait, while none is released, may be waiting for a lost acknowledgement.
-    if broken is None and ((len(pulses) == 1 and clients > 1) or is_unreleased(pulses)):
+    if broken is None and ((len(pulses) == 1 and clients > 1) or are_commits_stuck(pulses)):
         return None, None
     return broken is None and dump.acknowledged.is_used, broken
 
@@ -349,10 +354,12 @@ def _lockout(session: SessionFacts) -> Problem | None:
     return session.lockout if semi_sync.timeout_seconds >= TIMEOUT_SECONDS_MIN else None
 
 
-def _weakness(session: SessionFacts) -> Problem | None:
+def _weak_settings_problem(session: SessionFacts) -> Problem | None:
     """Report the source's settings that could end the semi-sync guarantee later, if there are
     any.
     """
     if not session.pulses or session.read_only:
         return None
-    return weakness(session.address, session.pulses[-1].semi_sync, is_in_group=session.is_in_group)
+    return weak_settings_problem(
+        session.address, session.pulses[-1].semi_sync, is_in_group=session.is_in_group
+    )

@@ -82,7 +82,7 @@ UserAction = Literal["create", "password", "drop", "grant", "revoke"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UserOrder:
+class UserStatement:
     """A parsed CREATE USER, ALTER USER, DROP USER, SET PASSWORD, GRANT or REVOKE, which is executed
     atomically.
 
@@ -107,7 +107,7 @@ class Flush:
     what: str
 
 
-AdminStatement = ChangeSource | ControlReplica | UserOrder | Flush
+AdminStatement = ChangeSource | ControlReplica | UserStatement | Flush
 
 _REPLICA_WORDS: Final = ("REPLICA", "SLAVE")
 
@@ -270,13 +270,13 @@ _FLUSH_LOGS: Final = ("BINARY", "ENGINE", "ERROR", "GENERAL", "RELAY", "SLOW")
 def parse_flush(reader: TokenReader) -> Flush:
     """Parse the rest of a FLUSH statement, after the keyword FLUSH."""
     reader.word("LOCAL", "NO_WRITE_TO_BINLOG")
-    found = [_flushed(reader)]
+    found = [_flush_target(reader)]
     while reader.operator(","):
-        found.append(_flushed(reader))
+        found.append(_flush_target(reader))
     return Flush(what=", ".join(found))
 
 
-def _flushed(reader: TokenReader) -> str:
+def _flush_target(reader: TokenReader) -> str:
     kind = reader.word(*_FLUSH_LOGS)
     if kind:
         reader.expect_word("LOGS")
@@ -294,16 +294,16 @@ def _flushed(reader: TokenReader) -> str:
 # Users -----------------------------------------------------------------------------------------
 
 
-def parse_create_user(reader: TokenReader) -> UserOrder:
+def parse_create_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with CREATE USER."""
     lenient = bool(reader.words("IF", "NOT", "EXISTS"))
     users = _list(reader, _with_password)
     require = _requirement(reader)
     _no_more_options(reader)
-    return UserOrder(action="create", users=users, lenient=lenient, require=require)
+    return UserStatement(action="create", users=users, lenient=lenient, require=require)
 
 
-def parse_alter_user(reader: TokenReader) -> UserOrder:
+def parse_alter_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with ALTER USER."""
     lenient = bool(reader.words("IF", "EXISTS"))
     users = _list(reader, _with_changed_password)
@@ -311,30 +311,30 @@ def parse_alter_user(reader: TokenReader) -> UserOrder:
     _no_more_options(reader)
     if require is None and any(user.password is None and not user.discard for user in users):
         raise not_supported("ALTER USER with neither IDENTIFIED nor REQUIRE")
-    return UserOrder(action="password", users=users, lenient=lenient, require=require)
+    return UserStatement(action="password", users=users, lenient=lenient, require=require)
 
 
-def parse_drop_user(reader: TokenReader) -> UserOrder:
+def parse_drop_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with DROP USER."""
     lenient = bool(reader.words("IF", "EXISTS"))
-    return UserOrder(action="drop", users=_list(reader, parse_account), lenient=lenient)
+    return UserStatement(action="drop", users=_list(reader, parse_account), lenient=lenient)
 
 
-def parse_set_password(reader: TokenReader) -> UserOrder:
+def parse_set_password(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with SET PASSWORD."""
     account = parse_account(reader) if reader.word("FOR") else AccountPassword(user=None)
     if reader.word("TO"):
         raise not_supported("SET PASSWORD TO RANDOM")
     reader.expect_operator("=")
-    account = _retaining(reader, replace(account, password=reader.string()))
+    account = _parse_retain_clause(reader, replace(account, password=reader.string()))
     _no_more_options(reader)
-    return UserOrder(action="password", users=(account,))
+    return UserStatement(action="password", users=(account,))
 
 
-def parse_grant(reader: TokenReader) -> UserOrder:
+def parse_grant(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with GRANT."""
     rights = rights_of(_privileges(reader))
-    _on_everything(reader)
+    _expect_global_level(reader)
     reader.expect_word("TO")
     users = _list(reader, parse_account)
     if reader.word("WITH"):
@@ -343,10 +343,10 @@ def parse_grant(reader: TokenReader) -> UserOrder:
         raise not_supported("GRANT ... AS")
     if reader.word("IDENTIFIED"):
         raise not_supported("GRANT ... IDENTIFIED: use CREATE USER")
-    return UserOrder(action="grant", users=users, rights=rights)
+    return UserStatement(action="grant", users=users, rights=rights)
 
 
-def parse_revoke(reader: TokenReader) -> UserOrder:
+def parse_revoke(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with REVOKE."""
     if reader.words("IF", "EXISTS"):
         raise not_supported("REVOKE IF EXISTS")
@@ -356,9 +356,9 @@ def parse_revoke(reader: TokenReader) -> UserOrder:
         # ON *.*".
         reader.expect_words("GRANT", "OPTION")
     else:
-        _on_everything(reader)
+        _expect_global_level(reader)
     reader.expect_word("FROM")
-    return UserOrder(action="revoke", users=_list(reader, parse_account), rights=rights)
+    return UserStatement(action="revoke", users=_list(reader, parse_account), rights=rights)
 
 
 def _list(reader: TokenReader, read: Callable[[TokenReader], _T]) -> tuple[_T, ...]:
@@ -422,14 +422,14 @@ def _with_changed_password(reader: TokenReader) -> AccountPassword:
     """
     account = _with_password(reader)
     if account.password is not None:
-        return _retaining(reader, account)
+        return _parse_retain_clause(reader, account)
     if reader.word("DISCARD"):
         reader.expect_words("OLD", "PASSWORD")
         return replace(account, discard=True)
     return account
 
 
-def _retaining(reader: TokenReader, account: AccountPassword) -> AccountPassword:
+def _parse_retain_clause(reader: TokenReader, account: AccountPassword) -> AccountPassword:
     if not reader.word("RETAIN"):
         return account
     reader.expect_words("CURRENT", "PASSWORD")
@@ -470,7 +470,7 @@ def _requirement(reader: TokenReader) -> Requirement | None:
     if reader.word("X509"):
         return Requirement(kind="X509")
     said: dict[str, str] = {}
-    option = reader.expect_word(*_OF_CERTIFICATE)
+    option = reader.expect_word(*_CERTIFICATE_OPTIONS)
     while option:
         if option in said:
             raise used_twice(option)
@@ -478,13 +478,13 @@ def _requirement(reader: TokenReader) -> Requirement | None:
         if not said[option]:
             raise unusable_requirement(option)
         is_more = reader.word("AND")
-        option = reader.word(*_OF_CERTIFICATE)
+        option = reader.word(*_CERTIFICATE_OPTIONS)
         if is_more and not option:
             raise reader.error()
     return Requirement(kind="SPECIFIED", **{option.lower(): text for option, text in said.items()})
 
 
-_OF_CERTIFICATE: Final = ("SUBJECT", "ISSUER", "CIPHER")
+_CERTIFICATE_OPTIONS: Final = ("SUBJECT", "ISSUER", "CIPHER")
 
 
 def _no_more_options(reader: TokenReader) -> None:
@@ -520,7 +520,7 @@ def _privilege(reader: TokenReader) -> str:
     return name
 
 
-def _on_everything(reader: TokenReader) -> None:
+def _expect_global_level(reader: TokenReader) -> None:
     """Parse ON *.*, and raise error 1235 for any other target, or for a grant of roles, which has
     no ON.
     """

@@ -24,7 +24,7 @@ from kingbus.sql.admin_statements import (
     ChangeSource,
     ControlReplica,
     Flush,
-    UserOrder,
+    UserStatement,
 )
 from kingbus.state.accounts import ANY_HOST
 
@@ -92,7 +92,7 @@ class Administration(Protocol):
         """
         ...
 
-    async def change_users(self, order: UserOrder) -> Sequence[str]:
+    async def change_users(self, order: UserStatement) -> Sequence[str]:
         """Apply a statement that changes users.
 
         Returns the keys of the users that `lenient` skipped or that REVOKE did not change. Raises
@@ -178,9 +178,9 @@ async def administer(
             change, notes = source_change(statement.options)
             await administration.change_source(change, is_admin=allows(by.rights, ADMIN))
             return notes
-        case UserOrder() if _is_own_password(statement, by):
+        case UserStatement() if _is_own_password(statement, by):
             pass
-        case UserOrder():
+        case UserStatement():
             require(ADMIN, by, "CREATE USER")
     if len(statement.users) > USERS_AT_ONCE_MAX:
         raise not_supported(f"more than {USERS_AT_ONCE_MAX} users in one statement")
@@ -195,13 +195,13 @@ async def administer(
     order = replace(statement, users=users, within=by.bound_to)
     left_out = await administration.change_users(order)
     return [
-        *(_left_out(order, key) for key in left_out),
-        *_still_allowed(order, administration.users()),
-        *_not_for_replicas(order),
+        *(_skipped_user_note(order, key) for key in left_out),
+        *_remaining_right_notes(order, administration.users()),
+        *_long_password_notes(order),
     ]
 
 
-def _is_own_password(order: UserOrder, by: Administrator) -> bool:
+def _is_own_password(order: UserStatement, by: Administrator) -> bool:
     """Return whether the statement changes only the executing user's own password, which needs no
     privilege.
     """
@@ -213,7 +213,7 @@ def _is_own_password(order: UserOrder, by: Administrator) -> bool:
     )
 
 
-def _left_out(order: UserOrder, key: str) -> Note:
+def _skipped_user_note(order: UserStatement, key: str) -> Note:
     """Build the note that a user was left unchanged, with MySQL's code and text where MySQL has
     such a note.
     """
@@ -228,7 +228,7 @@ def _left_out(order: UserOrder, key: str) -> Note:
             return 3162, f"Authorization ID {account} does not exist."
 
 
-def _still_allowed(order: UserOrder, users: Iterable[ServerUser]) -> Iterator[Note]:
+def _remaining_right_notes(order: UserStatement, users: Iterable[ServerUser]) -> Iterator[Note]:
     """Yield a note for each user who keeps a revoked right through a broader privilege."""
     if order.action != "revoke":
         return
@@ -239,7 +239,7 @@ def _still_allowed(order: UserOrder, users: Iterable[ServerUser]) -> Iterator[No
             yield 1105, f"'{user.name}'@'{user.host.text}' still has this right through {through}"
 
 
-def _not_for_replicas(order: UserOrder) -> Iterator[Note]:
+def _long_password_notes(order: UserStatement) -> Iterator[Note]:
     """Yield a note for each new password that is too long for a replica to use."""
     for each in order.users:
         if warning := password_warning(each.user or "", each.password or ""):
@@ -254,7 +254,7 @@ def require(right: str, by: Administrator, privilege: str) -> None:
 def changes_own_password(statement: AdminStatement, by: Administrator) -> bool:
     """Return whether the statement sets a new password for the user who executes it."""
     return (
-        isinstance(statement, UserOrder)
+        isinstance(statement, UserStatement)
         and statement.action == "password"
         and any(each.password and by.is_own(each.user, each.host) for each in statement.users)
     )
@@ -264,10 +264,10 @@ async def _control(statement: ControlReplica, administration: Administration) ->
     match statement.action:
         case "START":
             if not await administration.start_receiver():
-                return [(3083, _already(statement, "running"))]
+                return [(3083, _already_in_state_text(statement, "running"))]
         case "STOP":
             if not await administration.stop_receiver():
-                return [(3084, _already(statement, "stopped"))]
+                return [(3084, _already_in_state_text(statement, "stopped"))]
         case "RESET":
             if not statement.everything:
                 raise not_supported(
@@ -277,7 +277,7 @@ async def _control(statement: ControlReplica, administration: Administration) ->
     return []
 
 
-def _already(statement: ControlReplica, how: str) -> str:
+def _already_in_state_text(statement: ControlReplica, how: str) -> str:
     return f"Replication thread(s) for channel '{statement.channel}' are already {how}."
 
 

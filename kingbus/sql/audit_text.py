@@ -16,7 +16,7 @@ from kingbus.sql.admin_statements import (
     ChangeSource,
     ControlReplica,
     UserAction,
-    UserOrder,
+    UserStatement,
 )
 from kingbus.sql.statements import PurgeLogs, Statement
 from kingbus.state.accounts import ANY_HOST
@@ -47,7 +47,7 @@ def change_of(statement: Statement) -> str:
     """
     match statement:
         case PurgeLogs(to=file, before=None):
-            return f"PURGE BINARY LOGS TO {_shown(file)}"
+            return f"PURGE BINARY LOGS TO {_format_value(file)}"
         case PurgeLogs():
             return "PURGE BINARY LOGS BEFORE a time"
         case ControlReplica(action=action, everything=everything, channel=channel):
@@ -57,7 +57,7 @@ def change_of(statement: Statement) -> str:
             ordered = sorted(dict(options).items(), key=lambda each: each[0] not in _ADDRESS)
             listed = ", ".join(f"{name}={_option(name, value)}" for name, value in ordered)
             return f"CHANGE REPLICATION SOURCE TO {listed}{_channel(channel)}"
-        case UserOrder(action=action, users=users, rights=rights, require=require):
+        case UserStatement(action=action, users=users, rights=rights, require=require):
             names = ", ".join(map(_account, users))
             what = (
                 f" {', '.join(sorted(rights)) or 'nothing'}"
@@ -76,7 +76,7 @@ def refusal_of(statement: Statement, error: MySQLError) -> str:
     """
     names: list[str] = []
     match statement:
-        case UserOrder(users=users):
+        case UserStatement(users=users):
             names = [each.user or "" for each in users]
         case ChangeSource(options=options):
             names = [str(value) for name, value in options if name == _USER]
@@ -85,29 +85,32 @@ def refusal_of(statement: Statement, error: MySQLError) -> str:
 
 def kill_of(thread_id: int, user: str, host: str) -> str:
     """Describe a KILL that ended another user's connection, for the audit log."""
-    return f"KILL {thread_id} ({_shown(user)} from {host})"
+    return f"KILL {thread_id} ({_format_value(user)} from {host})"
 
 
 def _account(user: AccountPassword) -> str:
     if user.user is None:
         return "USER()"
-    host = "" if user.host == ANY_HOST else f"@{_shown(user.host)}"
+    host = "" if user.host == ANY_HOST else f"@{_format_value(user.host)}"
     former = " RETAIN CURRENT PASSWORD" if user.retain else ""
-    return f"{_shown(masked(user.user))}{host}{' DISCARD OLD PASSWORD' if user.discard else former}"
+    return (
+        f"{_format_value(masked(user.user))}{host}"
+        f"{' DISCARD OLD PASSWORD' if user.discard else former}"
+    )
 
 
 def _option(name: str, value: Value) -> str:
     if "PASSWORD" in name:
         return "***"
     if name == _USER and isinstance(value, str):
-        return _shown(masked(value))
-    return _shown(value, HOST_CHARS_MAX) if name in _ADDRESS else _shown(value)
+        return _format_value(masked(value))
+    return _format_value(value, HOST_CHARS_MAX) if name in _ADDRESS else _format_value(value)
 
 
-def _shown(value: Value, longest: int = _TEXT_CHARACTERS_MAX) -> str:
+def _format_value(value: Value, longest: int = _TEXT_CHARACTERS_MAX) -> str:
     text = plain(str(value), longest)
     return f"'{text}'" if isinstance(value, str) else text
 
 
 def _channel(name: str) -> str:
-    return f" FOR CHANNEL {_shown(name)}" if name else ""
+    return f" FOR CHANNEL {_format_value(name)}" if name else ""

@@ -52,12 +52,12 @@ _ROW_FLAGS = {
 }
 """The names of the flags of a rows event, by bit."""
 _INTVARS = {1: "LAST_INSERT_ID", 2: "INSERT_ID"}
-_WITHOUT_USE = 0x0008
+_SUPPRESS_USE_FLAG = 0x0008
 """MySQL's LOG_EVENT_SUPPRESS_USE_F, the flag of a QUERY event that does not depend on the current
 schema.
 """
 
-_OF_EVERY_FILE = {EventType.FORMAT_DESCRIPTION, EventType.PREVIOUS_GTIDS}
+_FILE_HEADER_EVENTS = {EventType.FORMAT_DESCRIPTION, EventType.PREVIOUS_GTIDS}
 
 _NAMES: Mapping[int, str] = {
     EventType.FORMAT_DESCRIPTION: "Format_desc",
@@ -100,7 +100,7 @@ async def read_binlog_events(
     page = _Page(row, offset=offset, limit=limit)
     if await _fill_from(log, row, position, page):
         return page.rows
-    moved = await _moved_on(log, row, position)
+    moved = await _adjusted_start_position(log, row, position)
     if moved != position and await _fill_from(log, row, moved, page):
         return page.rows
     raise show_binlog_events_failed(
@@ -132,7 +132,7 @@ async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") 
     return True
 
 
-async def _moved_on(log: Readable, row: FileRow, position: int) -> int:
+async def _adjusted_start_position(log: Readable, row: FileRow, position: int) -> int:
     """Return the position at which MySQL would start listing when asked for `position`.
 
     MySQL always reads the file's header events and one more event first, so a position inside those
@@ -150,7 +150,7 @@ async def _moved_on(log: Readable, row: FileRow, position: int) -> int:
             begin = batch.position_of(packet)
             if begin >= position:
                 return begin
-            if type_ not in _OF_EVERY_FILE:
+            if type_ not in _FILE_HEADER_EVENTS:
                 return max(position, begin + _header(batch, packet).size)
     return position
 
@@ -279,7 +279,7 @@ def _query_info(event: memoryview, crc_bytes: int) -> str:
     head = QueryHead.decode(event, crc_bytes=crc_bytes)
     statement = query_text(event, crc_bytes=crc_bytes)
     text = charsets.text_of(statement, head.collation)
-    if head.schema and not EventHeader.decode(event[:HEADER_BYTES]).flags & _WITHOUT_USE:
+    if head.schema and not EventHeader.decode(event[:HEADER_BYTES]).flags & _SUPPRESS_USE_FLAG:
         schema = head.schema.decode("utf-8", errors="replace").replace("`", "``")
         text = f"use `{schema}`; {text}"
     return text if head.ddl_xid is None else f"{text} /* xid={head.ddl_xid} */"

@@ -17,7 +17,7 @@ STEPS_MAX: Final = 500_000
 connectors take a thousandth.
 """
 
-TURN_STEPS: Final = 4_000
+STEPS_PER_YIELD: Final = 4_000
 """The number of steps after which a statement yields to the event loop, so that other tasks can
 run.
 """
@@ -43,7 +43,7 @@ class Budget:
     def __init__(self) -> None:
         self._spent = 0
         self._made = 0
-        self._turn_at = TURN_STEPS
+        self._turn_at = STEPS_PER_YIELD
 
     def spend(self, steps: int, of: str) -> None:
         """Charge steps before the work is done. Over the limit, raise error 3170, whose message
@@ -71,4 +71,4 @@ class Budget:
         """Yield to the event loop, so that other tasks can run."""
         async with _one_at_a_time:
             await trio.lowlevel.checkpoint()
-        self._turn_at = self._spent + TURN_STEPS
+        self._turn_at = self._spent + STEPS_PER_YIELD

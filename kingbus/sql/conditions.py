@@ -96,7 +96,7 @@ class Like:
         return bool(places & self._end)
 
 
-def _order(left: Value, right: Value) -> int:
+def _three_way_compare(left: Value, right: Value) -> int:
     """Compare two values that are not NULL, and return -1, 0 or 1."""
     if isinstance(left, str) and isinstance(right, str):
         first, second = left.lower(), right.lower()
@@ -113,7 +113,7 @@ def _is_among(value: Value, others: Sequence[Value]) -> bool:
     return any(
         folded == other.lower()
         if folded is not None and isinstance(other, str)
-        else _order(value, other) == 0
+        else _three_way_compare(value, other) == 0
         for other in others
         if other is not None
     )
@@ -142,7 +142,7 @@ def compare(operator: str, values: list[Value]) -> Value:
             left, right = values
             if left is None or right is None:
                 return int(left is right)
-            return int(_order(left, right) == 0)
+            return int(_three_way_compare(left, right) == 0)
     if values[0] is None:
         return None
     if operator == "in":
@@ -154,11 +154,11 @@ def compare(operator: str, values: list[Value]) -> Value:
         return None
     if operator == "between":
         value, low, high = values
-        return int(_order(value, low) >= 0 and _order(value, high) <= 0)
+        return int(_three_way_compare(value, low) >= 0 and _three_way_compare(value, high) <= 0)
     left, right = values
     if operator in _ARITHMETIC:
         return compute(operator, left, right)
-    order = _order(left, right)
+    order = _three_way_compare(left, right)
     return int(
         {
             "=": order == 0,
@@ -181,7 +181,7 @@ def compute(operator: str, left: Value, right: Value) -> Value:
     """
     one, other = number_of(left), number_of(right)
     try:
-        found = _computed(operator, one, other)
+        found = _apply_arithmetic(operator, one, other)
     except ArithmeticError:
         found = _INTEGERS_END
     if isinstance(found, int) and abs(found) >= _INTEGERS_END:
@@ -189,7 +189,9 @@ def compute(operator: str, left: Value, right: Value) -> Value:
     return found
 
 
-def _computed(operator: str, one: int | Decimal, other: int | Decimal) -> int | Decimal | None:
+def _apply_arithmetic(
+    operator: str, one: int | Decimal, other: int | Decimal
+) -> int | Decimal | None:
     match operator:
         case "+":
             return one + other
@@ -198,12 +200,12 @@ def _computed(operator: str, one: int | Decimal, other: int | Decimal) -> int | 
         case "*":
             return one * other
         case "/" | "%" | "div":
-            return _divided(operator, one, other) if other else None
+            return _divide(operator, one, other) if other else None
         case _:
             return _bits(operator, int(one) % _INTEGERS_END, int(other) % _INTEGERS_END)
 
 
-def _divided(operator: str, one: int | Decimal, other: int | Decimal) -> int | Decimal:
+def _divide(operator: str, one: int | Decimal, other: int | Decimal) -> int | Decimal:
     if operator == "/":
         digits = _FRACTION_DIGITS - min(0, int(Decimal(one).as_tuple().exponent))
         return (Decimal(one) / Decimal(other)).quantize(Decimal(1).scaleb(-digits))

@@ -20,7 +20,7 @@ from kingbus.mysql.errors import (
 from kingbus.mysql.resultset import Column, Value
 from kingbus.sql.budget import Budget
 from kingbus.sql.conditions import Like, compare, number_of
-from kingbus.sql.functions import called, function_named, shifted
+from kingbus.sql.functions import add_interval, called, function_named
 from kingbus.sql.gtid_functions import binlog_gtid_pos, gtid_subset, gtid_subtract
 from kingbus.sql.session import Connections, Session
 from kingbus.sql.syntax_tree import (
@@ -168,22 +168,22 @@ async def _operation(operation: Operation, scope: Scope) -> Value:
         case "in", (first, Subquery() as subquery):
             rows = await _rows(subquery, scope)
             values = [await evaluate(first, scope), *(row[0] for row in rows)]
-            return await _compared("in", values, scope)
+            return await _compare_within_budget("in", values, scope)
         case (("+" | "-"), (moment, Operation("interval", (number, Literal(value=unit))))):
             value, count = await evaluate(moment, scope), await evaluate(number, scope)
             if count is not None and operator == "-":
                 count = -number_of(count)
-            return shifted(value, count, str(unit))
+            return add_interval(value, count, str(unit))
         case "interval", _:
             raise not_supported("INTERVAL here")
     values = await evaluate_all(operands, scope, ARGUMENT_CHARS_MAX, of=operator)
     if operator == "like":
         text, pattern = values
         return None if text is None or pattern is None else await like(str(text), pattern, scope)
-    return await _compared(operator, values, scope)
+    return await _compare_within_budget(operator, values, scope)
 
 
-async def _compared(operator: str, values: list[Value], scope: Scope) -> Value:
+async def _compare_within_budget(operator: str, values: list[Value], scope: Scope) -> Value:
     """Call `compare`, and charge the budget by the length of the strings, because a comparison
     reads them completely.
     """
@@ -216,7 +216,7 @@ async def _case(case: Case, scope: Scope) -> Value:
     for when, then in case.branches:
         value = await evaluate(when, scope)
         operator, values = ("istrue", [value]) if case.subject is None else ("=", [subject, value])
-        if await _compared(operator, values, scope):
+        if await _compare_within_budget(operator, values, scope):
             return await evaluate(then, scope)
     return await evaluate(case.otherwise, scope)
 
@@ -247,7 +247,7 @@ async def _call(call: Call, scope: Scope) -> Value:
         values = await evaluate_all(arguments, scope, ARGUMENT_CHARS_MAX, of=name)
         if None in values:
             return None
-        return _made(await slow(values[0], values[1], scope), name, scope)
+        return _charge_result(await slow(values[0], values[1], scope), name, scope)
     if name in {"date_add", "date_sub"} and len(arguments) == 2:
         operator = "+" if name == "date_add" else "-"
         return await evaluate(Operation(operator, arguments), scope)
@@ -255,10 +255,10 @@ async def _call(call: Call, scope: Scope) -> Value:
     values = await evaluate_all(arguments, scope, ARGUMENT_CHARS_MAX, of=name)
     characters = sum(len(value) for value in values if isinstance(value, str))
     scope.budget.spend(characters >> 6, name.upper())
-    return _made(called(name, function, scope.session, values), name, scope)
+    return _charge_result(called(name, function, scope.session, values), name, scope)
 
 
-def _made(value: Value, by: str, scope: Scope) -> Value:
+def _charge_result(value: Value, by: str, scope: Scope) -> Value:
     if isinstance(value, str):
         scope.budget.make(len(value), by)
     return value
@@ -272,12 +272,12 @@ def has_aggregate(expression: Expression | None) -> bool:
         case Operation(operands=inside):
             return any(map(has_aggregate, inside))
         case Case():
-            return any(map(has_aggregate, _inside(expression)))
+            return any(map(has_aggregate, _case_expressions(expression)))
         case _:
             return False
 
 
-def _inside(case: Case) -> list[Expression]:
+def _case_expressions(case: Case) -> list[Expression]:
     subject = [] if case.subject is None else [case.subject]
     return [*subject, *(each for branch in case.branches for each in branch), case.otherwise]
 
@@ -307,17 +307,19 @@ async def _aggregate(call: Call, scope: Scope) -> Value:
         case "max" | "min":
             best = values[0]
             for value in values[1:]:
-                if await _compared(">" if call.name == "max" else "<", [value, best], scope):
+                if await _compare_within_budget(
+                    ">" if call.name == "max" else "<", [value, best], scope
+                ):
                     best = value
             return best
         case "group_concat":
-            return _concatenated(values)
+            return _group_concat(values)
         case name:
             total = Decimal(sum(map(number_of, values)))
             return total if name == "sum" else compare("/", [total, len(values)])
 
 
-def _concatenated(values: Sequence[Value]) -> str:
+def _group_concat(values: Sequence[Value]) -> str:
     """Join values for GROUP_CONCAT, stopping at the length limit, because all values together may
     be far longer.
     """
@@ -414,7 +416,7 @@ def _check(expression: Expression, scope: Scope) -> None:
             for each in inside:
                 _check(each, scope)
         case Case():
-            for each in _inside(expression):
+            for each in _case_expressions(expression):
                 _check(each, scope)
 
 

@@ -31,7 +31,7 @@ DEPTH_MAX: Final = 32
 and INTERVAL.
 """
 
-LINKS_MAX: Final = 64
+CHAINED_OPERATORS_MAX: Final = 64
 """The maximum number of chained binary operators, as in `1 + 2 + 3`. AND, OR and XOR have no
 limit.
 """
@@ -136,12 +136,14 @@ CLAUSES: Final = frozenset(
 )
 """The reserved words of a query's clauses. They can be used as names only if they are quoted."""
 
-_NO_VALUES: Final = CLAUSES - {"ON", "LEFT", "RIGHT"}
+_NON_VALUE_WORDS: Final = CLAUSES - {"ON", "LEFT", "RIGHT"}
 """The reserved words that cannot begin a value. ON is allowed as a value in SET, and LEFT and RIGHT
 are also functions.
 """
 
-_ELSEWHERE: Final = frozenset({"MATCH", "ROW", "JSON_TABLE", "JSON_VALUE", "LATERAL", "VALUES"})
+_UNSUPPORTED_CALLS: Final = frozenset(
+    {"MATCH", "ROW", "JSON_TABLE", "JSON_VALUE", "LATERAL", "VALUES"}
+)
 """Functions and constructs with a special syntax. They are unsupported, because no client uses them
 with a relay.
 """
@@ -149,7 +151,7 @@ with a relay.
 _UNITS_FIRST: Final = frozenset({"extract", "timestampdiff", "timestampadd"})
 """Functions whose first argument is a word such as DAY."""
 
-_TYPED: Final = frozenset({"DATE", "TIME", "TIMESTAMP", "BINARY"})
+_LITERAL_TYPE_WORDS: Final = frozenset({"DATE", "TIME", "TIMESTAMP", "BINARY"})
 """Words that may precede a string to give its type."""
 
 
@@ -179,7 +181,7 @@ class ExpressionReader(TokenReader, ABC):
             raise too_much_work("expressions inside each other", DEPTH_MAX)
 
     def _binary(self, rank: int) -> Expression:
-        left = self._prefixed()
+        left = self._unary_expression()
         links = 0
         while True:
             token = self.next
@@ -192,15 +194,15 @@ class ExpressionReader(TokenReader, ABC):
                     raise not_supported(":= inside an expression")
                 return left
             if logical := _LOGICAL.get(operator):
-                left = self._joined(logical, found, left)
+                left = self._logical_chain(logical, found, left)
                 continue
             links += 1
-            if links > LINKS_MAX:
-                raise too_much_work("operators in a row", LINKS_MAX)
+            if links > CHAINED_OPERATORS_MAX:
+                raise too_much_work("operators in a row", CHAINED_OPERATORS_MAX)
             self.take()
-            left = self._compared(operator, found, left)
+            left = self._binary_operation(operator, found, left)
 
-    def _joined(self, operator: str, rank: int, first: Expression) -> Expression:
+    def _logical_chain(self, operator: str, rank: int, first: Expression) -> Expression:
         """Parse a chain of AND, OR or XOR into one operation with all operands, because a tree of
         pairs would be as deep as the chain is long.
         """
@@ -213,7 +215,7 @@ class ExpressionReader(TokenReader, ABC):
             operands.append(self._binary(rank + 1))
         return Operation(operator, tuple(operands))
 
-    def _compared(self, operator: str, rank: int, left: Expression) -> Expression:
+    def _binary_operation(self, operator: str, rank: int, left: Expression) -> Expression:
         """Parse the rest of a binary operation, after its left operand and its operator."""
         negated = operator == "NOT"
         if negated:
@@ -254,7 +256,7 @@ class ExpressionReader(TokenReader, ABC):
             case _:
                 return Operation("isfalse", (left,))
 
-    def _prefixed(self) -> Expression:
+    def _unary_expression(self) -> Expression:
         negated = is_not = False
         while self.word("NOT"):
             negated, is_not = not negated, True
@@ -314,7 +316,7 @@ class ExpressionReader(TokenReader, ABC):
         word = token.text.upper()
         if self.next.kind is Kind.OPERATOR and self.next.text == "(":
             return self._call(word)
-        if self.next.kind is Kind.STRING and (word.startswith("_") or word in _TYPED):
+        if self.next.kind is Kind.STRING and (word.startswith("_") or word in _LITERAL_TYPE_WORDS):
             return Literal(self.text())
         match word:
             case "NULL":
@@ -330,7 +332,7 @@ class ExpressionReader(TokenReader, ABC):
                 return Operation("interval", (number, Literal(self.text().upper())))
             case "BINARY":
                 return self.expression(_CAST_RANK)
-            case _ if word in _NO_VALUES:
+            case _ if word in _NON_VALUE_WORDS:
                 self.index -= 1
                 raise self.error()
             case _ if word in _NO_ARGUMENT_WORDS:
@@ -361,7 +363,7 @@ class ExpressionReader(TokenReader, ABC):
         return Case(subject, tuple(branches), otherwise)
 
     def _call(self, word: str) -> Expression:
-        if word in _ELSEWHERE:
+        if word in _UNSUPPORTED_CALLS:
             raise not_supported(word)
         if word == "EXISTS":
             self.expect_operator("(")

@@ -60,7 +60,7 @@ class Function:
 # Times -----------------------------------------------------------------------------------------
 
 
-def _moment(session: Session, arguments: list[Value], form: str) -> str:
+def _format_statement_time(session: Session, arguments: list[Value], form: str) -> str:
     now = session.statement_time
     digits = arguments[0] if arguments else 0
     if not isinstance(digits, int) or not 0 <= digits <= _FRACTION_DIGITS_MAX:
@@ -72,7 +72,7 @@ def _moment(session: Session, arguments: list[Value], form: str) -> str:
 
 def utc_now(session: Session, arguments: list[Value]) -> Value:
     """Implement NOW() and its synonyms: return the statement's start time in UTC."""
-    return _moment(session, arguments, "%Y-%m-%d %H:%M:%S")
+    return _format_statement_time(session, arguments, "%Y-%m-%d %H:%M:%S")
 
 
 def _datetime(value: Value) -> datetime | None:
@@ -83,7 +83,7 @@ def _datetime(value: Value) -> datetime | None:
         return None
 
 
-def _span(value: Value) -> timedelta | None:
+def _parse_duration(value: Value) -> timedelta | None:
     match = _TIME.fullmatch(str(value))
     if match is None:
         return None
@@ -92,7 +92,7 @@ def _span(value: Value) -> timedelta | None:
     return -found if match[1] else found
 
 
-def _span_text(span: timedelta) -> str:
+def _format_duration(span: timedelta) -> str:
     span = max(-_TIME_END, min(_TIME_END, span))
     sign, span = ("-", -span) if span < timedelta(0) else ("", span)
     seconds = span.days * 86400 + span.seconds
@@ -107,15 +107,15 @@ def _datetime_text(moment: datetime) -> str:
 def _timediff(_session: Session, arguments: list[Value]) -> Value:
     one, other = map(_datetime, arguments)
     if one is not None and other is not None:
-        return _span_text(one - other)
-    spans = list(map(_span, arguments))
+        return _format_duration(one - other)
+    spans = list(map(_parse_duration, arguments))
     if spans[0] is None or spans[1] is None:
         return None
-    return _span_text(spans[0] - spans[1])
+    return _format_duration(spans[0] - spans[1])
 
 
 def _time_to_sec(_session: Session, arguments: list[Value]) -> Value:
-    span, moment = _span(arguments[0]), _datetime(arguments[0])
+    span, moment = _parse_duration(arguments[0]), _datetime(arguments[0])
     if moment is not None:
         span = timedelta(hours=moment.hour, minutes=moment.minute, seconds=moment.second)
     return None if span is None else int(span.total_seconds())
@@ -166,7 +166,7 @@ def _timestampdiff(_session: Session, arguments: list[Value]) -> Value:
     return whole if end >= start else -whole
 
 
-def shifted(value: Value, number: Value, unit: str) -> Value:
+def add_interval(value: Value, number: Value, unit: str) -> Value:
     """Add an interval of `number` units to a date and time. Return None (NULL) for an invalid time
     or on overflow.
     """
@@ -293,10 +293,16 @@ _UPPER = Function(fewest=1, most=1, call=_of_text(str.upper))
 _CHARACTERS = Function(fewest=1, most=1, call=_of_text(len))
 _SUBSTRING = Function(fewest=2, most=3, call=_substring)
 _TODAY = Function(
-    fewest=0, most=0, call=lambda s, _: _moment(s, [], "%Y-%m-%d"), type=ColumnType.DATE
+    fewest=0,
+    most=0,
+    call=lambda s, _: _format_statement_time(s, [], "%Y-%m-%d"),
+    type=ColumnType.DATE,
 )
 _CLOCK = Function(
-    fewest=0, most=1, call=lambda s, given: _moment(s, given, "%H:%M:%S"), type=ColumnType.TIME
+    fewest=0,
+    most=1,
+    call=lambda s, given: _format_statement_time(s, given, "%H:%M:%S"),
+    type=ColumnType.TIME,
 )
 
 
@@ -407,7 +413,7 @@ TABLE: Final[dict[str, Function]] = {
     "version": Function(fewest=0, most=0, call=lambda session, _: session.properties.version),
 }
 
-_OTHERS: Final = (
+_UNSUPPORTED_FUNCTIONS: Final = (
     " adddate aes_decrypt aes_encrypt any_value ascii benchmark bin bit_count char charset "
     " coercibility collation conv crc32 date date_format datediff day dayofweek "
     " dayofyear elt export_set extract field find_in_set format format_bytes get_lock hex "
@@ -434,7 +440,9 @@ def function_named(name: str, arguments: Sequence[object]) -> Function:
     found = TABLE.get(name)
     if found is None:
         raise (
-            not_supported(f"{name.upper()}()") if f" {name} " in _OTHERS else unknown_function(name)
+            not_supported(f"{name.upper()}()")
+            if f" {name} " in _UNSUPPORTED_FUNCTIONS
+            else unknown_function(name)
         )
     if not found.fewest <= len(arguments) <= found.most:
         raise wrong_parameter_count(name)

@@ -27,7 +27,7 @@ PIECE_CHARS: Final = 8192
 microsecond per character.
 """
 
-_RUNS: Final = 4096
+_INTERVALS_PER_YIELD: Final = 4096
 """The number of GTID intervals that are formatted without yielding."""
 
 _TAGS: Final = re.compile(r"(?:^|:)\s*([A-Za-z_]\w*)\s*(?=:)", re.ASCII)
@@ -46,14 +46,14 @@ def pieces(text: str) -> Iterator[str]:
             yield ",".join(short)
             short, length = [], 0
         if len(part) > PIECE_CHARS:
-            yield from _cut(part.strip())
+            yield from _split_intervals(part.strip())
         else:
             short.append(part)
             length += len(part) + 1
     yield ",".join(short)
 
 
-def _cut(group: str) -> Iterator[str]:
+def _split_intervals(group: str) -> Iterator[str]:
     """Split the long interval list of one server UUID. Each piece starts with the UUID and the
     current tag.
     """
@@ -167,7 +167,7 @@ async def gtid_text(found: GtidSet, budget: Budget) -> str:
     parts: list[str] = []
     last = b"", ""
     runs = found.runs()
-    while some := list(islice(runs, _RUNS)):
+    while some := list(islice(runs, _INTERVALS_PER_YIELD)):
         budget.spend(len(some), "GTID sets")
         if budget.is_turn:
             await budget.turn()

@@ -29,7 +29,6 @@ from kingbus.sql.session import (
 )
 from kingbus.sql.show_results import show, warnings
 from kingbus.sql.statements import (
-    Administer,
     Assignment,
     Do,
     Kill,
@@ -39,6 +38,7 @@ from kingbus.sql.statements import (
     Show,
     Statement,
     Transaction,
+    UnsupportedAdminStatement,
     Use,
     parse,
 )
@@ -79,7 +79,9 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
         if len(sql) > _LONG_STATEMENT:
             await scope.budget.turn()  # parsing a long statement was slow already
         change = change_of(statement)
-        return await (_noted(change, statement, scope) if change else _done(statement, scope))
+        return await (
+            _execute_audited(change, statement, scope) if change else _execute(statement, scope)
+        )
     except MySQLError as error:
         # Keep only the code and message. The exception's traceback would keep the statement in
         # memory, and the statement may contain a password.
@@ -87,7 +89,7 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
         raise
 
 
-async def _noted(change: str, statement: Statement, scope: Scope) -> ResultSet | None:
+async def _execute_audited(change: str, statement: Statement, scope: Scope) -> ResultSet | None:
     """Execute a statement that changes the cluster, and add it to the audit log before replying,
     even if it is refused.
     """
@@ -98,7 +100,7 @@ async def _noted(change: str, statement: Statement, scope: Scope) -> ResultSet |
     try:
         await administration.catch_up()
         scope.session.check_login()
-        result = await _done(statement, scope)
+        result = await _execute(statement, scope)
     except MySQLError as error:
         await note(refusal=refusal_of(statement, error))
         raise
@@ -106,7 +108,7 @@ async def _noted(change: str, statement: Statement, scope: Scope) -> ResultSet |
     return result
 
 
-async def _done(statement: Statement, scope: Scope) -> ResultSet | None:
+async def _execute(statement: Statement, scope: Scope) -> ResultSet | None:
     session = scope.session
     match statement:
         case Select():
@@ -135,7 +137,7 @@ async def _done(statement: Statement, scope: Scope) -> ResultSet | None:
             session.require(OPERATE, privilege="SUPER or BINLOG_ADMIN")
             session.notes = await _purge(purge, scope)
             return None
-        case Administer(name=name, privilege=privilege):
+        case UnsupportedAdminStatement(name=name, privilege=privilege):
             session.require(ADMIN, privilege=privilege)
             raise not_supported(name)
         case administered:

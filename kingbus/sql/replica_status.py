@@ -46,7 +46,7 @@ _RETRY_SECONDS = 1
 _RETRIES = 0
 """The value of Source_Retry_Count. The relay retries without a limit, which MySQL shows as 0."""
 
-_LARGE = frozenset(
+_BIGINT_COLUMNS = frozenset(
     {
         "Read_Source_Log_Pos",
         "Relay_Log_Pos",
@@ -80,7 +80,7 @@ def replica_status(receivers: Iterable[ReceiverRow | None], *, old_words: bool) 
 
 
 def _type(name: str, value: Value) -> ColumnType:
-    if name in _LARGE:
+    if name in _BIGINT_COLUMNS:
         return ColumnType.LONGLONG
     is_number = isinstance(value, int) or name in _NULLABLE
     return ColumnType.LONG if is_number else ColumnType.VAR_STRING

@@ -51,7 +51,7 @@ class Route(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Routed:
+class RoutedStatement:
     """The route of a statement, with the parsed statement if the relay can parse it."""
 
     route: Route
@@ -91,7 +91,7 @@ _DUMP_VARIABLE: Final = re.compile(
     r"|slave_(connect_state|until_gtid|gtid_strict_mode|gtid_ignore_duplicates)",
     re.IGNORECASE,
 )
-_OF_REPLICAS: Final = re.compile(
+_REPLICA_QUERIES: Final = re.compile(
     r"SELECT (UNIX_TIMESTAMP\(\)|@\w+_binlog_checksum"
     r"|@@GLOBAL\.(SERVER_ID|SERVER_UUID|GTID_MODE|gtid_domain_id))"
     r"|SHOW VARIABLES LIKE 'SERVER_(ID|UUID)'"
@@ -99,20 +99,20 @@ _OF_REPLICAS: Final = re.compile(
 """The queries that a replica sends before a dump, in its exact spelling. The relay answers them,
 because the replica must learn which server it is attached to, and need not load the source.
 """
-_OF_MAXWELL: Final = "SELECT @@server_id as server_id"
+_MAXWELL_SERVER_ID_QUERY: Final = "SELECT @@server_id as server_id"
 """Maxwell's query for the server id, under which it stores its position. If the id changed, Maxwell
 would skip to the end of the log.
 """
 
 _PARSED_CHARS_MAX: Final = 16 << 10
 _SHORT_CHARS: Final = 64
-_GAP: Final = r"(?:\s++|\#[^\n]*+|--\s[^\n]*+|/\*M?!\d*+|\*/|/\*.*?\*/)*+"
+_SPACE_OR_COMMENT: Final = r"(?:\s++|\#[^\n]*+|--\s[^\n]*+|/\*M?!\d*+|\*/|/\*.*?\*/)*+"
 _FIRST_WORDS: Final = re.compile(
-    rf"{_GAP}(?:SET\s++STATEMENT\b.{{1,1024}}?\bFOR\b{_GAP})?"
-    rf"(\w*+){_GAP}(?:OR\s++REPLACE\b{_GAP})?(\w*+){_GAP}(\w*+)",
+    rf"{_SPACE_OR_COMMENT}(?:SET\s++STATEMENT\b.{{1,1024}}?\bFOR\b{_SPACE_OR_COMMENT})?"
+    rf"(\w*+){_SPACE_OR_COMMENT}(?:OR\s++REPLACE\b{_SPACE_OR_COMMENT})?(\w*+){_SPACE_OR_COMMENT}(\w*+)",
     re.DOTALL | re.IGNORECASE,
 )
-_OF_RELAY: Final = re.compile(
+_RELAY_STATEMENTS: Final = re.compile(
     r"(PURGE|CHANGE|STOP|RESET|GRANT|REVOKE|SHUTDOWN|RESTART) \w*|START (?!TRANSACTION)\w*"
     r"|(CREATE|ALTER|DROP|RENAME) USER|SET PASSWORD"
 )
@@ -127,7 +127,7 @@ _CHANGES_LOG: Final = re.compile(
 """Matches commands that change the binary log when they are nested in other statements, and
 MariaDB's forms of FLUSH that do so.
 """
-_MAY_CONTAIN: Final = re.compile(
+_NESTING_KEYWORDS: Final = re.compile(
     r"PREPARE|EXECUTE|CALL|FLUSH|BEGIN|DECLARE|IF|CASE|LOOP|REPEAT|WHILE|FOR|"
 )
 _SETS_GTIDS: Final = re.compile(r"global[\s.]++gtid_(?:purged|binlog_state)\s*+:?=", re.IGNORECASE)
@@ -144,14 +144,14 @@ _TABLE: Final = re.compile(
     rf"(?:\b(?:from|join|table)\b|,){_NAME}({'|'.join(_TABLES)})\b", re.IGNORECASE
 )
 _ANY_TABLE: Final = re.compile(rf"\b(?:from|join)\b{_NAME}\w", re.IGNORECASE)
-_OF_POSITIONS: Final = re.compile(
+_MENTIONS_POSITION: Final = re.compile(
     r"show\s++(?:master|binlog|binary\s++log)\s++status|binlog_snapshot|binlog_gtid_pos"
     r"|performance_schema\W{1,3}log_status",
     re.IGNORECASE,
 )
 _INTO: Final = re.compile(r"\binto\s*+@", re.IGNORECASE)
-_OF_VARIABLE: Final = re.compile(r"binlog_gtid_pos\s*+\(\s*+@", re.IGNORECASE)
-_NOTABLE: Final = re.compile(r"@|binlog_gtid_pos", re.IGNORECASE)
+_GTID_POS_OF_VARIABLE: Final = re.compile(r"binlog_gtid_pos\s*+\(\s*+@", re.IGNORECASE)
+_VARIABLE_OR_GTID_POS: Final = re.compile(r"@|binlog_gtid_pos", re.IGNORECASE)
 _SHOWS: Final = {
     "binary log status": Route.POSITION,
     "status": Route.STATUS,
@@ -165,7 +165,7 @@ _SHOWS: Final = {
     "errors": Route.PREVIOUS,
 }
 
-_OF_ROWS: Final = re.compile(
+_ORDINARY_STATEMENT: Final = re.compile(
     r"\s*+(?:/\*(?!M?!)[^*]*+\*/\s*+)?"
     r"(?:select|insert|update|delete|replace|use|lock|flush\s++tables?|desc|describe"
     r"|show (?:create|full|table|tables|columns|fields|index|keys))\s",
@@ -185,7 +185,7 @@ def may_show_events(sql: str) -> bool:
     The check uses patterns rather than the parser. Which conditional comments are executed depends
     on the source's version, and EXECUTE and CALL run text that is assembled on the source.
     """
-    if _OF_ROWS.match(sql):
+    if _ORDINARY_STATEMENT.match(sql):
         return False
     return len(sql) > 16 * _PARSED_CHARS_MAX or _WAY_TO_EVENTS.search(sql) is not None
 
@@ -201,50 +201,52 @@ def first_words(sql: str) -> tuple[str, str, str]:
     return found[1].upper(), found[2].upper(), found[3].upper()
 
 
-def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed:
+def route_of(sql: str, *, is_server: bool = False, database: str = "") -> RoutedStatement:
     """Choose the route for a statement.
 
     `is_server` says that the client may be a replica, and `database` is the session's current
     database. Raises error 1235 for a statement that could change the source's binary log.
     """
     first, second, third = first_words(sql)
-    if _OF_RELAY.fullmatch(f"{first} {second}") or sql == _OF_MAXWELL:
-        return Routed(Route.RELAY)
+    if _RELAY_STATEMENTS.fullmatch(f"{first} {second}") or sql == _MAXWELL_SERVER_ID_QUERY:
+        return RoutedStatement(Route.RELAY)
     if _may_change_log(sql, first):
         raise not_supported("a statement that could change the source's log, through a relay")
-    if first in {"PREPARE", "EXECUTE"} and _OF_POSITIONS.search(sql, 0, _PARSED_CHARS_MAX):
-        return Routed(Route.SOURCE_NAMES)
+    if first in {"PREPARE", "EXECUTE"} and _MENTIONS_POSITION.search(sql, 0, _PARSED_CHARS_MAX):
+        return RoutedStatement(Route.SOURCE_NAMES)
     if first not in {"SET", "SELECT", "TABLE", "SHOW", "KILL"}:
-        return Routed(Route.SOURCE)
+        return RoutedStatement(Route.SOURCE)
     if first != "SET" and len(sql) > _PARSED_CHARS_MAX:
-        return Routed(Route.SOURCE)
+        return RoutedStatement(Route.SOURCE)
     # A replica learns the cluster's nodes by querying the members of a replication group.
     is_of_group = "group_replication" in sql or "replication_group_members" in sql
-    if is_server and (is_of_group or _OF_REPLICAS.fullmatch(sql)):
-        return Routed(Route.RELAY)
+    if is_server and (is_of_group or _REPLICA_QUERIES.fullmatch(sql)):
+        return RoutedStatement(Route.RELAY)
     if first in {"SELECT", "TABLE"}:
-        route = _of_tables(sql, database)
-        if (route and _INTO.search(sql) and _OF_POSITIONS.search(sql)) or _OF_VARIABLE.search(sql):
-            return Routed(Route.SOURCE_NAMES)
+        route = _route_by_tables(sql, database)
+        if (
+            route and _INTO.search(sql) and _MENTIONS_POSITION.search(sql)
+        ) or _GTID_POS_OF_VARIABLE.search(sql):
+            return RoutedStatement(Route.SOURCE_NAMES)
         if route:
-            return Routed(route)
-        if len(sql) > _SHORT_CHARS and not _NOTABLE.search(sql):
-            return Routed(Route.SOURCE)
-    match statement := _parsed(sql):
+            return RoutedStatement(route)
+        if len(sql) > _SHORT_CHARS and not _VARIABLE_OR_GTID_POS.search(sql):
+            return RoutedStatement(Route.SOURCE)
+    match statement := _try_parse(sql):
         case Select():
-            return _of_select(statement, sql)
+            return _route_select(statement, sql)
         case Show():
-            return _of_show(statement)
+            return _route_show(statement)
         case Set():
-            return _of_set(statement, is_server=is_server)
+            return _route_set(statement, is_server=is_server)
         case Kill():
-            return Routed(Route.KILL, statement, is_known=True)
+            return RoutedStatement(Route.KILL, statement, is_known=True)
         case None if first == "SHOW":  # a SHOW that only the source can parse
             what = third if second in {"GLOBAL", "SESSION", "LOCAL"} else second
             route = _SHOWS.get(what.lower()) or _SHOWS.get(f"{second} {third}".lower())
-            return Routed(route or Route.SOURCE)
+            return RoutedStatement(route or Route.SOURCE)
         case _:
-            return Routed(Route.SOURCE)
+            return RoutedStatement(Route.SOURCE)
 
 
 def _may_change_log(sql: str, first: str) -> bool:
@@ -256,17 +258,19 @@ def _may_change_log(sql: str, first: str) -> bool:
     # If the first word is inside a conditional comment, the source may skip it and execute
     # something else.
     is_unsure = "!" in beginning.upper().partition(first or " ")[0]
-    return bool((is_unsure or _MAY_CONTAIN.fullmatch(first)) and _CHANGES_LOG.search(beginning))
+    return bool(
+        (is_unsure or _NESTING_KEYWORDS.fullmatch(first)) and _CHANGES_LOG.search(beginning)
+    )
 
 
-def _parsed(sql: str) -> Statement | None:
+def _try_parse(sql: str) -> Statement | None:
     try:
         return parse(sql)
     except MySQLError:
         return None
 
 
-def _of_tables(sql: str, database: str) -> Route | None:
+def _route_by_tables(sql: str, database: str) -> Route | None:
     """Return the route for a query of the status, variable or log_status tables.
 
     Returns None for other queries, including those that also read user tables, because an answer
@@ -282,20 +286,22 @@ def _of_tables(sql: str, database: str) -> Route | None:
     return None
 
 
-def _of_show(show: Show) -> Routed:
+def _route_show(show: Show) -> RoutedStatement:
     if show.what == "replica status" and show.old_words:
-        return Routed(Route.SLAVE_STATUS, show)
+        return RoutedStatement(Route.SLAVE_STATUS, show)
     name = (show.pattern or "").lower().replace("\\_", "_") if show.what == "variables" else ""
     if name in SEMI_SYNC_SWITCHES:
-        return Routed(Route.RELAY, show)  # the source may lack the plugin, or this spelling
+        return RoutedStatement(
+            Route.RELAY, show
+        )  # the source may lack the plugin, or this spelling
     is_known = name in _KNOWN_VARIABLES or name.startswith("rpl_semi_sync_")
-    return Routed(_SHOWS.get(show.what, Route.SOURCE), show, is_known)
+    return RoutedStatement(_SHOWS.get(show.what, Route.SOURCE), show, is_known)
 
 
-def _of_select(select: Select, sql: str) -> Routed:
+def _route_select(select: Select, sql: str) -> RoutedStatement:
     tokens = tokens_of(sql)
     if not select.tables and any(token.is_word("BINLOG_GTID_POS") for token in tokens):
-        return Routed(Route.GTID_POSITION, select)
+        return RoutedStatement(Route.GTID_POSITION, select)
     may_be_label = False
     for token in tokens:
         match token.kind:
@@ -308,12 +314,12 @@ def _of_select(select: Select, sql: str) -> Routed:
             case _:  # arithmetic depends on the source's settings
                 is_known = token.text not in {"+", "-", "*", "/", "%"}
         if not is_known:
-            return Routed(Route.SOURCE, select)
+            return RoutedStatement(Route.SOURCE, select)
         may_be_label = token.is_word("AS") or token.kind is Kind.SYSTEM_VARIABLE
-    return Routed(Route.SOURCE, select, is_known=True)
+    return RoutedStatement(Route.SOURCE, select, is_known=True)
 
 
-def _of_set(statement: Set, *, is_server: bool) -> Routed:
+def _route_set(statement: Set, *, is_server: bool) -> RoutedStatement:
     assignments = statement.assignments
     others = [
         assignment
@@ -322,11 +328,13 @@ def _of_set(statement: Set, *, is_server: bool) -> Routed:
     ]
     if len(others) < len(assignments):
         route = Route.RELAY if is_server and not others else Route.BOTH
-        return Routed(route, statement, is_known=True)
-    return Routed(Route.SOURCE, statement, is_known=bool(others) and all(map(_can_wait, others)))
+        return RoutedStatement(route, statement, is_known=True)
+    return RoutedStatement(
+        Route.SOURCE, statement, is_known=bool(others) and all(map(_can_be_deferred, others))
+    )
 
 
-def _can_wait(assignment: Assignment) -> bool:
+def _can_be_deferred(assignment: Assignment) -> bool:
     """Return whether an assignment can be sent to the source later: it has the same effect then,
     and the source is unlikely to refuse it.
     """

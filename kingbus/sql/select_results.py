@@ -51,14 +51,14 @@ _TABLE_STEPS: Final = 500
 _NUMBERS: Final = frozenset({ColumnType.LONG, ColumnType.LONGLONG, ColumnType.NEWDECIMAL})
 
 Items = Sequence[tuple[Expression, str]]
-_Made = list[tuple[list[Value], Scope]]
+_RowsWithScopes = list[tuple[list[Value], Scope]]
 """A list of result rows, each with the scope (source row or group) in which its values were
 evaluated.
 """
 
 
 @dataclass(frozen=True, slots=True)
-class _Source:
+class _FromRows:
     """The joined rows of a FROM clause, a scope with their columns, and each column's table
     alias.
     """
@@ -70,18 +70,18 @@ class _Source:
 
 async def select(query: Select, scope: Scope) -> ResultSet:
     """Execute a SELECT and return its result set. Raises MySQLError."""
-    scope = replace(scope, query=_rows_inside)
+    scope = replace(scope, query=_subquery_rows)
     await _charge(scope, _QUERY_STEPS, "queries")
     if not query.tables and not query.union and not query.order and query.where is None:
         return await _without_tables(query, scope)
     if not query.union:
-        columns, rows = await _core(query, scope)
-        return ResultSet(columns=_fitted(columns, rows), rows=rows)
-    columns, rows = await _core(replace(query, order=(), limit=None, offset=0), scope)
-    columns, rows = await _united(query, columns, rows, scope)
+        columns, rows = await _run_query_block(query, scope)
+        return ResultSet(columns=_widen_column_types(columns, rows), rows=rows)
+    columns, rows = await _run_query_block(replace(query, order=(), limit=None, offset=0), scope)
+    columns, rows = await _apply_unions(query, columns, rows, scope)
     bare = replace(scope, columns=(), names={}, row=(), rows=None)
-    made = await _ordered(query, columns, [(list(row), bare) for row in rows])
-    return ResultSet(columns=_fitted(columns, rows), rows=_cut(query, made))
+    made = await _apply_order_by(query, columns, [(list(row), bare) for row in rows])
+    return ResultSet(columns=_widen_column_types(columns, rows), rows=_apply_limit(query, made))
 
 
 async def _charge(scope: Scope, steps: int, of: str) -> None:
@@ -90,7 +90,7 @@ async def _charge(scope: Scope, steps: int, of: str) -> None:
         await scope.budget.turn()
 
 
-def _folded(value: Value, scope: Scope, of: str) -> Value:
+def _fold_case(value: Value, scope: Scope, of: str) -> Value:
     """Convert a string to lower case for comparisons, and charge the copy to the budget. Other
     values are returned unchanged.
     """
@@ -100,7 +100,7 @@ def _folded(value: Value, scope: Scope, of: str) -> Value:
     return value.lower()
 
 
-def _fitted(columns: Sequence[Column], rows: Sequence[Row]) -> Sequence[Column]:
+def _widen_column_types(columns: Sequence[Column], rows: Sequence[Row]) -> Sequence[Column]:
     """Widen the types of numeric columns so that they fit the values of all rows, not only of the
     first row.
 
@@ -135,16 +135,18 @@ async def _without_tables(query: Select, scope: Scope) -> ResultSet:
     is_there = query.limit != 0 and not query.offset
     if is_there and query.having is not None:
         is_there = truth(await evaluate(query.having, scope))
-    return ResultSet(columns=_fitted(columns, [values]), rows=[values] if is_there else [])
+    return ResultSet(
+        columns=_widen_column_types(columns, [values]), rows=[values] if is_there else []
+    )
 
 
-async def _rows_inside(query: Select, scope: Scope) -> Sequence[Row]:
+async def _subquery_rows(query: Select, scope: Scope) -> Sequence[Row]:
     """Execute a subquery, which may refer to columns of the outer query, and return its rows."""
     inner = replace(scope, outer=scope, columns=(), names={}, row=None, rows=None)
     return (await select(query, inner)).rows
 
 
-async def _united(
+async def _apply_unions(
     query: Select, columns: Sequence[Column], rows: Sequence[Row], scope: Scope
 ) -> tuple[Sequence[Column], Sequence[Row]]:
     rows = list(rows)
@@ -156,7 +158,7 @@ async def _united(
                 "21000",
                 "The used SELECT statements have a different number of columns",
             )
-        columns = list(map(_common, columns, found.columns))
+        columns = list(map(_union_column, columns, found.columns))
         rows += found.rows
         if not keeps_equal:
             await _charge(scope, len(rows) // 4, "UNION")
@@ -164,7 +166,7 @@ async def _united(
     return columns, rows
 
 
-def _common(one: Column, other: Column) -> Column:
+def _union_column(one: Column, other: Column) -> Column:
     """Return the result column for two columns of a UNION. Its type is a string unless the two
     types are compatible.
     """
@@ -177,7 +179,7 @@ def _common(one: Column, other: Column) -> Column:
 # FROM ------------------------------------------------------------------------------------------
 
 
-async def _source(tables: Sequence[Table], scope: Scope) -> _Source:
+async def _source(tables: Sequence[Table], scope: Scope) -> _FromRows:
     columns: list[Column] = []
     names: dict[str, int] = {}
     rows: Sequence[Row] = [()]
@@ -200,15 +202,15 @@ async def _source(tables: Sequence[Table], scope: Scope) -> _Source:
         columns += found
         aliases += [alias] * len(found)
         joined = replace(scope, columns=columns, names=dict(names), clause="on clause")
-        rows = await _joined(table, rows, more, len(found), alias, joined, before)
-    return _Source(
+        rows = await _join_rows(table, rows, more, len(found), alias, joined, before)
+    return _FromRows(
         replace(scope, columns=columns, names=names, kept=frozenset(kept), clause="field list"),
         rows,
         tuple(aliases),
     )
 
 
-async def _joined(
+async def _join_rows(
     table: Table,
     left: Sequence[Row],
     right: Sequence[Row],
@@ -220,7 +222,8 @@ async def _joined(
     condition = table.on
     if table.using:
         pairs = [
-            Operation("=", (_at(before, name, scope), Word(name, alias))) for name in table.using
+            Operation("=", (_left_column(before, name, scope), Word(name, alias)))
+            for name in table.using
         ]
         condition = Operation("and", tuple(pairs))
     check(condition, scope)
@@ -240,7 +243,7 @@ async def _joined(
     return rows
 
 
-def _at(names: dict[str, int], name: str, scope: Scope) -> Expression:
+def _left_column(names: dict[str, int], name: str, scope: Scope) -> Expression:
     """Resolve a column name in USING to the column of a table on the left side of the join."""
     place = names.get(name.lower())
     full = [each for each, at in names.items() if at == place and "." in each]
@@ -250,8 +253,8 @@ def _at(names: dict[str, int], name: str, scope: Scope) -> Expression:
 # From WHERE to LIMIT ---------------------------------------------------------------------------
 
 
-async def _core(query: Select, scope: Scope) -> tuple[Sequence[Column], Sequence[Row]]:
-    _check_readers(query)
+async def _run_query_block(query: Select, scope: Scope) -> tuple[Sequence[Column], Sequence[Row]]:
+    _refuse_column_lookup(query)
     source = await _source(query.tables, scope)
     items = _without_stars(query.items, source)
     where = replace(source.scope, clause="where clause")
@@ -270,10 +273,10 @@ async def _core(query: Select, scope: Scope) -> tuple[Sequence[Column], Sequence
     if query.distinct:
         seen = {tuple(values): None for values, _ in kept}
         kept = [(list(values), source.scope) for values in seen]
-    return columns, _cut(query, await _ordered(query, columns, kept))
+    return columns, _apply_limit(query, await _apply_order_by(query, columns, kept))
 
 
-def _check_readers(query: Select) -> None:
+def _refuse_column_lookup(query: Select) -> None:
     """Raise error 1235 for a query that asks information_schema for the column types of one of the
     source's tables.
 
@@ -306,7 +309,7 @@ async def _item_values(items: Items, scope: Scope) -> list[Value]:
     return values
 
 
-def _without_stars(items: Items, source: _Source) -> Items:
+def _without_stars(items: Items, source: _FromRows) -> Items:
     """Expand each * in the select list into the columns that it stands for."""
     found: list[tuple[Expression, str]] = []
     for expression, label in items:
@@ -337,19 +340,19 @@ async def _scopes(
             return (replace(scope, row=row) for row in rows)
         return [replace(scope, row=rows[0] if rows else None, rows=rows)]
     labels = {label.lower(): expression for expression, label in items}
-    keys = [_meant(each, items, labels, scope) for each in query.group]
+    keys = [_resolve_group_key(each, items, labels, scope) for each in query.group]
     for key in keys:
         check(key, replace(scope, clause="group statement"))
     groups: dict[tuple[Value, ...], list[Row]] = {}
     for row in rows:
         at = replace(scope, row=row)
         key_values = [await evaluate(key, at) for key in keys]
-        folded = tuple(_folded(each, scope, "group by") for each in key_values)
+        folded = tuple(_fold_case(each, scope, "group by") for each in key_values)
         groups.setdefault(folded, []).append(row)
     return (replace(scope, row=group[0], rows=group) for group in groups.values())
 
 
-def _meant(
+def _resolve_group_key(
     expression: Expression, items: Items, labels: dict[str, Expression], scope: Scope
 ) -> Expression:
     """Resolve a GROUP BY expression. A number refers to an item of the select list; a name refers
@@ -379,7 +382,7 @@ def _with_items(columns: Sequence[Column], values: Sequence[Value], scope: Scope
     )
 
 
-def _cut(query: Select, made: _Made) -> Sequence[Row]:
+def _apply_limit(query: Select, made: _RowsWithScopes) -> Sequence[Row]:
     end = None if query.limit is None else query.offset + query.limit
     return [values for values, _ in made][query.offset : end]
 
@@ -388,10 +391,10 @@ async def _having(
     condition: Expression | None,
     columns: Sequence[Column],
     made: Iterable[tuple[list[Value], Scope]],
-) -> _Made:
+) -> _RowsWithScopes:
     if condition is None:
         return list(made)
-    kept: _Made = []
+    kept: _RowsWithScopes = []
     for values, scope in made:
         at = replace(_with_items(columns, values, scope), clause="having clause")
         if truth(await evaluate(condition, at)):
@@ -399,7 +402,9 @@ async def _having(
     return kept
 
 
-async def _ordered(query: Select, columns: Sequence[Column], made: _Made) -> _Made:
+async def _apply_order_by(
+    query: Select, columns: Sequence[Column], made: _RowsWithScopes
+) -> _RowsWithScopes:
     for expression, descending in reversed(query.order):
         keys: list[tuple[int, int | Decimal, str]] = []
         for values, scope in made:
@@ -410,7 +415,7 @@ async def _ordered(query: Select, columns: Sequence[Column], made: _Made) -> _Ma
             else:
                 at = replace(_with_items(columns, values, scope), clause="order clause")
                 value = await evaluate(expression, at)
-            keys.append(_sort_key(_folded(value, scope, "order by")))
+            keys.append(_sort_key(_fold_case(value, scope, "order by")))
         places = sorted(range(len(made)), key=keys.__getitem__, reverse=descending)
         made = [made[place] for place in places]
     return made

@@ -38,22 +38,22 @@ async def show(show: Show, scope: Scope) -> ResultSet:
     match show.what:
         case "variables":
             rows = variable_rows(session, show.scope)
-            return await _filtered(show, _texts("Variable_name", "Value"), rows, scope)
+            return await _apply_like_or_where(show, _texts("Variable_name", "Value"), rows, scope)
         case "status":
             rows = status_rows(session, connections)
-            return await _filtered(show, _texts("Variable_name", "Value"), rows, scope)
+            return await _apply_like_or_where(show, _texts("Variable_name", "Value"), rows, scope)
         case "databases":
             # Connectors skip a database whose tables cannot be listed, so the error must come here.
             session.check_listing("SHOW DATABASES")
             name = server_lists.filtered_name("Database", show.pattern)
-            return await _filtered(show, _texts(name), [[DATABASES[0]]], scope)
+            return await _apply_like_or_where(show, _texts(name), [[DATABASES[0]]], scope)
         case "collation" | "character set" | "engines" | "plugins" | "tables" | "full tables":
             found = _server_list(show, session)
-            return await _filtered(show, found.columns, found.rows, scope)
+            return await _apply_like_or_where(show, found.columns, found.rows, scope)
         case what if what in SHOWS:
             if show.database is not None or what not in _OF_ALL_DATABASES:
                 _database(show, session)
-            return await _filtered(show, columns_of(SHOWS[what]), [], scope)
+            return await _apply_like_or_where(show, columns_of(SHOWS[what]), [], scope)
         case "grants":
             return grants(session, show.user, show.host)
         case "create user":
@@ -147,7 +147,7 @@ def _small_number(name: str) -> Column:
     return Column(name=name, type=ColumnType.LONG, flags=_COUNT)
 
 
-async def _filtered(
+async def _apply_like_or_where(
     show: Show, columns: Sequence[Column], rows: Sequence[Sequence[Value]], scope: Scope
 ) -> ResultSet:
     if show.pattern is not None:

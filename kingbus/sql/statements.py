@@ -12,11 +12,11 @@ from typing import Final
 
 from kingbus.mysql.errors import MySQLError, holds_no_tables, not_supported, too_much_work
 from kingbus.sql import admin_statements
-from kingbus.sql.admin_statements import AdminStatement, UserOrder
+from kingbus.sql.admin_statements import AdminStatement, UserStatement
 from kingbus.sql.expressions import OPERAND_RANK
 from kingbus.sql.selects import SelectReader
 from kingbus.sql.syntax_tree import Expression, Literal, Select
-from kingbus.sql.tokens import Kind, near
+from kingbus.sql.tokens import Kind, syntax_error_near
 from kingbus.state.accounts import ANY_HOST
 
 # Statements ------------------------------------------------------------------------------------
@@ -110,7 +110,7 @@ class PurgeLogs:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Administer:
+class UnsupportedAdminStatement:
     """An administrative statement that a relay does not support. Only its first words and its
     required privilege are kept.
     """
@@ -129,7 +129,7 @@ Statement = (
     | Nothing
     | Transaction
     | PurgeLogs
-    | Administer
+    | UnsupportedAdminStatement
     | AdminStatement
 )
 
@@ -139,7 +139,7 @@ Statement = (
 _INTERVAL_SECONDS = {"SECOND": 1, "MINUTE": 60, "HOUR": 3600, "DAY": 86400, "WEEK": 604800}
 """Units of INTERVAL with a fixed length."""
 
-_KNOWN_ELSEWHERE = frozenset(
+_UNSUPPORTED_STATEMENTS = frozenset(
     [
         "ALTER",
         "ANALYZE",
@@ -230,10 +230,10 @@ class _Parser(SelectReader):
                 return admin_statements.parse_grant(self)
             case "REVOKE":
                 return admin_statements.parse_revoke(self)
-            case _ if first in _KNOWN_ELSEWHERE:
+            case _ if first in _UNSUPPORTED_STATEMENTS:
                 raise not_supported(first)
             case _:
-                raise near(self.sql, token.start)
+                raise syntax_error_near(self.sql, token.start)
 
     def _control(self, first: str) -> Statement:
         match first:
@@ -277,7 +277,7 @@ class _Parser(SelectReader):
             raise not_supported("SET in SET STATEMENT")
         return self._statement()
 
-    def _set(self) -> Set | UserOrder:
+    def _set(self) -> Set | UserStatement:
         if self.word("PASSWORD"):
             return admin_statements.parse_set_password(self)
         assignments = self._assignment()
@@ -436,7 +436,7 @@ class _Parser(SelectReader):
         number = self.integer()
         return number * _INTERVAL_SECONDS[self.expect_word(*_INTERVAL_SECONDS)]
 
-    def _administer(self, first: str, privilege: str) -> Administer:
+    def _administer(self, first: str, privilege: str) -> UnsupportedAdminStatement:
         """Skip over an unsupported administrative statement. Only its first words are kept, because
         the rest may contain passwords.
         """
@@ -445,7 +445,7 @@ class _Parser(SelectReader):
             name.append(self.take().text.upper())
         while self.next.kind is not Kind.END:
             self.take()
-        return Administer(name=" ".join(name), privilege=privilege)
+        return UnsupportedAdminStatement(name=" ".join(name), privilege=privilege)
 
 
 _SHOWS: Final[tuple[tuple[tuple[str, ...], str], ...]] = (

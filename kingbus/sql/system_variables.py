@@ -67,7 +67,7 @@ class Origin(Enum):
     SESSION = "the connection, which may set it without effect; initially MySQL's default"
 
 
-class Needs(Enum):
+class ExistenceCondition(Enum):
     """The condition for a variable to exist."""
 
     NOTHING = ""
@@ -88,7 +88,7 @@ class Variable:
     origin: Origin
     value: Value = None
     read: Callable[[VariableProperties], Value] | None = None
-    needs: Needs = Needs.NOTHING
+    needs: ExistenceCondition = ExistenceCondition.NOTHING
     is_choice: bool = False
     """Whether the variable is an enumeration with more values than ON and OFF, so that SELECT
     returns it as a string.
@@ -107,23 +107,23 @@ def _relay(read: Callable[[VariableProperties], Value]) -> Variable:
 
 
 def _of_mysql(variable: Variable) -> Variable:
-    return replace(variable, needs=Needs.MYSQL)
+    return replace(variable, needs=ExistenceCondition.MYSQL)
 
 
 def _of_mariadb(variable: Variable) -> Variable:
-    return replace(variable, needs=Needs.MARIADB)
+    return replace(variable, needs=ExistenceCondition.MARIADB)
 
 
 def _of_semi_sync(variable: Variable) -> Variable:
-    return replace(variable, needs=Needs.SEMI_SYNC)
+    return replace(variable, needs=ExistenceCondition.SEMI_SYNC)
 
 
 def _of_old_mysql(variable: Variable) -> Variable:
-    return replace(variable, needs=Needs.OLD_MYSQL)
+    return replace(variable, needs=ExistenceCondition.OLD_MYSQL)
 
 
 def _of_source_list(variable: Variable) -> Variable:
-    return replace(variable, needs=Needs.SOURCE_LIST)
+    return replace(variable, needs=ExistenceCondition.SOURCE_LIST)
 
 
 def _choice(variable: Variable) -> Variable:
@@ -324,18 +324,18 @@ class SystemVariables:
 
     def _has(self, variable: Variable) -> bool:
         match variable.needs:
-            case Needs.OLD_MYSQL:
+            case ExistenceCondition.OLD_MYSQL:
                 is_old = version_of(self._properties.version).is_mysql_before(8, 3)
                 return is_old and self._properties.flavor == MYSQL
-            case Needs.MYSQL:
+            case ExistenceCondition.MYSQL:
                 return self._properties.flavor == MYSQL
-            case Needs.MARIADB:
+            case ExistenceCondition.MARIADB:
                 return self._properties.flavor == MARIADB
-            case Needs.SEMI_SYNC:
+            case ExistenceCondition.SEMI_SYNC:
                 return self._offers_semi_sync
-            case Needs.SOURCE_LIST:
+            case ExistenceCondition.SOURCE_LIST:
                 return self._has_source_list
-            case Needs.NOTHING:
+            case ExistenceCondition.NOTHING:
                 return True
 
     def names(self) -> list[str]:

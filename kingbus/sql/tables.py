@@ -159,7 +159,7 @@ _DESCRIPTIONS: Final = {
     MYSQL: {"user": USER_TABLE},
 }
 
-_MOVED: Final = frozenset(
+_MOVED_TO_PERFORMANCE_SCHEMA: Final = frozenset(
     {"global_variables", "session_variables", "global_status", "session_status"}
 )
 """Tables of performance_schema that MariaDB and MySQL 5 have in information_schema."""
@@ -172,7 +172,10 @@ def check_tables(query: Select) -> None:
     for table in query.tables:
         if table.query is not None:
             check_tables(table.query)
-        elif table.database.lower() == INFORMATION_SCHEMA and table.name.lower() in _MOVED:
+        elif (
+            table.database.lower() == INFORMATION_SCHEMA
+            and table.name.lower() in _MOVED_TO_PERFORMANCE_SCHEMA
+        ):
             continue
         elif not any(
             table.name.lower() in names and table.database.lower() in {"", schema}
@@ -199,7 +202,11 @@ def generated_table(
     performance_schema.
     """
     schema, table = (database or session.database).lower(), name.lower()
-    if schema == INFORMATION_SCHEMA and table in _MOVED and _has_old_tables(session):
+    if (
+        schema == INFORMATION_SCHEMA
+        and table in _MOVED_TO_PERFORMANCE_SCHEMA
+        and _has_old_tables(session)
+    ):
         moved = generated_table(PERFORMANCE_SCHEMA, table, session, connections)
         named = [[str(variable).upper(), value] for variable, value in moved.rows]
         return GeneratedTable(moved.columns, named)
@@ -207,7 +214,7 @@ def generated_table(
     if description is None:
         if (schema, table) == (INFORMATION_SCHEMA, "files"):  # dump programs read this table
             raise holds_no_tables(f"SELECT from {schema}.{table}")
-        if schema == INFORMATION_SCHEMA and table in _MOVED:
+        if schema == INFORMATION_SCHEMA and table in _MOVED_TO_PERFORMANCE_SCHEMA:
             raise MySQLError(1109, "42S02", f"Unknown table '{name[:64]}' in information_schema")
         if schema in DATABASES:
             raise not_supported(f"SELECT from {schema}.{table}")

@@ -151,7 +151,7 @@ def tokens_of(sql: str) -> list[Token]:
         match = _TOKEN.match(sql, start)
         group = match.lastgroup if match is not None else None
         if match is None or group == "unclosed" or (group == "version_end" and not in_version):
-            raise near(sql, start)
+            raise syntax_error_near(sql, start)
         position = match.end()
         if group == "space":
             continue
@@ -187,7 +187,7 @@ def _token(match: re.Match[str], start: int) -> Token:
     return Token(kind, match[0], start, end)
 
 
-def near(sql: str, position: int) -> MySQLError:
+def syntax_error_near(sql: str, position: int) -> MySQLError:
     """Build the syntax error 1064, quoting the statement from this offset on."""
     return syntax_error(sql[position : position + 80], sql.count("\n", 0, position) + 1)
 
@@ -211,7 +211,7 @@ class TokenReader:
 
     def error(self) -> MySQLError:
         """Build the syntax error 1064 for the next token."""
-        return near(self.sql, self.next.start)
+        return syntax_error_near(self.sql, self.next.start)
 
     def take(self) -> Token:
         """Consume and return the next token."""

@@ -40,7 +40,7 @@ _DEFAULTS: Final = (
 )
 
 
-def users_seen(session: Session) -> Sequence[ServerUser]:
+def visible_users(session: Session) -> Sequence[ServerUser]:
     """Return the users that the session's user may see. Only an administrator sees any."""
     if not allows(session.rights, ADMIN):
         return []
@@ -54,7 +54,7 @@ def user_rows(session: Session, columns: Sequence[Column]) -> list[list[Value]]:
     """
     if not allows(session.rights, ADMIN):
         raise select_denied(session.user, session.host, "user")
-    return [_row(user, columns) for user in users_seen(session)]
+    return [_row(user, columns) for user in visible_users(session)]
 
 
 def _row(user: ServerUser, columns: Sequence[Column]) -> list[Value]:
@@ -84,9 +84,11 @@ def privilege_rows(session: Session) -> list[list[Value]]:
 
     A user who is not an administrator sees only their own privileges.
     """
-    seen = [(str_of(user.name, user.host.text), user.rights) for user in users_seen(session)]
+    seen = [
+        (quoted_account(user.name, user.host.text), user.rights) for user in visible_users(session)
+    ]
     own: list[tuple[str, Collection[str]]] = [
-        (str_of(session.user, session.account_host), session.rights)
+        (quoted_account(session.user, session.account_host), session.rights)
     ]
     return [
         [account, "def", name, "NO"]
@@ -95,7 +97,7 @@ def privilege_rows(session: Session) -> list[list[Value]]:
     ]
 
 
-def str_of(name: str, host: str) -> str:
+def quoted_account(name: str, host: str) -> str:
     """Format an account as 'name'@'host', as MySQL's messages do."""
     return f"'{name}'@'{host}'"
 
@@ -106,7 +108,8 @@ def _account(name: str, host: str) -> str:
 
 def _find(session: Session, name: str, host: str) -> ServerUser | None:
     return next(
-        (user for user in users_seen(session) if (user.name, user.host.text) == (name, host)), None
+        (user for user in visible_users(session) if (user.name, user.host.text) == (name, host)),
+        None,
     )
 
 
@@ -141,7 +144,7 @@ def create_user(session: Session, name: str | None, host: str) -> ResultSet:
         require(ADMIN, session, "CREATE USER")
         user = _find(session, name, host)
         if user is None:
-            raise user_operation_failed("SHOW CREATE USER", str_of(name, host))
+            raise user_operation_failed("SHOW CREATE USER", quoted_account(name, host))
         requirement = user.require
     statement = (
         f"CREATE USER {_account(name, host)} IDENTIFIED WITH '{_PLUGIN}' AS <secret> "

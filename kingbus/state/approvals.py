@@ -26,7 +26,7 @@ def approved_addresses(choice: SourceChoice, config: SourceConfig | None) -> lis
     """List the addresses at which guards may log in, the oldest approval first."""
     if choice.HasField("approved"):
         return list(choice.approved.addresses)
-    return _recorded(choice, config)
+    return _recorded_addresses(choice, config)
 
 
 def change_approvals(
@@ -45,13 +45,13 @@ def change_approvals(
     after = [each for each in dict.fromkeys([*before, *add]) if each not in drop]
     if after == before and not stores_list:
         return
-    in_use = {*_recorded(choice, config), *add}
+    in_use = {*_recorded_addresses(choice, config), *add}
     surplus = [each for each in after if each not in in_use][: max(0, len(after) - APPROVED_MAX)]
     choice.approved.SetInParent()
     choice.approved.addresses[:] = [each for each in after if each not in surplus]
 
 
-def _recorded(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
+def _recorded_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
     found = [each.address for each in instances_of(choice, config)]
     found += [each.address for each in choice.retired]
     if (promotion := open_promotion(choice)) is not None:

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Final
 
 from kingbus.pb.command_pb2 import AuditLines
-from kingbus.state.last_lines import Limits, is_too_long, with_added
+from kingbus.state.last_lines import Limits, append_within_limits, is_too_long
 
 if TYPE_CHECKING:
     from kingbus.state.contents import RelayContents
@@ -22,5 +22,5 @@ def apply_audit(state: "RelayContents", added: AuditLines) -> str:
     limits = Limits(lines_max=LINES_MAX, line_bytes_max=LINE_BYTES_MAX, bytes_max=BYTES_MAX)
     if is_too_long(added.lines, limits):
         return f"an audit line is longer than {LINE_BYTES_MAX} bytes"
-    state.audit = with_added(state.audit, added.lines, state.index, limits)
+    state.audit = append_within_limits(state.audit, added.lines, state.index, limits)
     return ""

@@ -14,14 +14,16 @@ AUTHENTICATION_VERSION: Final = 11
 """The first version whose members announce that they require credentials."""
 
 
-def of_cluster(members: Mapping[int, MemberAttributes], present: Container[int]) -> Authentication:
+def cluster_authentication(
+    members: Mapping[int, MemberAttributes], present: Container[int]
+) -> Authentication:
     """Return the cluster's authentication requirement, which applies to members without an `auth`
     section.
 
     `members` includes removed members; `present` holds the ids of the current members.
     """
     replaced = {each for member in members.values() for each in member.authentication.replaces}
-    requiring = [each for each in _requiring(members) if each not in replaced]
+    requiring = [each for each in _members_requiring_login(members) if each not in replaced]
     deciding = [each for each in requiring if each in present] or requiring
     return Authentication(
         required=bool(deciding),
@@ -40,7 +42,9 @@ def to_announce(
     """
     replaces = set(members[member_id].authentication.replaces)
     if configured.required:
-        replaces |= {each for each in _requiring(members) if each not in present} - {member_id}
+        replaces |= {each for each in _members_requiring_login(members) if each not in present} - {
+            member_id
+        }
     elif not members[member_id].HasField("authentication"):
         return None
     return Authentication(
@@ -62,5 +66,5 @@ def carry_over(announced: MemberAttributes, stored: MemberAttributes | None) -> 
     own.replaces[:] = sorted({*own.replaces, *stored.authentication.replaces})
 
 
-def _requiring(members: Mapping[int, MemberAttributes]) -> list[int]:
+def _members_requiring_login(members: Mapping[int, MemberAttributes]) -> list[int]:
     return sorted(key for key, each in members.items() if each.authentication.required)

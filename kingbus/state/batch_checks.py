@@ -20,7 +20,7 @@ from kingbus.state.contents import FIRST_POSITION, RelayContents
 FILE_NAME_LENGTH_MAX: Final = 512  # FN_REFLEN, the server's own limit for a path
 GTID_NUMBER_MAX: Final = (1 << 63) - 2
 PACKET_HEADER: Final = 4
-FEW: Final = 64
+NUMPY_THRESHOLD: Final = 64
 Numbers: TypeAlias = "tuple[int, ...] | NDArray[np.uint32]"
 PACKETS_BYTES_MAX: Final = 1 << 30  # Far above any entry; keeps sums of offsets from overflowing.
 
@@ -73,12 +73,12 @@ def _fault_in_packets(meta: EventBatch, packet_bytes: int) -> str:
     highest = int(max(offsets) if isinstance(offsets, tuple) else offsets.max())
     if highest > PACKETS_BYTES_MAX or 0 < packet_bytes < highest + PACKET_HEADER:
         return f"packet offsets past the {packet_bytes} bytes of the entry"
-    if offsets[0] or not _rise(offsets, PACKET_HEADER - 1):
+    if offsets[0] or not _is_increasing(offsets, PACKET_HEADER - 1):
         return "packet offsets that are not in ascending order"
     if len(meta.transaction_packets) % 4:
         return "a batch without whole transaction offsets"
     starts = _numbers(meta.transaction_packets)
-    if len(starts) and (not _rise(starts, 0) or starts[-1] >= len(offsets)):
+    if len(starts) and (not _is_increasing(starts, 0) or starts[-1] >= len(offsets)):
         return "transactions that begin in packets which are not there"
     if meta.visible_packets > len(offsets):
         return f"{meta.visible_packets} visible packets of {len(offsets)}"
@@ -96,10 +96,12 @@ def _numbers(encoded: bytes) -> Numbers:
     overhead.
     """
     count = len(encoded) // 4
-    return np.frombuffer(encoded, "<u4") if count > FEW else unpack(f"<{count}I", encoded)
+    return (
+        np.frombuffer(encoded, "<u4") if count > NUMPY_THRESHOLD else unpack(f"<{count}I", encoded)
+    )
 
 
-def _rise(numbers: Numbers, more_than: int) -> bool:
+def _is_increasing(numbers: Numbers, more_than: int) -> bool:
     """Return whether each number exceeds its predecessor by more than `more_than`."""
     if isinstance(numbers, tuple):
         return all(low + more_than < high for low, high in pairwise(numbers))
@@ -120,7 +122,7 @@ def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
             return f"a file begins at {meta.start_position} with a gap of {meta.gap_before}"
         if not 0 < len(meta.file_name) <= FILE_NAME_LENGTH_MAX or "\0" in meta.file_name:
             return "a file with an impossible name"
-        if _was_held(state, meta.file_name):
+        if _was_name_used(state, meta.file_name):
             return f"file {meta.file_name} of epoch {state.epoch} was held already"
         if not meta.visible_packets:
             return "a file begins without a visible event"
@@ -139,7 +141,7 @@ def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
     return ""
 
 
-def _was_held(state: RelayContents, name: str) -> bool:
+def _was_name_used(state: RelayContents, name: str) -> bool:
     """Return whether a binlog file with this name began in the current epoch, even if it was
     purged.
 

@@ -48,7 +48,7 @@ def _first_transaction(meta: EventBatch, packets: int) -> int:
     return int.from_bytes(meta.transaction_packets[:4], "little")
 
 
-def describe_unread(row: BatchRow, meta: EventBatch) -> None:
+def add_sendfile_fields(row: BatchRow, meta: EventBatch) -> None:
     """Add to `row` the fields that let a dump send the batch from its segment without reading
     it.
     """
@@ -59,8 +59,8 @@ def describe_unread(row: BatchRow, meta: EventBatch) -> None:
         row.last_gtid.CopyFrom(GtidRun(uuid=run.uuid, tag=run.tag, first=run.last, last=run.last))
 
 
-def forget_unread(row: BatchRow) -> None:
-    """Remove the fields that `describe_unread` added, because a partly sent batch has to be
+def clear_sendfile_fields(row: BatchRow) -> None:
+    """Remove the fields that `add_sendfile_fields` added, because a partly sent batch has to be
     read.
     """
     row.ClearField("first_sequence")

@@ -14,7 +14,13 @@ from kingbus.binlog.mariadb_order import fallen_after
 from kingbus.pb.command_pb2 import EventBatch, GtidRun, SourceSkip
 from kingbus.pb.record_pb2 import BatchRow, FileRow, OpenTransaction
 from kingbus.state.batch_checks import fault_in_batch, fault_in_skip
-from kingbus.state.batch_rows import Run, describe_unread, forget_unread, gtids_of, row_of
+from kingbus.state.batch_rows import (
+    Run,
+    add_sendfile_fields,
+    clear_sendfile_fields,
+    gtids_of,
+    row_of,
+)
 from kingbus.state.changes import Changes, VisibleEnd
 from kingbus.state.contents import RelayContents, copy_of
 from kingbus.state.purges import drop_files
@@ -40,9 +46,9 @@ def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet
         _note_gap(state, changes, meta.start_position)
     row = row_of(meta, state.files[-1].ordinal, packet_bytes)
     if packet_bytes >= UNREAD_BYTES_MIN and meta.HasField("first_sequence"):
-        describe_unread(row, meta)
+        add_sendfile_fields(row, meta)
     changes.batch_row = row
-    _count(state, meta, runs, row)
+    _record_transactions(state, meta, runs, row)
     file = state.files[-1]
     file.last_index = changes.index
     if meta.received_time:
@@ -144,7 +150,9 @@ def _note_gap(state: RelayContents, changes: Changes, end: int) -> None:
     changes.visible_moved = True
 
 
-def _count(state: RelayContents, meta: EventBatch, runs: list[Run], row: BatchRow) -> None:
+def _record_transactions(
+    state: RelayContents, meta: EventBatch, runs: list[Run], row: BatchRow
+) -> None:
     """Add the transactions that end in this batch to the executed GTID set, and track any open
     transaction.
     """
@@ -171,10 +179,10 @@ def _count(state: RelayContents, meta: EventBatch, runs: list[Run], row: BatchRo
     if state.open_transaction is not None:
         state.open_transaction.end_position = meta.end_position
     elif still_open is not None:
-        state.open_transaction = _opened(state, meta, row, still_open, ended_here)
+        state.open_transaction = _new_open_transaction(state, meta, row, still_open, ended_here)
 
 
-def _opened(
+def _new_open_transaction(
     state: RelayContents, meta: EventBatch, row: BatchRow, gtid: Run, ended_here: Iterable[Run]
 ) -> OpenTransaction:
     uuid, tag, first, last = gtid
@@ -188,7 +196,7 @@ def _opened(
     if meta.visible_packets:
         # Prepare the row that replaces this batch's row if the transaction is abandoned.
         begun.row.CopyFrom(row)
-        forget_unread(begun.row)
+        clear_sendfile_fields(begun.row)
         begun.row.packets = meta.visible_packets
         begun.row.end_position = meta.visible_position
         begun.row.first_transaction = min(row.first_transaction, meta.visible_packets)

@@ -25,10 +25,10 @@ def gtids_by_position(source: ReceiverSession | None) -> GtidSet:
     """Return the GTIDs that were received by position, or an empty set if the relay never changed
     its mode.
     """
-    return GtidSet.parse(passed_on(source).get(BY_POSITION, ""))
+    return GtidSet.parse(inherited_settings(source).get(BY_POSITION, ""))
 
 
-def passed_on(source: ReceiverSession | None) -> dict[str, str]:
+def inherited_settings(source: ReceiverSession | None) -> dict[str, str]:
     """Return the source settings that the next session must inherit: the GTIDs received by
     position.
     """
@@ -39,4 +39,4 @@ def passed_on(source: ReceiverSession | None) -> dict[str, str]:
 
 def has_only_gtids(source: ReceiverSession | None) -> bool:
     """Return whether every transaction up to and including this session is known to have a GTID."""
-    return source is None or (source.mode != "position" and not passed_on(source))
+    return source is None or (source.mode != "position" and not inherited_settings(source))

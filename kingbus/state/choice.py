@@ -43,7 +43,7 @@ RETIRED_MAX: Final = 32
 that they could never be chosen again.
 """
 
-_OF_THE_SOURCE: Final = (
+_SOURCE_SPECIFIC_FIELDS: Final = (
     "is_replica",
     "unproven_at",
     "semi_sync",
@@ -135,7 +135,7 @@ def replaced(
         )
         retired.insert(0, former)
     found = amended(choice)
-    for name in _OF_THE_SOURCE:
+    for name in _SOURCE_SPECIFIC_FIELDS:
         found.ClearField(name)
     found.address, found.server_uuid, found.reason = address, server_uuid, reason
     found.retired.extend(retired[:RETIRED_MAX])
@@ -146,7 +146,7 @@ def replaced(
     return found
 
 
-def under_config(
+def choice_for_config(
     choice: SourceChoice,
     executed: GtidSet,
     before: SourceConfig | None,

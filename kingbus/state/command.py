@@ -243,7 +243,7 @@ def version_of_user(user: User) -> int:
     return 3 if user.channel else 2
 
 
-def in_older_words(session: ReceiverSession) -> None:
+def downgrade_session(session: ReceiverSession) -> None:
     """Clear the fields of a session that members of version 1 neither know nor need."""
     session.ClearField("variables")
     session.ClearField("gtid_mode")

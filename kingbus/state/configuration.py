@@ -42,12 +42,12 @@ binlog file contains them.
 
 
 def apply_server(state: RelayContents, server: ServerConfig) -> None:
-    _note_before(state, server, state.servers.get(server.member_id))
+    _record_previous_value(state, server, state.servers.get(server.member_id))
     state.servers[server.member_id] = copy_of(server)
 
 
 def apply_member(state: RelayContents, member: MemberAttributes) -> None:
-    _note_before(state, member, state.members.get(member.member_id))
+    _record_previous_value(state, member, state.members.get(member.member_id))
     state.members[member.member_id] = copy_of(member)
 
 
@@ -55,22 +55,22 @@ def apply_users(state: RelayContents, changes: UserChanges) -> None:
     users = dict(state.users)
     for user in changes.users:
         if state.is_removed(user.channel):
-            _drop(state, users, key_of(user))  # Users of a removed channel are dropped too.
+            _drop_user(state, users, key_of(user))  # Users of a removed channel are dropped too.
             continue
-        _note_before(state, user, users.get(key_of(user)))
+        _record_previous_value(state, user, users.get(key_of(user)))
         users[key_of(user)] = copy_of(user)
     for key in changes.dropped:
-        _drop(state, users, key)
+        _drop_user(state, users, key)
     state.users = users
 
 
-def _drop(state: RelayContents, users: dict[str, User], key: str) -> None:
+def _drop_user(state: RelayContents, users: dict[str, User], key: str) -> None:
     if key in users:
-        _note_before(state, users[key], users[key])
+        _record_previous_value(state, users[key], users[key])
         del users[key]
 
 
-def _note_before(state: RelayContents, changed: Listed, before: Listed | None) -> None:
+def _record_previous_value(state: RelayContents, changed: Listed, before: Listed | None) -> None:
     if state.files:
         state.list_changes.note(state.index, changed, before)
 
@@ -117,7 +117,7 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
         leave_out_removed(state.mark, state)
     users = dict(state.users)
     for key in [key for key, user in users.items() if user.channel == gone.number]:
-        _drop(state, users, key)
+        _drop_user(state, users, key)
     state.users = users
     changes.removed_channel = copy_of(gone)
     return ""

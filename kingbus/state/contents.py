@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
-from kingbus.binlog.gtid import GtidSet, GtidsHad, MalformedGtidSetError, format_gtid
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, ReplicaGtids, format_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, key_of
 from kingbus.binlog.mariadb_order import position_of, without
 from kingbus.binlog.resume import ResumePoint
@@ -41,7 +41,7 @@ from kingbus.state.start_lists import ListChanges
 from kingbus.state.used_names import EpochFiles, UsedNames
 
 FIRST_POSITION: Final = 4  # A binlog file's first event follows its magic number.
-LISTED_FREE: Final = 256
+CHECKPOINT_ITEMS_THRESHOLD: Final = 256
 """Up to this total of file names, users and GTID intervals, a checkpoint is written for each new
 binlog file and each change of users. Above it, checkpoints become proportionally rarer, because
 each checkpoint contains all those items.
@@ -254,15 +254,15 @@ class RelayContents:
 
         The result may be empty if the file has been purged since `row` was taken from `files`.
         """
-        return self.packed_sets.previous_gtids(self._as_held(row))
+        return self.packed_sets.previous_gtids(self._current_row(row))
 
     def whole_row(self, row: FileRow) -> FileRow:
         """Return a file's row with its GTID sets decompressed. They may be empty as for
         `previous_gtids`.
         """
-        return self.packed_sets.whole(self._as_held(row))
+        return self.packed_sets.whole(self._current_row(row))
 
-    def _as_held(self, row: FileRow) -> FileRow:
+    def _current_row(self, row: FileRow) -> FileRow:
         """Return the current row of a file whose `row` lacks its GTID sets, which may have been
         restored since.
         """
@@ -303,7 +303,7 @@ class RelayContents:
             number += 1
         return served
 
-    def file_before(self, gtids: GtidsHad) -> FileRow | None:
+    def file_before(self, gtids: ReplicaGtids) -> FileRow | None:
         """Find the newest binlog file whose previous GTIDs are all contained in `gtids`.
 
         All transactions that are not in `gtids` are in this file or later files. Returns None if
@@ -372,7 +372,7 @@ class RelayContents:
     def is_checkpoint_due(self) -> bool:
         names = len(self.names_used.runs) if self.packs_names else self.names_used.count
         listed = names + len(self.users) + self.executed.interval_count
-        return self.index % (1 + listed // LISTED_FREE) == 0
+        return self.index % (1 + listed // CHECKPOINT_ITEMS_THRESHOLD) == 0
 
     # -- invariants ------------------------------------------------------------------------
 

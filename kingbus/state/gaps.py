@@ -15,7 +15,7 @@ from kingbus.state.contents import RelayContents
 
 
 class Files(Protocol):
-    """The part of the relay state that `before_files` needs."""
+    """The part of the relay state that `purged_before_first_file` needs."""
 
     @property
     def files(self) -> Sequence[FileRow]: ...
@@ -29,7 +29,7 @@ def missing_before(row: FileRow) -> GtidSet:
     return GtidSet.decode(row.missing_before) if row.missing_before else GtidSet()
 
 
-def before_files(state: Files) -> GtidSet:
+def purged_before_first_file(state: Files) -> GtidSet:
     """Return the purged GTIDs that precede the first stored file, leaving out those of later
     gaps.
     """

@@ -73,7 +73,7 @@ def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Inst
     The state of older versions has no instances. So the source, the configured addresses and the
     lost sources get an entry here, which is stored when it is first edited.
     """
-    found = {each.address: _loaded(each) for each in choice.instances}
+    found = {each.address: _instance_from_entry(each) for each in choice.instances}
     former = {old.address: old for old in reversed(choice.retired)}
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
     for address in (choice.address, *(config.addresses if config else ()), *lost):
@@ -84,10 +84,10 @@ def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Inst
                 role=FORMER_SOURCE if address in lost else REPLICA,
                 may_promote=address == choice.address or address in former,
             )
-    return [_with_evidence(_with_role(each, choice), choice) for each in found.values()]
+    return [_with_server_history(_with_role(each, choice), choice) for each in found.values()]
 
 
-def _loaded(stored: InstanceEntry) -> Instance:
+def _instance_from_entry(stored: InstanceEntry) -> Instance:
     entry = Instance.of({name: getattr(stored, name) for name in _STORED})
     return entry if stored.HasField("priority") else replace(entry, priority=PRIORITY_DEFAULT)
 
@@ -95,7 +95,7 @@ def _loaded(stored: InstanceEntry) -> Instance:
 def _with_role(entry: Instance, choice: SourceChoice) -> Instance:
     """Give the role of the source to the chosen server, and take it from any other."""
     if entry.address == choice.address:
-        known = _identified(entry, choice.server_uuid or entry.identity)
+        known = _with_identity(entry, choice.server_uuid or entry.identity)
         return replace(known, role=SOURCE, held="")
     if entry.identity and entry.identity == choice.server_uuid and entry.role != SEEDING:
         return replace(entry, role=SOURCE)  # another address of the same server
@@ -105,7 +105,7 @@ def _with_role(entry: Instance, choice: SourceChoice) -> Instance:
     return entry
 
 
-def _with_evidence(entry: Instance, choice: SourceChoice) -> Instance:
+def _with_server_history(entry: Instance, choice: SourceChoice) -> Instance:
     old = next((old for old in choice.retired if old.server_uuid == entry.identity), None)
     old = old or RetiredServer()
     record = suspects.record_of(choice, entry.identity, entry.address)
@@ -119,7 +119,7 @@ def _with_evidence(entry: Instance, choice: SourceChoice) -> Instance:
     )
 
 
-def _identified(entry: Instance, identity: str) -> Instance:
+def _with_identity(entry: Instance, identity: str) -> Instance:
     """Return the entry with this identity, resetting its observed state if that was another
     server's.
     """
@@ -182,13 +182,13 @@ def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> N
             f"{INSTANCES_MAX} instances are recorded already", hint="kingbus instance list"
         )
     if role:
-        _stop_awaiting(choice, entry.identity)
+        _clear_awaits_rejoin(choice, entry.identity)
         if SEEDING in {role, entry.role} or entry.is_wiped:
             entry = replace(entry, started=0)
         entry = replace(entry, is_wiped=False, held="")
     if (entry.role, role) == (SEEDING, REPLICA):
         suspects.forget(choice, identity)
-    _store(choice, replace(_identified(entry, identity), **changes))
+    _store(choice, replace(_with_identity(entry, identity), **changes))
 
 
 def mark_wipes(choice: SourceChoice) -> None:
@@ -213,7 +213,7 @@ def note_rejoined(choice: SourceChoice, identity: str) -> None:
     """Record that a former source is now a replica. No entry is added, so members of any version
     accept this.
     """
-    _stop_awaiting(choice, identity)
+    _clear_awaits_rejoin(choice, identity)
     for each in choice.instances:
         if each.identity == identity != choice.server_uuid and each.role != SEEDING:
             each.role, each.held, each.is_wiped = REPLICA, "", False
@@ -230,7 +230,7 @@ def note_writable(choice: SourceChoice) -> None:
             each.awaits_opening = False
 
 
-def _stop_awaiting(choice: SourceChoice, identity: str) -> None:
+def _clear_awaits_rejoin(choice: SourceChoice, identity: str) -> None:
     """Clear `awaits_rejoin`, which allows a guard to undo a lost source's extra transactions."""
     for old in choice.retired:
         if old.server_uuid == identity:

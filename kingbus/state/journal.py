@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Final
 
 from kingbus.pb.command_pb2 import JournalLines
-from kingbus.state.last_lines import Limits, is_too_long, with_added
+from kingbus.state.last_lines import Limits, append_within_limits, is_too_long
 
 if TYPE_CHECKING:
     from kingbus.state.contents import RelayContents
@@ -18,5 +18,5 @@ def apply_journal(state: "RelayContents", added: JournalLines) -> str:
     """
     if is_too_long(added.lines, LIMITS):
         return f"a journal line is longer than {LIMITS.line_bytes_max} bytes"
-    state.journal = with_added(state.journal, added.lines, state.index, LIMITS)
+    state.journal = append_within_limits(state.journal, added.lines, state.index, LIMITS)
     return ""

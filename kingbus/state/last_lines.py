@@ -29,7 +29,9 @@ def is_too_long(lines: Iterable[L], limits: Limits) -> bool:
     return any(line.ByteSize() > limits.line_bytes_max for line in lines)
 
 
-def with_added(held: Sequence[L], added: Iterable[L], index: int, limits: Limits) -> Sequence[L]:
+def append_within_limits(
+    held: Sequence[L], added: Iterable[L], index: int, limits: Limits
+) -> Sequence[L]:
     """Append the lines of the log entry `index` to `held`, and return the newest lines that fit the
     limits.
     """

@@ -44,7 +44,7 @@ def cool_down_text(seconds: float) -> str:
     return f"the guard pauses for {seconds:.0f} s after a failover (--cool-down)"
 
 
-def cool_down_in(obstacle: str) -> int | None:
+def parse_cool_down(obstacle: str) -> int | None:
     """Parse the seconds from a `cool_down_text`, or return None for any other text."""
     found = re.search(r"[0-9]{1,10}", obstacle)
     return int(found[0]) if found and obstacle == cool_down_text(int(found[0])) else None

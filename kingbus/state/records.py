@@ -112,7 +112,7 @@ def _list_names(record: StateRecord, state: RelayContents, *, before: int) -> No
         record.name_epochs.extend([run.epoch] * run.length)
 
 
-def _names_in(record: StateRecord) -> UsedNames:
+def _used_names_from_record(record: StateRecord) -> UsedNames:
     if record.name_runs:
         runs = (NameRun(run.first, run.length, run.epoch) for run in record.name_runs)
         return UsedNames.from_runs(runs)
@@ -153,12 +153,12 @@ def _record_of_start(state: RelayContents) -> StateRecord:
         restored_given_up=state.restored_given_up.encode() if state.restored_given_up else b"",
         channels=[Channel(number=n, name=name) for name, n in state.channels.items()],
         removed_channels=state.removed_channels,
-        backups=_notes(state),
+        backups=_backup_notes(state),
         join_tokens=[state.join_tokens[token] for token in sorted(state.join_tokens)],
     )
 
 
-def _notes(state: RelayContents) -> list[BackupNote]:
+def _backup_notes(state: RelayContents) -> list[BackupNote]:
     return [state.backups[name].note(name) for name in sorted(state.backups)]
 
 
@@ -259,7 +259,7 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
         users=state.users,
         servers=state.servers,
         members=state.members,
-        backups={note.name: note for note in _notes(state)},
+        backups={note.name: note for note in _backup_notes(state)},
     )
     whole.executed = whole.purged = first.previous_gtids
     _list_names(whole, state, before=first.ordinal)
@@ -330,7 +330,7 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     state.list_changes = ListChanges(record.list_changes)
     state.ends_in_event = record.ends_in_event
     state.first_file = record.first_file
-    state.names_used = _names_in(record)
+    state.names_used = _used_names_from_record(record)
     state.packs_names = record.packs_names
     state.last_gtid_run = copy_of(record.last_gtid) if record.HasField("last_gtid") else None
     if record.HasField("last_transaction"):

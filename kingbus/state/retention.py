@@ -153,17 +153,17 @@ class Usage:
         segments.
         """
         at = max(0, bisect_right(self.starts, index) - 1)
-        return self._newest[-1 - at] if self._newest else 0
+        return self._cumulative_sizes[-1 - at] if self._cumulative_sizes else 0
 
     def first_needed(self) -> int:
         """Return the first index of the oldest segment that can be kept while the log fits the
         reserve.
         """
-        fitting = max(1, bisect_right(self._newest, self.target + self.passing_bytes))
+        fitting = max(1, bisect_right(self._cumulative_sizes, self.target + self.passing_bytes))
         return self.starts[-fitting]
 
     @cached_property
-    def _newest(self) -> Sequence[int]:
+    def _cumulative_sizes(self) -> Sequence[int]:
         """The cumulative sizes of the newest one, two, three and more segments, cached for use with
         each replica.
         """
@@ -236,7 +236,7 @@ def received_by(files: Sequence[FileRow], now: float) -> list[float]:
     return list(accumulate(reversed(times), max))
 
 
-class Calendar:
+class RetentionClock:
     """A wall clock for computing the age of files, which ignores a forward jump until the jump has
     lasted.
 
@@ -283,10 +283,10 @@ def decide(
     starts = [row.first_index for row in files]
     open_file = len(files) - 1
     by_reserve = bisect_left(starts, reserve_index)
-    by_age = _by_age(files, policy, now)
+    by_age = _count_expired_files(files, policy, now)
     if by_age > by_reserve:
         waited_for = [each for each in needs if each.seen_seconds_ago <= policy.replica_seconds]
-        by_age = min(by_age, _held(starts, waited_for))
+        by_age = min(by_age, _count_unneeded_files(starts, waited_for))
     count = min(max(by_reserve, by_age), open_file)
     return _decision(
         files,
@@ -297,7 +297,7 @@ def decide(
     )
 
 
-def _by_age(files: Sequence[FileRow], policy: Policy, now: float) -> int:
+def _count_expired_files(files: Sequence[FileRow], policy: Policy, now: float) -> int:
     if policy.keep_seconds is None:
         return 0
     most = len(files) - max(policy.files_min, 1)
@@ -312,7 +312,7 @@ def purge_to(
 
     Replicas that have not been seen for `attached_seconds` do not count.
     """
-    return _by_hand(files, files.index(target), needs, attached_seconds)
+    return _decide_manual_purge(files, files.index(target), needs, attached_seconds)
 
 
 def purge_before(
@@ -325,21 +325,21 @@ def purge_before(
 ) -> Decision:
     """Decide a manual purge of the files that were completely received before `time`."""
     count = bisect_left(received_by(files, now), time, 0, max(len(files) - 1, 0))
-    return _by_hand(files, count, needs, attached_seconds)
+    return _decide_manual_purge(files, count, needs, attached_seconds)
 
 
-def _by_hand(
+def _decide_manual_purge(
     files: Sequence[FileRow], count: int, needs: Iterable[Need], attached_seconds: float
 ) -> Decision:
     if not files:
         return Decision()
     needs = list(needs)
     attached = [each for each in needs if each.seen_seconds_ago <= attached_seconds]
-    held = _held([row.first_index for row in files], attached)
+    held = _count_unneeded_files([row.first_index for row in files], attached)
     return _decision(files, min(count, held), "by hand", needs)
 
 
-def _held(starts: Sequence[int], needs: Iterable[Need]) -> int:
+def _count_unneeded_files(starts: Sequence[int], needs: Iterable[Need]) -> int:
     """Count the oldest files that no replica needs. The result is all files if no replica needs any
     of them.
     """

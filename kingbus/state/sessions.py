@@ -15,17 +15,19 @@ from kingbus.pb.command_pb2 import (
     SourceSettings,
 )
 from kingbus.state.changes import Changes
-from kingbus.state.choice import ABANDONED_MAX, amended, fault_in_choice, under_config
+from kingbus.state.choice import ABANDONED_MAX, amended, choice_for_config, fault_in_choice
 from kingbus.state.contents import RelayContents, copy_of
 
 
 def apply_source_config(state: RelayContents, changes: Changes, config: SourceConfig) -> str:
     if config.channel != state.channel:
         return f"channel {config.channel} is not served"
-    if not config.started or _source_of(config) != _source_of(state.source_config):
+    if not config.started or _source_fingerprint(config) != _source_fingerprint(
+        state.source_config
+    ):
         end_session(state, changes)
     if state.choice is not None:
-        state.choice = under_config(
+        state.choice = choice_for_config(
             state.choice, state.executed, state.source_config, config, state.source
         )
     state.source_config = copy_of(config)
@@ -53,7 +55,7 @@ def _is_chosen(state: RelayContents, session: ReceiverSession) -> bool:
     )
 
 
-def _source_of(config: SourceConfig | None) -> bytes:
+def _source_fingerprint(config: SourceConfig | None) -> bytes:
     """Serialize the settings that identify a source: all except the password and whether it is
     started.
     """

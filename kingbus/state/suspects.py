@@ -88,7 +88,7 @@ def suspect_of(choice: SourceChoice, identity: str) -> str:
     return LEFT_OUT if _has_left_out(choice, identity) else ""
 
 
-def doubt_of(choice: SourceChoice, identity: str) -> str:
+def suspicion_of(choice: SourceChoice, identity: str) -> str:
     """Say why a server is suspect, or that its restart is yet to be examined; otherwise ""."""
     return suspect_of(choice, identity) or (
         UNEXAMINED if record_of(choice, identity).unexamined else ""
@@ -107,7 +107,7 @@ def _has_left_out(choice: SourceChoice, identity: str) -> bool:
 
 def mark(choice: SourceChoice, identity: str, reason: str, address: str = "") -> None:
     """Mark a server as suspect, keeping any earlier reason. Raises TooManySuspectsError."""
-    record = _stored(choice, identity, address)
+    record = _find_or_add_record(choice, identity, address)
     record.suspect = record.suspect or reason
     record.suspect_number += 1
 
@@ -138,7 +138,7 @@ def forget(choice: SourceChoice, identity: str) -> None:
             record.CopyFrom(ServerRecord(identity=identity, suspect_number=number + 1))
 
 
-def needs_shutdown(record: ServerRecord, sighting: Sighting) -> bool:
+def needs_shutdown_check(record: ServerRecord, sighting: Sighting) -> bool:
     """Return whether the server's last shutdown must be examined.
 
     That is the case if it has restarted with flush settings under which a crash can lose rows.
@@ -161,9 +161,9 @@ def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
         # The end of a filter counts too, since the filter may have acted during a comparison.
         reason = f"it has replicated with {omissions or known.omissions}"
         mark(choice, identity, reason, sighting.address)
-    record = _stored(choice, identity, sighting.address)
+    record = _find_or_add_record(choice, identity, sighting.address)
     record.omissions = omissions
-    if needs_shutdown(record, sighting):
+    if needs_shutdown_check(record, sighting):
         if sighting.shutdown is None:
             is_first = not record.unexamined or record.unexamined == sighting.started
             record.has_more_unexamined |= not is_first
@@ -204,12 +204,12 @@ class Verification:
 
 def note_verification(choice: SourceChoice, result: Verification, now: int) -> str:
     """Store the result of a comparison, and return a sentence that says what was recorded."""
-    if doubt := doubt_of(choice, result.against):
+    if doubt := suspicion_of(choice, result.against):
         return f"nothing is recorded, because the other server is suspect: {doubt}"
     candidates = {e.identity for e in choice.instances if e.may_promote and e.role != "seeding"}
     if result.against not in {choice.server_uuid, *candidates}:
         return "nothing is recorded, because the other server is neither the source nor a candidate"
-    was_suspect = bool(doubt_of(choice, result.identity))
+    was_suspect = bool(suspicion_of(choice, result.identity))
     if result.difference:
         # A difference counts against the replica, not the source, unless the source is already
         # suspect.
@@ -221,7 +221,7 @@ def note_verification(choice: SourceChoice, result: Verification, now: int) -> s
         return f"the {'other ' if is_source else ''}server is recorded as suspect"
     if not result.is_complete:
         return "nothing is recorded, because not all tables were compared"
-    record = _stored(choice, result.identity)
+    record = _find_or_add_record(choice, result.identity)
     if record.omissions:
         return f"the server stays suspect, because it still replicates with {record.omissions}"
     if record.suspect_number != result.suspect_number:
@@ -233,11 +233,11 @@ def note_verification(choice: SourceChoice, result: Verification, now: int) -> s
     )
 
 
-def _stored(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
+def _find_or_add_record(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
     """Find or add a server's record. Raises TooManySuspectsError."""
     if all(each.identity != identity for each in choice.servers):
         if len(choice.servers) >= RECORDS_MAX:
-            _make_room(choice)
+            _drop_oldest_record(choice)
         choice.servers.add(identity=identity)
     for each in choice.servers:
         if address and (each.identity == identity or each.address == address):
@@ -245,7 +245,7 @@ def _stored(choice: SourceChoice, identity: str, address: str = "") -> ServerRec
     return record_of(choice, identity)
 
 
-def _make_room(choice: SourceChoice) -> None:
+def _drop_oldest_record(choice: SourceChoice) -> None:
     """Drop the oldest record of a server that is neither suspect nor among the instances."""
     kept = {choice.server_uuid, *(each.identity for each in choice.instances)}
     others = [each for each in choice.servers if each.identity not in kept]

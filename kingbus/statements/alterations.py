@@ -26,7 +26,7 @@ _NO_COLUMN_PAIRS: Final = frozenset(
 )
 _ENGINES: Final = frozenset({b"INNODB", b"MYISAM", b"ARIA", b"ROCKSDB", b"TOKUDB"})
 _OF_PARTITIONS: Final = frozenset({"ANALYZE", "CHECK", "OPTIMIZE", "REBUILD", "COALESCE"})
-_HARMLESS: Final = frozenset(
+_HARMLESS_CLAUSES: Final = frozenset(
     {"ALGORITHM", "LOCK", "FORCE", "ENABLE", "DISABLE", "WITH", "WITHOUT", "PARTITION", "REMOVE"}
     | {"COMMENT", "ENGINE", "AUTO_INCREMENT", "ROW_FORMAT", "KEY_BLOCK_SIZE", "TABLESPACE"}
     | {"DEFAULT", "CHARACTER", "CHAR", "CHARSET", "COLLATE", "COMPRESSION", "ENCRYPTION"}
@@ -104,7 +104,7 @@ def alteration_of(statement: Statement) -> Alteration:
         data = statement.text.encode(errors="replace")
         try:
             found, *others = (
-                _Clauses(StatementReader(data, statement.schema, dialect)).read()
+                _ClauseParser(StatementReader(data, statement.schema, dialect)).read()
                 for dialect in dialects(data, Dialect(sql_mode=statement.sql_mode, charset=UTF8))
             )
         except RefusedStatementError:
@@ -118,7 +118,7 @@ def alteration_of(statement: Statement) -> Alteration:
     )
 
 
-class _Clauses:
+class _ClauseParser:
     def __init__(self, reader: StatementReader) -> None:
         self._reader = reader
         self._found = Alteration()
@@ -167,7 +167,7 @@ class _Clauses:
         reader, found = self._reader, self._found
         if reader.key(1) == "PARTITION" and reader.key() not in {"ADD", "FORCE"}:
             self._partitions()
-        elif reader.key() in _HARMLESS:
+        elif reader.key() in _HARMLESS_CLAUSES:
             self._options()
         elif reader.take("ADD"):
             self._add()
@@ -220,7 +220,7 @@ class _Clauses:
             elif key in {"VERSIONING", "UNION", "SEQUENCE"}:
                 found.doubt = f"{key} may change rows"
 
-    def _takes_other(self) -> bool:
+    def _skip_non_column(self) -> bool:
         """Consume the next element if it is a key, a constraint or another non-column; return
         whether it was.
         """
@@ -240,7 +240,7 @@ class _Clauses:
         is_conditional, is_list = reader.condition(), reader.take("(")
         while True:
             self._found.adds_constraint |= reader.key() in _CONSTRAINTS
-            if not self._takes_other():
+            if not self._skip_non_column():
                 spec = self._column()
                 self._found.columns.append(ColumnChange("", spec.name, spec, is_conditional))
             if not is_list or reader.advance() != ",":
@@ -248,7 +248,7 @@ class _Clauses:
 
     def _change(self, verb: str) -> None:
         reader = self._reader
-        if verb == "DROP" and self._takes_other():
+        if verb == "DROP" and self._skip_non_column():
             return
         reader.take("COLUMN")
         is_conditional = reader.condition()

@@ -46,7 +46,7 @@ _FUNCTIONS: Final = _words(
     VERSION WEEK WEEKDAY WEEKOFYEAR WEIGHT_STRING YEAR YEARWEEK
     """
 )
-_UNLESS_SPACED: Final = _words(
+_BUILT_IN_UNLESS_SPACED: Final = _words(
     """
     ADDDATE BIT_AND BIT_OR BIT_XOR CAST COUNT CURDATE CURTIME DATE_ADD DATE_SUB EXTRACT GROUP_CONCAT
     MAX MID MIN NOW POSITION SESSION_USER STD STDDEV STDDEV_POP STDDEV_SAMP SUBDATE SUBSTR SUBSTRING
@@ -64,4 +64,4 @@ def is_built_in(key: str, *, is_spaced: bool) -> bool:
     `key` is an unquoted word in upper case, without a schema. `is_spaced` says whether a space
     precedes the parenthesis.
     """
-    return key in _SYNTAX or key in _FUNCTIONS or (key in _UNLESS_SPACED and not is_spaced)
+    return key in _SYNTAX or key in _FUNCTIONS or (key in _BUILT_IN_UNLESS_SPACED and not is_spaced)

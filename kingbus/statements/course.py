@@ -34,7 +34,7 @@ class Step:
 
 
 @dataclass(slots=True, eq=False)
-class Lineage:
+class ColumnHistory:
     """The history of one column, from its `old` name to its `new` name.
 
     `old` is empty if the column was added, and `new` is empty if it was dropped.
@@ -47,9 +47,9 @@ class Lineage:
     """The step that moved or dropped the column."""
 
 
-def lineages(
+def column_histories(
     steps: Iterable[Step], names: Sequence[str] | None = None, guesses: Iterable[bool] = ()
-) -> list[Lineage]:
+) -> list[ColumnHistory]:
     """Follow columns through these steps, and return them in table order, with dropped columns
     last.
 
@@ -57,13 +57,13 @@ def lineages(
     change, in no particular order. In that case, `guesses` says for each undecidable IF [NOT]
     EXISTS clause whether it applied. By default, all did.
     """
-    columns, dropped = [Lineage(name, name) for name in names or ()], list[Lineage]()
+    columns, dropped = [ColumnHistory(name, name) for name in names or ()], list[ColumnHistory]()
     seen, guess = set[str](), iter(guesses)
     for step in steps:
         # All clauses of a statement refer to the column names from before the statement.
         before = {each.new.lower(): each for each in columns}
-        placed: list[tuple[Lineage, str | None]] = []
-        for change in _applied(step, before, seen if names is None else None, guess):
+        placed: list[tuple[ColumnHistory, str | None]] = []
+        for change in _effective_changes(step, before, seen if names is None else None, guess):
             column = before.get(change.old.lower())
             # MariaDB lets a statement MODIFY a column that the same statement adds.
             if column is None and change.old == change.new:
@@ -71,7 +71,7 @@ def lineages(
                     (it for it, _ in placed if it.new.lower() == change.old.lower()), None
                 )
             if column is None:
-                columns.append(column := Lineage(change.old, change.new))
+                columns.append(column := ColumnHistory(change.old, change.new))
             column.new = change.new
             if change.spec:
                 column.specs.append((step, change.spec))
@@ -91,8 +91,8 @@ def lineages(
     return columns + dropped
 
 
-def _applied(
-    step: Step, before: Mapping[str, Lineage], seen: set[str] | None, guess: Iterator[bool]
+def _effective_changes(
+    step: Step, before: Mapping[str, ColumnHistory], seen: set[str] | None, guess: Iterator[bool]
 ) -> Iterator[ColumnChange]:
     for change in step.alteration.columns:
         name = (change.old or change.new).lower()
@@ -121,14 +121,14 @@ def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
             if step.point <= converted and spec.charset != "binary"
             else spec.charset or charsets[step.point],
         )
-        for column in lineages(steps, () if is_whole else None)
+        for column in column_histories(steps, () if is_whole else None)
         for step, spec in column.specs[-1:]
         if column.new
     ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Copy:
+class ShadowCopy:
     """The shadow table of an online schema change, which has replaced the original table."""
 
     shadow: Table
@@ -140,12 +140,12 @@ class Copy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Course:
+class SchemaHistory:
     """The schema history of a table. `table` is its name at the end, or None if it was dropped."""
 
     table: Table | None
     names: tuple[Table, ...] = ()
-    copies: tuple[Copy, ...] = ()
+    copies: tuple[ShadowCopy, ...] = ()
     """The shadow tables of online schema changes that replaced the table. Their steps count as its
     own.
     """
@@ -176,11 +176,13 @@ class Course:
 
     def column(self, name: str) -> str | None:
         """Return a column's name at the end of the history, or None if the column was dropped."""
-        found = (each.new for each in lineages(self.steps) if each.old.lower() == name.lower())
+        found = (
+            each.new for each in column_histories(self.steps) if each.old.lower() == name.lower()
+        )
         return next(found, name) or None
 
     def columns(self, names: Sequence[str]) -> list[str]:
         """Return the names of all columns at the end of the history, given their names at the
         start.
         """
-        return [each.new for each in lineages(self.steps, names) if each.new]
+        return [each.new for each in column_histories(self.steps, names) if each.new]

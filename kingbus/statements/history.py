@@ -12,13 +12,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus.statements.column_specs import ColumnSpec
-from kingbus.statements.course import Copy, Course, Step, lineages, specs_after
+from kingbus.statements.course import SchemaHistory, ShadowCopy, Step, column_histories, specs_after
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import Statement, Table, read_statement
 
 _NAME_CHARS_MAX: Final = 64
 _TOOLS_TRIGGER: Final = re.compile(r"(?i)\bTRIGGER\s+\S*(?:pt_osc|lhmt)_")
-_MIRROR: Final = re.compile(
+_COPYING_TRIGGER: Final = re.compile(
     r"(?is)\bAFTER\s+INSERT\s+ON\b.*?\b((?:REPLACE|INSERT)\s[^(]+)(?:\(([^)]*)\)\s*VALUES\s*)?"
     r"\(((?:\s*NEW\.(?:`[^`]+`|\w+)\s*,?)+)\)"
 )
@@ -26,7 +26,7 @@ _MIRROR: Final = re.compile(
 
 
 @dataclass(eq=False)
-class _Life:
+class _TableLifetime:
     """One physical table, from its creation until it is dropped, across any renames."""
 
     names: list[tuple[int, Table | None]] = field(default_factory=list)
@@ -37,12 +37,12 @@ class _Life:
     created: Step | None = None
     presumed: Step | None = None
     """A CREATE TABLE IF NOT EXISTS that is the first mention of the table in a new schema."""
-    model: "_Life | None" = None
-    mirrors: "list[_Life]" = field(default_factory=list)
-    successor: "tuple[Step, _Life] | None" = None
+    model: "_TableLifetime | None" = None
+    mirrors: "list[_TableLifetime]" = field(default_factory=list)
+    successor: "tuple[Step, _TableLifetime] | None" = None
     """The swap of an online schema change, and the shadow table that replaced this table."""
-    predecessor: "tuple[Step, _Life] | None" = None
-    rivals: "list[tuple[Step, _Life]]" = field(default_factory=list)
+    predecessor: "tuple[Step, _TableLifetime] | None" = None
+    rivals: "list[tuple[Step, _TableLifetime]]" = field(default_factory=list)
     """The other tables that took one of this table's former names."""
 
     def name_at(self, point: int) -> Table | None:
@@ -70,7 +70,7 @@ class TableHistory:
     def __init__(self, *, ignores_case: bool = False) -> None:
         self.now = 0
         self._ignores_case = ignores_case
-        self._holders: dict[Table, list[tuple[int, _Life | None]]] = {}
+        self._holders: dict[Table, list[tuple[int, _TableLifetime | None]]] = {}
         self._unreadable: list[Step] = []
         self._dropped_schemas: dict[str, list[Step]] = defaultdict(list)
         self._temporary: set[Table] = set()
@@ -121,7 +121,7 @@ class TableHistory:
         else:
             life = self._existing(table, step)
             life.steps.append(step)
-            if statement.object == "TRIGGER" and (found := _MIRROR.search(statement.text)):
+            if statement.object == "TRIGGER" and (found := _COPYING_TRIGGER.search(statement.text)):
                 columns, values = (
                     re.sub(r"new\.|[`\s]", "", (found[number] or found[3]).lower())
                     for number in (2, 3)
@@ -131,12 +131,12 @@ class TableHistory:
 
     def _create(self, table: Table, step: Step) -> None:
         is_first = table.schema in self._new_schemas and table not in self._holders
-        if "EXISTS" in step.statement.options and (held := self._holder(table, self.now)):
+        if "EXISTS" in step.statement.options and (held := self._table_named(table, self.now)):
             held.presumed = step if is_first else held.presumed
             return
         if table in self._holders or "REPLACE" in step.statement.options:
             self._drop(table, step)
-        life = _Life(created=step)
+        life = _TableLifetime(created=step)
         if "LIKE" in step.statement.text.upper() and (model := step.alteration.model):
             life.model = self._existing(self._key(model), step)
         if last := self._last_holder(table):
@@ -144,13 +144,13 @@ class TableHistory:
         self._name(life, table, self.now)
 
     def _drop(self, table: Table, step: Step) -> None:
-        if life := self._holder(table, step.point):
+        if life := self._table_named(table, step.point):
             life.steps.append(step)
             life.names.append((step.point + 1, None))
             self._holders[table].append((step.point + 1, None))
 
     def _rename(self, old: Table, new: Table, step: Step) -> None:
-        if "EXISTS" in step.statement.options and not self._holder(old, self.now):
+        if "EXISTS" in step.statement.options and not self._table_named(old, self.now):
             return
         life = self._existing(old, step)
         if not life.steps or life.steps[-1] is not step:
@@ -169,38 +169,40 @@ class TableHistory:
     def _key(self, table: Table) -> Table:
         return Table(table.schema.lower(), table.name.lower()) if self._ignores_case else table
 
-    def _name(self, life: _Life, table: Table, point: int) -> _Life:
+    def _name(self, life: _TableLifetime, table: Table, point: int) -> _TableLifetime:
         life.names.append((point, table))
         self._holders.setdefault(table, []).append((point, life))
         return life
 
-    def _holder(self, table: Table, point: int) -> _Life | None:
+    def _table_named(self, table: Table, point: int) -> _TableLifetime | None:
         if table not in self._holders:
-            self._name(_Life(), table, 0)
+            self._name(_TableLifetime(), table, 0)
             for step in self._dropped_schemas.get(table.schema, ()):
                 self._drop(table, step)
         holders = self._holders[table]
         count = bisect_right(holders, point, key=lambda each: each[0])
         return holders[count - 1][1] if count else None
 
-    def _last_holder(self, table: Table) -> _Life | None:
+    def _last_holder(self, table: Table) -> _TableLifetime | None:
         return next((each for _, each in reversed(self._holders.get(table, ())) if each), None)
 
-    def _existing(self, table: Table, step: Step) -> _Life:
+    def _existing(self, table: Table, step: Step) -> _TableLifetime:
         """Return the table that a statement names, even if its creation was not logged."""
-        life = self._holder(table, self.now)
-        return life or self._name(_Life(), table, min(self._holders[table][-1][0], step.point + 1))
+        life = self._table_named(table, self.now)
+        return life or self._name(
+            _TableLifetime(), table, min(self._holders[table][-1][0], step.point + 1)
+        )
 
     # -- questions --------------------------------------------------------------------------
 
-    def _asked(self, table: Table, point: int) -> _Life | None:
+    def _look_up(self, table: Table, point: int) -> _TableLifetime | None:
         """Look up the table with this name at `point`.
 
-        Unlike `_holder`, this does not make an unknown table exist for later statements.
+        Unlike `_table_named`, this does not make an unknown table exist for later statements.
         """
         table = self._key(table)
         is_known = table in self._holders
-        life = self._holder(table, point)
+        life = self._table_named(table, point)
         if not is_known:
             del self._holders[table]
         return life
@@ -210,7 +212,7 @@ class TableHistory:
 
         `point` may be earlier or later than `at`. Return None if the table did not exist then.
         """
-        life = self._asked(table, at)
+        life = self._look_up(table, at)
         while life and life.successor and at <= life.successor[0].point < point:
             life = life.successor[1]
         while life and life.predecessor and point <= life.predecessor[0].point < at:
@@ -240,7 +242,7 @@ class TableHistory:
         return found
 
     @staticmethod
-    def _is_in_service(life: _Life, point: int) -> bool:
+    def _is_in_service(life: _TableLifetime, point: int) -> bool:
         if life.predecessor and point <= life.predecessor[0].point:
             return False
         if not life.successor:
@@ -251,20 +253,22 @@ class TableHistory:
 
     def shadows(self, table: Table, at: int) -> set[Table]:
         """Return the shadow tables that online schema changes of a table have at the point `at`."""
-        life, table = self._asked(table, at), self._key(table)
-        copies = [self._holder(each, at) for each in self._holders if is_shadow_name(each, table)]
+        life, table = self._look_up(table, at), self._key(table)
+        copies = [
+            self._table_named(each, at) for each in self._holders if is_shadow_name(each, table)
+        ]
         copies += life.mirrors if life else ()
         return {name for each in copies if each and (name := each.name_at(at))}
 
-    def follow(self, table: Table, since: int, until: int | None = None) -> Course:
+    def follow(self, table: Table, since: int, until: int | None = None) -> SchemaHistory:
         """Return the schema history, up to `until`, of the table that had this name at the point
         `since`.
         """
         until = self.now if until is None else until
-        life = self._asked(table, since) or self._unlogged(self._key(table), since)
+        life = self._look_up(table, since) or self._unlogged_table(self._key(table), since)
         specs, is_whole = self._specs(life, since)
         steps = [each for each in self._unreadable if since <= each.point < until]
-        names, copies, doubts = [life.name_at(since)], list[Copy](), list[str]()
+        names, copies, doubts = [life.name_at(since)], list[ShadowCopy](), list[str]()
         start, lacks_copy = since, False
         while life.successor and start <= life.successor[0].point < until:
             swap, copy = life.successor
@@ -275,13 +279,13 @@ class TableHistory:
                 created = (copy.created or swap).point
                 is_by_tool = self._is_by_tool(life, shadow)
                 copies.append(
-                    Copy(shadow=shadow, created=created, swap=swap, is_by_tool=is_by_tool)
+                    ShadowCopy(shadow=shadow, created=created, swap=swap, is_by_tool=is_by_tool)
                 )
-            if not is_whole and copy.created and not lineages(steps):
+            if not is_whole and copy.created and not column_histories(steps):
                 # pt-online-schema-change logs the table's whole definition for its copy.
                 copied, is_whole = self._specs(copy, copy.created.point + 1)
                 specs = copied if is_whole else specs
-            if reason := self._doubt_of_swap(life, copy, swap):
+            if reason := self._why_copy_may_differ(life, copy, swap):
                 doubts.append(swap.doubt(reason))
             lacks_copy |= copy.created is None
             steps += [it for it in copy.between(0, swap.point + 1) if _is_definition(it)]
@@ -304,9 +308,9 @@ class TableHistory:
             if name and (name := self.name_at(name, step.point + 1, until)):
                 namesakes.append((step, name))
             lacks_copy |= rival.created is None
-        hides = any(it.old and (it.specs or it.displaced_by) for it in lineages(steps))
+        hides = any(it.old and (it.specs or it.displaced_by) for it in column_histories(steps))
         hides |= any(each.alteration.converts for each in steps)
-        return Course(
+        return SchemaHistory(
             table=life.name_at(until),
             names=tuple(dict.fromkeys(filter(None, names))),
             copies=tuple(copies),
@@ -318,7 +322,7 @@ class TableHistory:
             known={each.name.lower(): each for each in specs},
         )
 
-    def _is_by_tool(self, life: _Life, shadow: Table) -> bool:
+    def _is_by_tool(self, life: _TableLifetime, shadow: Table) -> bool:
         """Tell whether a shadow table has gh-ost's name, Spirit's checkpoint table, or a tool's
         triggers.
 
@@ -333,19 +337,19 @@ class TableHistory:
             or any(shadow.name.lower() in each.text.lower() for each in triggers)
         )
 
-    def _unlogged(self, table: Table, since: int) -> _Life:
+    def _unlogged_table(self, table: Table, since: int) -> _TableLifetime:
         """Build the history of a table that the caller has seen, although the DDL says it did not
         exist.
         """
-        life = _Life(names=[(since, table)])
+        life = _TableLifetime(names=[(since, table)])
         for point, other in self._holders.get(table, ()):
             if point > since and other:
                 life.names.append((point, None))
                 life.steps += other.between(point - 1, point) or filter(None, [other.created])
                 break
-        return life if life.steps else _Life(names=[(since, table)])
+        return life if life.steps else _TableLifetime(names=[(since, table)])
 
-    def _specs(self, life: _Life, point: int) -> tuple[list[ColumnSpec], bool]:
+    def _specs(self, life: _TableLifetime, point: int) -> tuple[list[ColumnSpec], bool]:
         """Return the columns that DDL before `point` defines, and whether the list is complete and
         ordered.
         """
@@ -362,7 +366,7 @@ class TableHistory:
         is_whole &= len(seen) == len(steps)
         return specs_after(seen, is_whole=is_whole), is_whole
 
-    def _may_be_copy(self, rival: _Life, life: _Life, point: int) -> bool:
+    def _may_be_copy(self, rival: _TableLifetime, life: _TableLifetime, point: int) -> bool:
         """Tell whether `rival` was created LIKE the table, or after it and with most of its
         columns.
         """
@@ -373,7 +377,7 @@ class TableHistory:
         own, other = ({it.name.lower() for it in self._specs(of, point)[0]} for of in (life, rival))
         return not (own and other) or 2 * len(own & other) > len(own)
 
-    def _is_created_alike(self, life: _Life, copy: _Life, created: Step) -> bool:
+    def _is_created_alike(self, life: _TableLifetime, copy: _TableLifetime, created: Step) -> bool:
         """Tell whether a shadow table whose CREATE TABLE lists its columns began with the table's
         columns.
 
@@ -391,7 +395,7 @@ class TableHistory:
         is_shown = "\n) ENGINE=" in created.statement.text or copy in life.mirrors
         return is_shown and any(each.statement.verb == "ALTER" for each in early)
 
-    def _doubt_of_swap(self, life: _Life, copy: _Life, swap: Step) -> str:
+    def _why_copy_may_differ(self, life: _TableLifetime, copy: _TableLifetime, swap: Step) -> str:
         """Return why the shadow table may differ from the table beyond its ALTER TABLE, or "" if it
         cannot.
         """
@@ -399,7 +403,7 @@ class TableHistory:
         if copy.created is None or not shadow or not table:
             return f"the log does not show how {shadow} was created"
         born = copy.created.point
-        if lineages(life.between(born, swap.point)):
+        if column_histories(life.between(born, swap.point)):
             return "its columns changed while it was copied"
         if copy.model is not life and not self._is_created_alike(life, copy, copy.created):
             return f"{shadow} was not created like it"
@@ -426,7 +430,7 @@ def _unclear_columns(steps: list[Step]) -> Iterator[str]:
 
     Tools copy columns by name, and follow a rename only if it is written as CHANGE.
     """
-    columns = lineages(steps)
+    columns = column_histories(steps)
     left = {each.old.lower() for each in columns if each.old}
     for step in steps:
         yield from (it.new for it in step.alteration.columns if it.new and not it.spec)

@@ -209,7 +209,7 @@ class Parser:
         """
         reader = self._reader
         self._skip(*_MODIFIERS)
-        self.names += self._factor()
+        self.names += self._read_table_factor()
         is_joined = False
         while reader.has_more and (self._depth or reader.key() not in _AFTER_TABLES):
             key = self._advance()
@@ -222,17 +222,17 @@ class Parser:
                 self._depth -= 1
             # Skip the rest of a derived table, as in ((SELECT …) UNION …).
             elif key in _OF_QUERIES:
-                self._close()
+                self._close_parenthesis()
             elif key == "FOR":  # Skip an index hint such as FOR JOIN or FOR ORDER BY.
                 self._advance()
             # In `DELETE FROM aliases USING tables`, the real tables follow USING.
             elif key == "USING" and not is_joined:
-                self.names = self._factor()
+                self.names = self._read_table_factor()
             elif key == "," or key in _JOINS:
                 is_joined |= key in _JOINS
-                self.names += self._factor()
+                self.names += self._read_table_factor()
 
-    def _factor(self) -> list[Name]:
+    def _read_table_factor(self) -> list[Name]:
         """Read the table that begins an element of a table list. Return no name for a derived
         table.
         """
@@ -243,7 +243,7 @@ class Parser:
                 continue
             self._depth += 1
             if reader.key() in _SUBQUERIES:
-                self._close()
+                self._close_parenthesis()
                 return []
         if not reader.has_name and reader.key() != ".":
             return []
@@ -252,7 +252,7 @@ class Parser:
         # A name before a parenthesis is not a table, as in LATERAL (…) or JSON_TABLE(…).
         return [] if is_common or reader.key() == "(" else [name]
 
-    def _close(self) -> None:
+    def _close_parenthesis(self) -> None:
         self._take_next({")"})
         self._depth -= 1
 

@@ -52,7 +52,7 @@ class Phrase:
 
     def __init__(self, text: str) -> None:
         self._literal = text.casefold()
-        self._plain = _plain(self._literal)
+        self._plain = _normalize(self._literal)
         self._patterns: dict[str, re.Pattern[str]] = {}
         # A quoted name must match a whole word.
         self._before = r"(?<![\w$])" if text.startswith((*_QUOTES, " ")) else ""
@@ -77,8 +77,8 @@ class Phrase:
         if not self._plain or not all(word in folded for word in self.words):
             return False
         pattern = self._pattern(schema.casefold())
-        bare = _plain(without_comments(statement[:COMPARED_CHARS_MAX]).casefold())
-        if pattern.search(bare) or pattern.search(_plain(folded)):
+        bare = _normalize(without_comments(statement[:COMPARED_CHARS_MAX]).casefold())
+        if pattern.search(bare) or pattern.search(_normalize(folded)):
             return True
         if not self._dropped:
             return False
@@ -124,7 +124,7 @@ def phrase_of(text: str) -> Phrase:
     return Phrase(text)
 
 
-def _plain(folded: str) -> str:
+def _normalize(folded: str) -> str:
     for pattern, replacement in _REWRITES:
         folded = pattern.sub(replacement, folded)
     return folded

@@ -16,7 +16,7 @@ from kingbus.binlog.events import (
     QUERY_POST_HEADER,
     QUERY_SCHEMA_LENGTH,
     QUERY_STATUS_LENGTH,
-    status_places,
+    status_variable_offsets,
 )
 from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, BytesLike
 from kingbus.binlog.table_map import TRUNCATED, uncompressed
@@ -117,7 +117,7 @@ class Query:
     @property
     def time_zone(self) -> bytes:
         """The session's time zone; empty unless the statement has used it."""
-        at = status_places(self.status).get(_TIME_ZONE)
+        at = status_variable_offsets(self.status).get(_TIME_ZONE)
         return b"" if at is None else self.status[at + 1 : at + 1 + self.status[at]]
 
     @property
@@ -131,7 +131,7 @@ class Query:
 
         Empty if unknown: MariaDB has no such list, and MySQL gives up at a foreign key's parent.
         """
-        at = status_places(self.status).get(_DATABASES)
+        at = status_variable_offsets(self.status).get(_DATABASES)
         if at is None or self.status[at : at + 1] in {b"", _ANY_DATABASE[1:]}:
             return ()
         *names, _ = self.status[at + 1 :].split(b"\0", self.status[at])
@@ -149,18 +149,20 @@ class Query:
         """
         if version_of(server_version).series not in {(5, 6), (5, 7)}:
             return False
-        at = status_places(self.status).get(_CHARSETS)
+        at = status_variable_offsets(self.status).get(_CHARSETS)
         return at is not None and _DATABASES not in self.status[at + _CHARSETS_BYTES :]
 
     def _number(self, variable: int, size: int) -> int:
-        at = status_places(self.status).get(variable)
+        at = status_variable_offsets(self.status).get(variable)
         return 0 if at is None else int.from_bytes(self.status[at : at + size], "little")
 
     def as_frame(self, *, pads: bool) -> bytes:
         """Encode the event without any database or account name. With `pads`, it keeps its
         length.
         """
-        status = _replaced(_replaced(self.status, _DATABASES, b""), _INVOKER, b"")
+        status = _replace_status_variable(
+            _replace_status_variable(self.status, _DATABASES, b""), _INVOKER, b""
+        )
         return self._encode(status, b"", self.stored_text, pads=pads)
 
     def as_statement(self, text: bytes | None, *, database: bytes, pads: bool) -> bytes:
@@ -172,7 +174,9 @@ class Query:
             text = self.stored_text
         elif self._is_compressed:
             text = b"\x84" + len(text).to_bytes(4) + zlib.compress(text)
-        status = _replaced(_replaced(self.status, _DATABASES, _ANY_DATABASE), _INVOKER, b"")
+        status = _replace_status_variable(
+            _replace_status_variable(self.status, _DATABASES, _ANY_DATABASE), _INVOKER, b""
+        )
         return self._encode(status, database, text, pads=pads)
 
     def _encode(self, status: bytes, database: bytes, text: bytes, *, pads: bool) -> bytes:
@@ -209,9 +213,9 @@ def bare_query(text: bytes, size: int = 0) -> bytes:
     return head + len(status).to_bytes(2, "little") + status + b"\0" + text
 
 
-def _replaced(status: bytes, variable: int, by: bytes) -> bytes:
+def _replace_status_variable(status: bytes, variable: int, by: bytes) -> bytes:
     """Replace one of the two status variables that contain names."""
-    start = status_places(status).get(variable) if variable in status else None
+    start = status_variable_offsets(status).get(variable) if variable in status else None
     if start is None:
         return status
     end = start + 1

@@ -24,7 +24,7 @@ from kingbus.statements.reader import (
 )
 from kingbus.statements.statement import Statement, Table, parse
 
-_UP_TO_LAST_LEAD: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|select|table)")
+_UP_TO_LAST_CALL_OR_QUERY: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|select|table)")
 """Matches up to the last possible start of a call or subquery, so most rows of a long INSERT are
 not tokenized.
 """
@@ -74,7 +74,7 @@ def reach_in(reader: StatementReader) -> Reach:
 def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
     reader = StatementReader(data, schema, dialect)
     statement = parse(reader)
-    verb, lead = statement.verb, _UP_TO_LAST_LEAD.match(data)
+    verb, lead = statement.verb, _UP_TO_LAST_CALL_OR_QUERY.match(data)
     if lead is None or not statement.names:
         return
     after_table = statement.names[0].end
@@ -91,7 +91,7 @@ def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
         elif not may_call:
             is_assignment = (verb, key) == ("LOAD", "SET") and previous not in {"CHARACTER", "CHAR"}
             may_call = is_assignment or (previous == "VALUES" and key in {"(", "ROW"})
-        elif key == "(" and number != after_table and (name := _called(token, *before)):
+        elif key == "(" and number != after_table and (name := _called_name_range(token, *before)):
             found = StatementReader(data[name], schema, dialect).name()
             into.functions[Table(found.db, found.table)] = None
         before.append(token)
@@ -101,7 +101,7 @@ def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
             into.sources[Table(source.db, source.table)] = None
 
 
-def _called(opening: Token, first: Token, second: Token, name: Token) -> slice | None:
+def _called_name_range(opening: Token, first: Token, second: Token, name: Token) -> slice | None:
     """Return the byte range of the name before a parenthesis, if it may be a stored function's
     name.
     """

@@ -35,13 +35,13 @@ class SideEffects:
         """The subset of `WORDS` that can currently change the tracked state."""
         return WORDS if self._known else WORDS[:2]
 
-    def of_writing(self, db: str, table: str) -> bool:
+    def writing_has_side_effects(self, db: str, table: str) -> bool:
         """Tell whether writing to this name may have side effects, because it is a view or has a
         trigger.
         """
         return self._count >= PROGRAMS_MAX or _folded(db, table) in self._known
 
-    def of_reading(self, db: str, table: str) -> bool:
+    def reading_has_side_effects(self, db: str, table: str) -> bool:
         """Tell whether reading this name may have side effects, because it is a view that may call
         functions.
         """

@@ -178,7 +178,7 @@ def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
         for dialect in dialects(data, Dialect(sql_mode=sql_mode, charset=UTF8))
     )
     for other in others:
-        found = _either(found, other)
+        found = _merge_parses(found, other)
     return found
 
 
@@ -205,7 +205,7 @@ def parse(reader: StatementReader, *, text: str = "") -> Statement:
     )
 
 
-def _either(one: Statement, other: Statement) -> Statement:
+def _merge_parses(one: Statement, other: Statement) -> Statement:
     """Combine two possible parses of a text into a statement that has the effects of both."""
     is_alike = other.verb in {one.verb, ""}
     return replace(

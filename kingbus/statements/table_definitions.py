@@ -82,7 +82,7 @@ def _foreign_key(reader: StatementReader, table: Name) -> ForeignKey:
     """Read a foreign key, after FOREIGN or after REFERENCES in a column's definition."""
     back = next((count for count in (2, 3) if reader.key(-count) == "CONSTRAINT"), 1)
     start = reader.index - back - (reader.key(-back - 1) == "ADD")
-    name = _bare(reader.text(reader.index - back + 1, reader.index - 1))
+    name = _unquote_name(reader.text(reader.index - back + 1, reader.index - 1))
     if reader.key(-1) == "FOREIGN":
         reader.skip_past("REFERENCES")
     parent = reader.name(table.db)
@@ -98,11 +98,11 @@ def _foreign_key(reader: StatementReader, table: Name) -> ForeignKey:
     return ForeignKey(parent, changes_rows, name, start, reader.index)
 
 
-def _bare(name: bytes) -> bytes:
+def _unquote_name(name: bytes) -> bytes:
     return name.strip(b'`"[]').lower()
 
 
-def only_renews(reader: StatementReader, keys: list[ForeignKey], body: int) -> bool:
+def only_recreates_keys(reader: StatementReader, keys: list[ForeignKey], body: int) -> bool:
     """Tell whether an ALTER TABLE only drops foreign keys and adds them again under similar names.
 
     The names may differ only in their leading underscores. This is how pt-online-schema-change
@@ -114,7 +114,7 @@ def only_renews(reader: StatementReader, keys: list[ForeignKey], body: int) -> b
         drop = [reader.key(start + each - reader.index) for each in range(3)]
         if drop != ["DROP", "FOREIGN", "KEY"] or key.start != start + 5:
             return False
-        former = _bare(reader.text(start + 3, start + 4))
+        former = _unquote_name(reader.text(start + 3, start + 4))
         if former == key.name or former.lstrip(b"_") != key.name.lstrip(b"_"):
             return False
         start = key.end + 1

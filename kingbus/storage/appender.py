@@ -26,7 +26,7 @@ from threading import Lock
 from kingbus.crc import crc32
 from kingbus.inputs.units import format_size
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.at_rest import FORM_BYTES_MAX, AtRest, Keyring, Packed, Packer
+from kingbus.storage.at_rest import FORM_BYTES_MAX, AtRest, Keyring, PackedData, Packer
 from kingbus.storage.errors import NoRoomError, StorageError
 from kingbus.storage.files import Buffer, FileSystem, is_no_room, write_all
 from kingbus.storage.record import (
@@ -37,7 +37,7 @@ from kingbus.storage.record import (
     LogStart,
     RecordKind,
     SyncedMark,
-    pack_around,
+    pack_entry_framing,
     pack_hard_state,
     pack_header,
     pack_record,
@@ -59,11 +59,11 @@ COPY_BYTES_MAX = 4096
 """Entry bodies up to this size are copied into the buffer that holds their headers. One buffer for
 many records costs the kernel less than two buffers for each record.
 """
-FOOTER_ROOM_PART = 128
+FOOTER_SPACE_DIVISOR = 128
 """Before a segment is closed, the disk must have the segment's size divided by this number free.
 The space is for the segment's footer, an index that takes 16 bytes for every 128 or more entries.
 """
-_AROUND_BYTES_MAX = SYNCED_BYTES + HEADER_BYTES + FORM_BYTES_MAX + HARD_STATE_BYTES
+_ENTRY_OVERHEAD_MAX = SYNCED_BYTES + HEADER_BYTES + FORM_BYTES_MAX + HARD_STATE_BYTES
 """The maximum number of bytes that writing one entry adds to the entry's own data."""
 
 
@@ -226,7 +226,7 @@ class Appender:
         except OSError as error:
             if not is_no_room(error) or self._rolled:
                 raise
-            self._go_back(mark)
+            self._roll_back(mark)
             self.space_exhausted = True
             raise self._no_room(str(error)) from error
         if sync:
@@ -248,7 +248,7 @@ class Appender:
             entry.index != self.last_index + 1
             or hard_state.term != known.term
             or hard_state.vote != known.vote
-            or start + length + _AROUND_BYTES_MAX > self._segment_bytes
+            or start + length + _ENTRY_OVERHEAD_MAX > self._segment_bytes
             or length > BODY_BYTES_MAX
             or checksum is None
             or not self._is_of_form
@@ -258,12 +258,12 @@ class Appender:
         packer, flags, mark = self.packer, 0, None
         if packer is not None:
             mark = packer.data_bytes, packer.stored_bytes
-            if (packed := self._packed(packer, entry)) is not None:
+            if (packed := self._pack_entry(packer, entry)) is not None:
                 data, checksum = packer.finish(
                     packed, segment_id, index=entry.index, term=entry.term, entry_type=entry.type
                 )
                 flags, length = packed.flags, len(data)
-        before, after, crc = pack_around(
+        before, after, crc = pack_entry_framing(
             entry,
             length=length,
             body_crc=checksum,
@@ -316,7 +316,7 @@ class Appender:
             hard_state = state if state.commit > log_start.index else None
             log_start = None
         if entries or log_start is not None or hard_state is not None:
-            self._begin_piece()
+            self._begin_write()
             self._put_entries(entries)
             if log_start is not None:
                 assert log_start.index >= self.log_start.index, (log_start, self.log_start)
@@ -359,17 +359,17 @@ class Appender:
         # Unused space at the end of segments is ignored.
         more = max(0, needed - rest - self._segment_bytes)
         segments = -(-more // self._segment_bytes)
-        if free < self._segment_bytes // FOOTER_ROOM_PART + segments * self._segment_bytes:
+        if free < self._segment_bytes // FOOTER_SPACE_DIVISOR + segments * self._segment_bytes:
             self.space_exhausted = True
             raise self._no_room(f"only {format_size(free)} is free")
 
     def _no_room(self, reason: str) -> NoRoomError:
         return NoRoomError(f"the disk of {self._directory} is full: {reason}")
 
-    def _mark(self) -> "_Mark":
+    def _mark(self) -> "_Savepoint":
         assert not self._small, "flush first"
         assert not self._buffers
-        return _Mark(
+        return _Savepoint(
             offset=self._offset,
             start=self._start,
             previous=self._previous,
@@ -379,7 +379,7 @@ class Appender:
             packed=(self.packer.data_bytes, self.packer.stored_bytes) if self.packer else (0, 0),
         )
 
-    def _go_back(self, mark: "_Mark") -> None:
+    def _roll_back(self, mark: "_Savepoint") -> None:
         self._offset = mark.offset
         self._start = mark.start
         self._previous = mark.previous
@@ -443,7 +443,7 @@ class Appender:
         except OSError as error:
             if not is_no_room(error):
                 raise
-            self._go_back(before)
+            self._roll_back(before)
             return False
         self._sync()
         header = self.active.header
@@ -508,7 +508,7 @@ class Appender:
 
     # Buffering records
 
-    def _begin_piece(self) -> None:
+    def _begin_write(self) -> None:
         """Buffer the sync mark that begins every write, starting a new segment first if
         necessary.
         """
@@ -531,14 +531,14 @@ class Appender:
 
     def _put_entries(self, entries: Sequence[Entry]) -> None:
         packer = self.packer
-        packed: Packed | None = None
+        packed: PackedData | None = None
         flags = 0
         for entry in entries:
             data = entry.data
             length = len(data)
             index, term = entry.index, entry.term
             if packer is not None:
-                packed = self._packed(packer, entry)
+                packed = self._pack_entry(packer, entry)
                 flags, length = (packed.flags, packed.size) if packed else (0, length)
             if length > BODY_BYTES_MAX:
                 raise _too_large(index, length)
@@ -580,7 +580,7 @@ class Appender:
             self.last_index = index
 
     @staticmethod
-    def _packed(packer: Packer, entry: Entry) -> Packed | None:
+    def _pack_entry(packer: Packer, entry: Entry) -> PackedData | None:
         """Prepare a command's data for compression and encryption, or return None to store it
         unchanged.
 
@@ -647,17 +647,17 @@ class Appender:
         self._files.close(old_fd)
         self.last_index = first_index - 1
 
-    def _closing(self) -> list[tuple[Segment, SegmentIndex, int, int]]:
+    def _pending_indexes(self) -> list[tuple[Segment, SegmentIndex, int, int]]:
         return self._change.indexes if self._change is not None else []
 
     def _closed_index(self, segment: Segment) -> SegmentIndex:
-        for closed, index, _, _ in self._closing():
+        for closed, index, _, _ in self._pending_indexes():
             if closed is segment:
                 return index
         return self._load_index(segment)
 
     def _end_of(self, segment: Segment) -> int:
-        for closed, _, end, _ in self._closing():
+        for closed, _, end, _ in self._pending_indexes():
             if closed is segment:
                 return end
         self._load_index(segment)  # Loading the index also sets `segment.end`.
@@ -731,7 +731,7 @@ class Appender:
         """
         if self._next_ready:
             return
-        closing = {segment: size for segment, _, _, size in self._closing()}
+        closing = {segment: size for segment, _, _, size in self._pending_indexes()}
         closed = sum(closing.get(segment, segment.file_bytes) for segment in self.segments[:-1])
         if self._may_preallocate(closed):
             self._reserve_next()
@@ -787,7 +787,7 @@ def _too_large(index: int, length: int) -> StorageError:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Mark:
+class _Savepoint:
     """The appender's state before a write, saved so that a failed write can be rolled back.
 
     `packed` holds the packer's byte counters, before and after compression and encryption.

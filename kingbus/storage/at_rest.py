@@ -39,23 +39,23 @@ from kingbus.security.secrets import KEY_BYTES, NONCE_BYTES, ClusterSecret
 from kingbus.storage.errors import SealedLogError
 
 __all__ = [
-    "AS_THEY_ARE",
     "COMPRESSED",
     "FORMS",
     "FORM_BYTES_MAX",
     "LENGTH_BYTES",
+    "PLAIN_AT_REST",
     "SAVED_PART_MIN",
     "SEALED",
     "AtRest",
     "AtRestStatus",
     "Bytes",
     "Keyring",
-    "Packed",
+    "PackedData",
     "Packer",
     "RestKey",
     "data_length",
+    "decode_record_body",
     "decompressed",
-    "open_body",
 ]
 
 COMPRESSED: Final = 1
@@ -85,7 +85,7 @@ _LENGTH = struct.Struct("<I")
 _CRC = struct.Struct("<I")
 LENGTH_BYTES: Final = _LENGTH.size
 _TAG_BYTES = 16
-_BOUND = struct.Struct("<BBIQQ")
+_ASSOCIATED_DATA = struct.Struct("<BBIQQ")
 _PURPOSE = b"kingbus log at rest"
 
 Bytes = bytes | bytearray | memoryview
@@ -105,7 +105,7 @@ class RestKey:
         Every node derives the same key from the same secret. The secret cannot be computed from the
         key.
         """
-        return cls(key_id=secret.key_id, key=_derived(secret.key, b""))
+        return cls(key_id=secret.key_id, key=_derive_key(secret.key, b""))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,7 +130,7 @@ class AtRest:
         return self.key.key_id if self.key is not None else ""
 
 
-AS_THEY_ARE: Final = AtRest()
+PLAIN_AT_REST: Final = AtRest()
 """The default settings, with which entries are neither compressed nor encrypted."""
 
 
@@ -193,7 +193,7 @@ class Keyring:
             if cipher is not None:
                 self._ciphers.move_to_end(name)
                 return cipher
-        cipher = AESGCM(_derived(self._keys[key_id].key, segment_id))
+        cipher = AESGCM(_derive_key(self._keys[key_id].key, segment_id))
         with self._lock:
             self._ciphers[name] = cipher
             if len(self._ciphers) > CIPHERS_MAX:
@@ -201,16 +201,16 @@ class Keyring:
         return cipher
 
 
-def _derived(key: bytes, salt: bytes) -> bytes:
+def _derive_key(key: bytes, salt: bytes) -> bytes:
     return HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=salt, info=_PURPOSE).derive(key)
 
 
-def _bound(flags: int, length: int, *, index: int, term: int, entry_type: int) -> bytes:
-    return _BOUND.pack(flags, entry_type, length, index, term)
+def _associated_data(flags: int, length: int, *, index: int, term: int, entry_type: int) -> bytes:
+    return _ASSOCIATED_DATA.pack(flags, entry_type, length, index, term)
 
 
 @dataclass(frozen=True, slots=True)
-class Packed:
+class PackedData:
     """An entry's data after compression and before encryption, which `Packer.finish` adds if
     `flags` has SEALED.
 
@@ -245,7 +245,7 @@ class Packer:
         self.stored_bytes = 0
         self.seconds = 0.0
 
-    def pack(self, data: Bytes, checksum: int | None) -> Packed | None:
+    def pack(self, data: Bytes, checksum: int | None) -> PackedData | None:
         """Compress an entry's data if that is worthwhile, and choose the flags of its record.
 
         Returns None if the data is to be stored unchanged. `checksum` is the data's CRC32, if
@@ -263,13 +263,13 @@ class Packer:
         self.data_bytes += length
         packed = None
         if flags:
-            packed = Packed(flags, length, crc32(data) if checksum is None else checksum, body)
+            packed = PackedData(flags, length, crc32(data) if checksum is None else checksum, body)
         self.stored_bytes += packed.size if packed is not None else length
         self.seconds += time.thread_time() - began
         return packed
 
     def finish(
-        self, packed: Packed, segment_id: bytes, *, index: int, term: int, entry_type: int
+        self, packed: PackedData, segment_id: bytes, *, index: int, term: int, entry_type: int
     ) -> tuple[bytes, int]:
         """Encrypt the result of `pack` if required, and return the bytes to store with their
         CRC32.
@@ -280,7 +280,7 @@ class Packer:
         rest = b"".join((_CRC.pack(packed.crc), packed.body))
         if flags & SEALED:
             nonce = self._random(NONCE_BYTES)
-            bound = _bound(flags, length, index=index, term=term, entry_type=entry_type)
+            bound = _associated_data(flags, length, index=index, term=term, entry_type=entry_type)
             rest = self._keys.cipher(self._key_id, segment_id).encrypt(nonce, rest, bound)
             head += nonce
         stored = head + rest
@@ -299,7 +299,7 @@ def data_length(stored: Bytes) -> int:
     return int(_LENGTH.unpack_from(stored)[0])
 
 
-def open_body(
+def decode_record_body(
     stored: Bytes,
     flags: int,
     cipher: AESGCM | None,
@@ -319,7 +319,7 @@ def open_body(
     rest = memoryview(stored)[LENGTH_BYTES:]
     if flags & SEALED:
         assert cipher is not None, "sealed"
-        bound = _bound(flags, length, index=index, term=term, entry_type=entry_type)
+        bound = _associated_data(flags, length, index=index, term=term, entry_type=entry_type)
         try:
             rest = memoryview(cipher.decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], bound))
         except (InvalidTag, ValueError):

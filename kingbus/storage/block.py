@@ -33,7 +33,15 @@ from kingbus.storage.at_rest import COMPRESSED, FORMS, SAVED_PART_MIN, SEALED, B
 from kingbus.storage.record import BODY_BYTES_MAX
 from kingbus.storage.tails import Numbers, joined
 
-__all__ = ["Block", "BlockPlace", "HeadBytes", "count_of", "open_block", "pack_block", "tails_at"]
+__all__ = [
+    "Block",
+    "BlockRange",
+    "HeadBytes",
+    "count_of",
+    "open_block",
+    "pack_block",
+    "tails_offset",
+]
 
 HeadBytes = Callable[[bytes], int]
 """A function that takes a normal entry's data and returns the length of its head, the leading part
@@ -44,13 +52,13 @@ HEADS_LEVEL: Final = 1
 
 _COUNT = struct.Struct("<I")
 _SIZES = struct.Struct("<III")
-_BOUND = struct.Struct("<5sBBIQQ")
+_ASSOCIATED_DATA = struct.Struct("<5sBBIQQ")
 _LENGTH: Final = np.dtype("<u4")
 FIXED_BYTES: Final = _COUNT.size + _SIZES.size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BlockPlace:
+class BlockRange:
     """Identifies the entries in a block. An encrypted block can only be decrypted with the same
     values.
     """
@@ -64,7 +72,9 @@ class BlockPlace:
         """Return the block's associated data for AES-GCM, which never equals that of a single
         entry.
         """
-        return _BOUND.pack(b"block", flags, self.entry_type, self.count, self.first, self.term)
+        return _ASSOCIATED_DATA.pack(
+            b"block", flags, self.entry_type, self.count, self.first, self.term
+        )
 
 
 def pack_block(
@@ -74,13 +84,13 @@ def pack_block(
     level: int,
     cipher: AESGCM | None,
     nonce: bytes,
-) -> tuple[BlockPlace, bytes, int]:
-    """Encode consecutive entries as one block, and return its `BlockPlace`, body and record flags.
+) -> tuple[BlockRange, bytes, int]:
+    """Encode consecutive entries as one block, and return its `BlockRange`, body and record flags.
 
     A `level` of 0 leaves the entries' tails uncompressed.
     """
     one = entries[0]
-    place = BlockPlace(first=one.index, count=len(entries), term=one.term, entry_type=one.type)
+    place = BlockRange(first=one.index, count=len(entries), term=one.term, entry_type=one.type)
     data = [entry.data for entry in entries]
     whole = np.fromiter(map(len, data), np.int64, len(data))
     cuts = whole
@@ -89,7 +99,7 @@ def pack_block(
     pairs = list(zip(data, cuts.tolist(), strict=True))
     compress = zstandard.ZstdCompressor(level=HEADS_LEVEL).compress
     lengths = compress(np.concatenate((cuts, whole - cuts)).astype(_LENGTH).tobytes())
-    heads, width = _packed_heads([each[:cut] for each, cut in pairs], cuts, compress)
+    heads, width = _compress_heads([each[:cut] for each, cut in pairs], cuts, compress)
     tails, flags = b"".join([each[cut:] for each, cut in pairs]), 0
     if level:
         frame = zstandard.ZstdCompressor(level=level).compress(tails)
@@ -102,7 +112,7 @@ def pack_block(
     return place, _COUNT.pack(place.count) + rest, flags
 
 
-def _packed_heads(
+def _compress_heads(
     heads: Sequence[bytes], lengths: Numbers, compress: Callable[[bytes], bytes]
 ) -> tuple[bytes, int]:
     """Compress the entries' heads both concatenated and column by column, and keep the smaller
@@ -111,14 +121,14 @@ def _packed_heads(
     Returns the zstd frame and the width of the table, which is 0 for concatenated heads.
     """
     frame, width = compress(b"".join(heads)), int(lengths.max())
-    if not _suits(width, lengths):
+    if not _heads_fit_table(width, lengths):
         return frame, 0
     rows = np.array(heads, f"S{width}").view(np.uint8).reshape(-1, width)
     columns = compress(rows[lengths.argsort(kind="stable")].T.tobytes())
     return (columns, width) if len(columns) < len(frame) else (frame, 0)
 
 
-def _suits(width: int, lengths: Numbers) -> bool:
+def _heads_fit_table(width: int, lengths: Numbers) -> bool:
     """Return whether the longest head is `width` bytes long and the heads fill at least half the
     table.
     """
@@ -136,7 +146,7 @@ def count_of(body: Bytes) -> int:
     return count
 
 
-def tails_at(body: Bytes) -> int:
+def tails_offset(body: Bytes) -> int:
     """Return the offset of the entries' tails in an unencrypted block, given its first
     FIXED_BYTES.
     """
@@ -144,7 +154,7 @@ def tails_at(body: Bytes) -> int:
     return int(FIXED_BYTES + of_lengths + of_heads)
 
 
-def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockPlace) -> "Block":
+def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockRange) -> "Block":
     """Decrypt and parse a block's body, whose checksum the caller has verified.
 
     Raises ValueError with the reason if the body is not a valid block.
@@ -166,7 +176,7 @@ def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockPlace
     lengths = np.frombuffer(table, _LENGTH).astype(np.int64).reshape(2, place.count)
     if lengths.sum() > BODY_BYTES_MAX:
         raise ValueError("its entries are too long")
-    if width and not _suits(width, lengths[0]):
+    if width and not _heads_fit_table(width, lengths[0]):
         raise ValueError(f"its table of entry heads cannot be {width} bytes wide")
     tails, tail_bytes = rest[heads_at + of_heads :], int(lengths[1].sum())
     if flags & COMPRESSED:
@@ -180,7 +190,7 @@ class Block:
     """A decrypted and parsed block of consecutive entries. This class is thread-safe."""
 
     def __init__(
-        self, place: BlockPlace, lengths: Numbers, heads: memoryview, width: int, tails: memoryview
+        self, place: BlockRange, lengths: Numbers, heads: memoryview, width: int, tails: memoryview
     ) -> None:
         self.place = place
         self.data_bytes = int(lengths.sum())

@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus.crc import crc32
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.block import FIXED_BYTES, Block, BlockPlace, count_of, open_block, tails_at
+from kingbus.storage.block import FIXED_BYTES, Block, BlockRange, count_of, open_block, tails_offset
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
@@ -35,8 +35,8 @@ twice.
 
 def read_block(
     files: FileSystem, fd: int, path: Path, run: Location
-) -> tuple[BlockPlace, bytes, int, int]:
-    """Read and verify the BLOCK record at `run`, and return its `BlockPlace`, body, flags and
+) -> tuple[BlockRange, bytes, int, int]:
+    """Read and verify the BLOCK record at `run`, and return its `BlockRange`, body, flags and
     checksum.
 
     Raises CorruptRecordError if the record is damaged or holds other entries than `run` says.
@@ -59,7 +59,7 @@ def read_block(
         raise CorruptRecordError(path, run.offset, f"{what}: {error}") from None
     if first + count != run.stop:
         raise CorruptRecordError(path, run.offset, f"{what} has {count} entries")
-    place = BlockPlace(first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type])
+    place = BlockRange(first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type])
     return place, body, flags, crc
 
 
@@ -73,7 +73,9 @@ def read_plain_tails(files: FileSystem, fd: int, run: Location, size: int, *, la
     head = files.pread(fd, HEADER_BYTES + FIXED_BYTES, run.offset)
     if len(head) < HEADER_BYTES + FIXED_BYTES:
         return b""
-    start = max(HEADER.unpack_from(head)[3] - size, 0) if last else tails_at(head[HEADER_BYTES:])
+    start = (
+        max(HEADER.unpack_from(head)[3] - size, 0) if last else tails_offset(head[HEADER_BYTES:])
+    )
     return files.pread(fd, size, run.offset + HEADER_BYTES + start)
 
 

@@ -26,8 +26,8 @@ __all__ = [
     "find_log",
     "log_holds_anything",
     "log_is_torn",
+    "rewrite_unsynced_tail",
     "synced_when_idle",
-    "write_again",
 ]
 
 
@@ -181,7 +181,7 @@ def synced_when_idle(segment: Segment, idle: SyncedMark | None) -> int:
     return idle.synced
 
 
-def write_again(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> None:
+def rewrite_unsynced_tail(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> None:
     """Rewrite the part of the last segment that may exist only in the page cache.
 
     This call blocks, and the caller must sync afterwards. Linux reports a failed sync once and then
@@ -224,7 +224,7 @@ def log_holds_anything(directory: Path, files: FileSystem | None = None) -> bool
     are several segments. Raises CorruptRecordError if the records that decide the question are
     damaged.
     """
-    found = _found_short(directory, files or LocalFileSystem())
+    found = _scan_single_segment(directory, files or LocalFileSystem())
     if found is None or isinstance(found, bool):
         return bool(found)
     return bool(found.log_start.index or not found.hard_state.is_empty)
@@ -232,7 +232,7 @@ def log_holds_anything(directory: Path, files: FileSystem | None = None) -> bool
 
 def log_is_torn(directory: Path, files: FileSystem | None = None) -> bool:
     """Return whether the log holds only entries of a first write that was never completed."""
-    found = _found_short(directory, files or LocalFileSystem())
+    found = _scan_single_segment(directory, files or LocalFileSystem())
     if found is None or isinstance(found, bool):
         return False
     return bool(found.entries and not found.log_start.index and found.hard_state.is_empty)
@@ -253,7 +253,7 @@ def discard_torn(directory: Path, files: FileSystem | None = None) -> bool:
     return True
 
 
-def _found_short(directory: Path, files: FileSystem) -> Replay | bool | None:
+def _scan_single_segment(directory: Path, files: FileSystem) -> Replay | bool | None:
     """Scan the log if it has exactly one segment. Return True for several segments, and None for
     none.
     """

@@ -36,7 +36,7 @@ from rocksdict import (
 from kingbus.durable_files import make_directory
 from kingbus.log import get_logger
 from kingbus.storage.ballast import Ballast
-from kingbus.storage.database_errors import opening_failure, says_no_room, using_failure
+from kingbus.storage.database_errors import is_disk_full_error, opening_failure, using_failure
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError, StorageError
 from kingbus.storage.rocksdb_log import check_rocksdb_logs
 
@@ -46,7 +46,7 @@ _log = get_logger("storage")
 
 WRITE_BUFFER_BYTES = 8 << 20
 WRITE_BUFFER_BYTES_MIN = 256 << 10
-SHARE_OF_BUFFER = 8
+WRITE_BUFFER_DIVISOR = 8
 """A write buffer takes at most the database's disk space divided by this number. Three buffers fit
 into the write-ahead log, and the rest is for table files.
 """
@@ -62,7 +62,7 @@ REGAIN_SECONDS = 5.0
 """How long a write waits for disk space if another writer has taken the space that the ballast
 freed. The database cannot be read meanwhile, so the node exits after this time.
 """
-REGAIN_PAUSE_SECONDS = 0.1
+REOPEN_PAUSE_SECONDS = 0.1
 FLUSH_SECONDS_MAX = 2.0
 FLUSH_POLL_SECONDS = 0.005
 DAMAGED_NAME = "DAMAGED"
@@ -72,7 +72,7 @@ DAMAGED_NAME = "DAMAGED"
 def _options(disk_bytes: int | None) -> Options:
     buffer = WRITE_BUFFER_BYTES
     if disk_bytes is not None:
-        buffer = max(min(buffer, disk_bytes // SHARE_OF_BUFFER), WRITE_BUFFER_BYTES_MIN)
+        buffer = max(min(buffer, disk_bytes // WRITE_BUFFER_DIVISOR), WRITE_BUFFER_BYTES_MIN)
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(buffer)
@@ -173,7 +173,11 @@ class Database:
         try:
             return self._open_at_all()
         except Exception as error:
-            if not says_no_room(error) or self._ballast is None or not self._ballast.release():
+            if (
+                not is_disk_full_error(error)
+                or self._ballast is None
+                or not self._ballast.release()
+            ):
                 raise
             _log.error("the disk is full: the reserved space was released to open the database")
             return self._open_at_all()
@@ -200,7 +204,7 @@ class Database:
                 self._users -= 1
                 self._gate.notify_all()
 
-    def _with_room(self, operation: str, change: Callable[[], None]) -> None:
+    def _retry_if_disk_full(self, operation: str, change: Callable[[], None]) -> None:
         """Run a write operation; if the disk is full, release the ballast, reopen the database and
         retry.
 
@@ -209,16 +213,18 @@ class Database:
         try:
             change()
         except Exception as error:
-            if not says_no_room(error) or self._ballast is None:
+            if not is_disk_full_error(error) or self._ballast is None:
                 raise self._failure(operation, error) from error
             _log.error("the disk is full: the reserved space was released for the database")
             with self._gate:
                 self._gate.wait_for(lambda: not self._users)
                 if self._closed:  # Another thread closed the database, so do not reopen it.
                     raise self._failure(operation, error) from error
-                self._regain(self._ballast, operation, change)
+                self._reopen_and_retry(self._ballast, operation, change)
 
-    def _regain(self, ballast: Ballast, operation: str, change: Callable[[], None]) -> None:
+    def _reopen_and_retry(
+        self, ballast: Ballast, operation: str, change: Callable[[], None]
+    ) -> None:
         deadline = time.monotonic() + REGAIN_SECONDS
         while not self._lost:
             # Close the database first, or RocksDB's own error recovery would take the space that
@@ -230,9 +236,9 @@ class Database:
                 self._db = self._open_at_all()
                 return change()
             except Exception as error:  # noqa: BLE001 - raised below
-                if not says_no_room(error) or time.monotonic() >= deadline:
+                if not is_disk_full_error(error) or time.monotonic() >= deadline:
                     self._lost = str(error) or repr(error)
-            time.sleep(REGAIN_PAUSE_SECONDS)
+            time.sleep(REOPEN_PAUSE_SECONDS)
         raise self._failure(operation, StorageError(self._lost))
 
     def get(self, key: bytes) -> bytes | None:
@@ -287,7 +293,7 @@ class Database:
         With `sync` it blocks until this batch and all before it are durable. Other threads can read
         the batch before that.
         """
-        self._with_room("writing", partial(self._write, batch, sync=sync))
+        self._retry_if_disk_full("writing", partial(self._write, batch, sync=sync))
 
     def _write(self, batch: Batch, *, sync: bool) -> None:
         made = batch.made()
@@ -302,7 +308,7 @@ class Database:
         """Make all earlier writes durable. This call blocks, and may run concurrently with
         writes.
         """
-        self._with_room("syncing", self._sync)
+        self._retry_if_disk_full("syncing", self._sync)
 
     def _sync(self) -> None:
         with self._use() as db:
@@ -310,7 +316,7 @@ class Database:
 
     def flush(self) -> None:
         """Write buffered data to a table file. Blocks."""
-        self._with_room("flushing", self._flush)
+        self._retry_if_disk_full("flushing", self._flush)
 
     def _flush(self) -> None:
         with self._use() as db:
@@ -381,7 +387,7 @@ class Database:
                 self._db.close()
             except Exception as error:
                 # Data that RocksDB could not flush is still in its write-ahead log.
-                if self._lost or says_no_room(error):
+                if self._lost or is_disk_full_error(error):
                     return
                 # Damage is recorded for the next start, which replaces the database.
                 if not isinstance(self._failure("closing", error), DamagedDatabaseError):

@@ -17,12 +17,12 @@ from kingbus.storage.errors import (
     StorageError,
 )
 
-__all__ = ["opening_failure", "says_no_room", "using_failure"]
+__all__ = ["is_disk_full_error", "opening_failure", "using_failure"]
 
 _NO_ROOM: Final = ("no space left on device", "disk quota exceeded")
-_HELD: Final = "lock hold by current process"
+_LOCKED_BY_THIS_PROCESS: Final = "lock hold by current process"
 _LOCKING: Final = "while lock file"
-_HELD_ELSEWHERE: Final = "resource temporarily unavailable"
+_LOCKED_BY_OTHER_PROCESS: Final = "resource temporarily unavailable"
 _REFUSED: Final = ("permission denied", "operation not permitted", "read-only file system")
 _NEWER: Final = "newer version of rocksdb"
 _DAMAGED: Final = "corruption:"
@@ -30,7 +30,7 @@ _MISSING: Final = "no such file or directory"
 _TOO_MANY: Final = "too many open files"
 
 
-def says_no_room(error: Exception) -> bool:
+def is_disk_full_error(error: Exception) -> bool:
     """Return whether a RocksDB error says that the disk is full or a quota is exceeded."""
     return any(words in str(error).lower() for words in _NO_ROOM)
 
@@ -38,14 +38,14 @@ def says_no_room(error: Exception) -> bool:
 def opening_failure(path: Path, error: Exception) -> StorageError:
     """Translate RocksDB's error from opening the database into the StorageError to raise."""
     text = str(error).lower()
-    if says_no_room(error):
+    if is_disk_full_error(error):
         return NotEnoughSpaceError(
             f"the disk is full: the database {path} cannot be opened: {error}",
             hint="free some space; a few MiB are enough to serve what the node already has",
         )
-    if _HELD in text or (_LOCKING in text and _HELD_ELSEWHERE in text):
+    if _LOCKED_BY_THIS_PROCESS in text or (_LOCKING in text and _LOCKED_BY_OTHER_PROCESS in text):
         return DirectoryInUseError(f"the database {path} is in use: {error}")
-    found = _known(path, error)
+    found = _translate_known_error(path, error)
     return found or StorageError(f"cannot open the database {path}: {error}")
 
 
@@ -53,10 +53,12 @@ def using_failure(path: Path, operation: str, error: Exception) -> StorageError:
     """Translate RocksDB's error from an open database into the StorageError that ends the
     process.
     """
-    return _known(path, error) or FatalStorageError(f"{operation} the database {path}: {error}")
+    return _translate_known_error(path, error) or FatalStorageError(
+        f"{operation} the database {path}: {error}"
+    )
 
 
-def _known(path: Path, error: Exception) -> StorageError | None:
+def _translate_known_error(path: Path, error: Exception) -> StorageError | None:
     text = str(error).lower()
     if any(words in text for words in _REFUSED):
         return StorageError(

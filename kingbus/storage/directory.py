@@ -77,7 +77,7 @@ class Identity:
             fields["origin_id"] = f"{self.origin_id:016x}"
         if self.former_ids:
             fields["former_ids"] = [f"{each:016x}" for each in self.former_ids]
-        fields["crc"] = _sum(fields)
+        fields["crc"] = _identity_checksum(fields)
         return (json.dumps(fields, indent=2) + "\n").encode()
 
     @classmethod
@@ -86,7 +86,7 @@ class Identity:
         try:
             fields = json.loads(data)
             # Files of earlier versions have no checksum.
-            if "crc" in fields and fields.pop("crc") != _sum(fields):
+            if "crc" in fields and fields.pop("crc") != _identity_checksum(fields):
                 raise ValueError("its checksum is wrong")
             return cls(
                 name=str(fields["name"]),
@@ -100,7 +100,7 @@ class Identity:
             raise ValueError(f"not an identity: {unreadable(error)}") from None
 
 
-def _sum(fields: dict[str, object]) -> str:
+def _identity_checksum(fields: dict[str, object]) -> str:
     return f"{crc32(json.dumps(fields, sort_keys=True).encode()):08x}"
 
 
@@ -162,7 +162,7 @@ class DataDirectory:
                     f"the restore to {path} was not finished",
                     hint="Repeat it: kingbus storage restore",
                 )
-            directory._identity = identity_in(path)
+            directory._identity = read_identity_file(path)
             directory._finish_copy()
         except BaseException:
             directory.close()
@@ -295,8 +295,8 @@ class DataDirectory:
         ):
             if expected is not None and expected != found:
                 raise WrongIdentityError(
-                    f"{self.path} belongs to the member with {what} {_shown(found)}, "
-                    f"not {_shown(expected)}"
+                    f"{self.path} belongs to the member with {what} {_format_id(found)}, "
+                    f"not {_format_id(expected)}"
                 )
 
     def write_file(self, name: str, data: bytes, *, mode: int = 0o640) -> None:
@@ -352,7 +352,7 @@ def remove_damaged_states(path: Path) -> None:
         shutil.rmtree(aside, ignore_errors=True)
 
 
-def identity_in(directory: Path) -> Identity | None:
+def read_identity_file(directory: Path) -> Identity | None:
     """Read a data directory's identity without locking the directory, or return None if it has
     none.
 
@@ -367,5 +367,5 @@ def identity_in(directory: Path) -> Identity | None:
         raise CorruptRecordError(path, 0, str(error)) from error
 
 
-def _shown(value: str | int) -> str:
+def _format_id(value: str | int) -> str:
     return f"{value:016x}" if isinstance(value, int) else value

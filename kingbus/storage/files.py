@@ -25,8 +25,8 @@ from kingbus.syscalls import read_cached
 __all__ = [
     "DescriptorPool",
     "FileSystem",
-    "FormerFile",
     "LocalFileSystem",
+    "ReplacedFile",
     "is_no_room",
     "opened",
     "remove_tree",
@@ -344,7 +344,7 @@ def remove_tree(files: FileSystem, path: Path) -> None:
         files.unlink(path)
 
 
-class FormerFile:
+class ReplacedFile:
     """Keeps a replaced segment file readable for readers that still hold offsets into the old file.
 
     Those readers keep a reference to this object, and the file is closed when the last reference is
@@ -402,7 +402,7 @@ class DescriptorPool:
                 fd = self._files.open(path)
             yield fd
         finally:
-            self._give_back(path, fd)
+            self._return_to_pool(path, fd)
 
     def drop(self, path: Path) -> None:
         """Close the descriptors of a removed file. Descriptors in use are closed when they are
@@ -424,7 +424,7 @@ class DescriptorPool:
         for fd in closing:
             self._files.close(fd)
 
-    def _give_back(self, path: Path, fd: int | None) -> None:
+    def _return_to_pool(self, path: Path, fd: int | None) -> None:
         closing, removed = [], []
         with self._lock:
             if fd is not None:

@@ -85,7 +85,7 @@ CREATED_ON_OPEN: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
 """The files that a start creates before the cluster has accepted the node, in the order of
 removal.
 """
-OF_A_MEMBER: Final = (
+MEMBER_FILE_NAMES: Final = (
     COPY_DIRECTORY,
     LOG_DIRECTORY,
     LOG_START_FILE,

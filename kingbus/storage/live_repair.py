@@ -6,7 +6,7 @@ from pathlib import Path
 from kingbus.storage.block import HeadBytes
 from kingbus.storage.errors import NoRoomError, StorageError
 from kingbus.storage.log import LogStore
-from kingbus.storage.repair import Repaired, SegmentRepair
+from kingbus.storage.repair import RepairResult, SegmentRepair
 from kingbus.storage.repair_source import Fetch, RepairSource
 from kingbus.storage.segment import Segment, SegmentIndex
 
@@ -17,7 +17,7 @@ def repair_segment(
     fetch: Fetch,
     head_bytes: HeadBytes,
     pause: Callable[[], None] = lambda: None,
-) -> Repaired | None:
+) -> RepairResult | None:
     """Repair a closed segment and clear its recorded damage. Returns None if the segment was
     intact.
 

@@ -32,13 +32,13 @@ from kingbus.problems import Problem
 from kingbus.raft.storage import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
 from kingbus.storage.appender import Appender, Change
-from kingbus.storage.at_rest import AS_THEY_ARE, AtRest, AtRestStatus, Keyring
+from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, AtRestStatus, Keyring
 from kingbus.storage.crash_scan import TornTail
 from kingbus.storage.errors import FatalStorageError, NoRoomError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
 from kingbus.storage.note_seal import open_note, seal_note
-from kingbus.storage.open_log import Opening, OpenLog, read_log
+from kingbus.storage.open_log import LogOpener, OpenLog, read_log
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
 from kingbus.storage.stored_entries import StoredEntries
@@ -84,7 +84,7 @@ class LogStore(StoredEntries):
         reserve_bytes: int,
         index_bytes: int,
         cache_bytes: int,
-        at_rest: AtRest = AS_THEY_ARE,
+        at_rest: AtRest = PLAIN_AT_REST,
         keys: Keyring | None = None,
     ) -> None:
         super().__init__(
@@ -137,7 +137,7 @@ class LogStore(StoredEntries):
         member_id: int = 0,
         former_ids: Sequence[int] = (),
         files: FileSystem | None = None,
-        at_rest: AtRest = AS_THEY_ARE,
+        at_rest: AtRest = PLAIN_AT_REST,
         keys: Keyring | None = None,
     ) -> Self:
         """Open the log in a directory, or create an empty log. This call blocks.
@@ -175,7 +175,7 @@ class LogStore(StoredEntries):
             files.make_directory(directory)
             store._file_lock = files.lock(directory / LOCK_FILE)
             try:
-                opening = Opening(
+                opening = LogOpener(
                     files=files,
                     directory=directory,
                     segment_bytes=segment_bytes,
@@ -268,13 +268,13 @@ class LogStore(StoredEntries):
         `publish`.
         """
         assert self._unpublished is None and self._steady is None, "publish the write before"
-        appender = self._usable()
+        appender = self._require_appender()
         hard_state = write.hard_state if write.hard_state != appender.hard_state else None
         log_start = self._newer_conf(appender)
         try:
             self._remove_obsolete()
             if write.snapshot is not None:
-                log_start = _start_of(write.snapshot)
+                log_start = _log_start_of_snapshot(write.snapshot)
             change = appender.append(
                 write.entries,
                 hard_state=hard_state,
@@ -317,7 +317,7 @@ class LogStore(StoredEntries):
         nothing to mark. A damaged active segment is closed first, so that it can be repaired and no
         vote depends on it. This call blocks.
         """
-        appender = self._usable()
+        appender = self._require_appender()
         try:
             if appender.active in self.damages:
                 with suppress(NoRoomError):
@@ -337,7 +337,7 @@ class LogStore(StoredEntries):
         assert index <= self._last_index + 1, (index, self._last_index)
         if index <= self.first_index():
             return
-        appender = self._usable()
+        appender = self._require_appender()
         old = self._newer_conf(appender) or appender.log_start
         start = LogStart(
             index=index - 1,
@@ -356,7 +356,7 @@ class LogStore(StoredEntries):
         except OSError as error:
             raise self._fail("truncating the log", error) from error
 
-    def _usable(self) -> Appender:
+    def _require_appender(self) -> Appender:
         if self._failed is not None:
             raise self._failed
         if self._appender is None:
@@ -394,9 +394,9 @@ class LogStore(StoredEntries):
             self._files.sync_directory(self._directory)
 
     def _may_preallocate(self, closed_bytes: int) -> bool:
-        return self.preallocates and self._spare_beside(closed_bytes) >= self.packing_bytes
+        return self.preallocates and self._spare_reserve_bytes(closed_bytes) >= self.packing_bytes
 
-    def _spare_beside(self, closed_bytes: int) -> int:
+    def _spare_reserve_bytes(self, closed_bytes: int) -> int:
         taken = self.index_bytes + self._lent_bytes + closed_bytes
         return self.reserve_bytes - taken - 2 * self._segment_bytes
 
@@ -518,7 +518,7 @@ class LogStore(StoredEntries):
         """The bytes of the reserve that are left after the database, the segments and the next
         segment.
         """
-        return self._spare_beside(self._closed_bytes)
+        return self._spare_reserve_bytes(self._closed_bytes)
 
     @property
     def directory(self) -> Path:
@@ -597,7 +597,7 @@ class LogStore(StoredEntries):
         return self._snapshot_source()
 
 
-def _start_of(snapshot: Snapshot) -> LogStart:
+def _log_start_of_snapshot(snapshot: Snapshot) -> LogStart:
     return LogStart(
         index=snapshot.index,
         term=snapshot.term,

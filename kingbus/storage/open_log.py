@@ -20,7 +20,7 @@ from kingbus.storage.crash_scan import (
     check_ids,
     check_tail,
     find_log,
-    write_again,
+    rewrite_unsynced_tail,
 )
 from kingbus.storage.errors import NotEnoughSpaceError, StorageError
 from kingbus.storage.files import FileSystem, is_no_room
@@ -54,7 +54,7 @@ class OpenLog:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Opening:
+class LogOpener:
     """Opens the log in a directory for writing, or creates it; see `LogStore.open`.
 
     `may_preallocate` and `load_index` are passed to the `Appender`.
@@ -138,7 +138,7 @@ class Opening:
         try:
             torn_tail = check_tail(files, fd, active, replay)
             # The records that the scan accepted are now part of the log, so they must be durable.
-            write_again(files, fd, active, replay)
+            rewrite_unsynced_tail(files, fd, active, replay)
             # Cut off any old bytes after the last valid record.
             files.truncate(fd, replay.end)
             try:

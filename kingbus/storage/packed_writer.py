@@ -14,7 +14,7 @@ from kingbus.crc import crc32
 from kingbus.raft.types import Entry
 from kingbus.security.secrets import NONCE_BYTES
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.block import BlockPlace, HeadBytes, open_block, pack_block
+from kingbus.storage.block import BlockRange, HeadBytes, open_block, pack_block
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import FileSystem, write_all
 from kingbus.storage.record import BODY_BYTES_MAX, RecordKind, pack_header
@@ -83,7 +83,7 @@ class PackedWriter:
                 self._waiting_bytes = len(entry.data)
             waiting.append(entry)
 
-    def copy(self, place: BlockPlace, body: bytes, flags: int) -> None:
+    def copy(self, place: BlockRange, body: bytes, flags: int) -> None:
         """Append an already encoded block, taken from a file with the same segment header."""
         self._flush()
         self._put(place, body, flags)
@@ -116,7 +116,7 @@ class PackedWriter:
         entries.clear()
         self._waiting_bytes = 0
 
-    def _put(self, place: BlockPlace, body: bytes, flags: int) -> None:
+    def _put(self, place: BlockRange, body: bytes, flags: int) -> None:
         head, self._previous = pack_header(
             previous=self._previous,
             body_crc=crc32(body),

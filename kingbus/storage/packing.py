@@ -29,14 +29,14 @@ COMPRESSED_ENTRY_BYTES_MAX: Final = 16 << 10
 """Replaces ENTRY_BYTES_MAX if compression is on, because a block compresses much better than its
 entries do one by one.
 """
-SPARE_PART: Final = 4
+SPARE_SEGMENT_DIVISOR: Final = 4
 """Packing leaves 1.25 segments of disk space free, so that the log can still start its next
 segment. This number is the divisor for the extra quarter.
 """
 
 
 @dataclass(slots=True, kw_only=True)
-class _Copy:
+class _PackedCopy:
     """A packed copy of `segment` in progress. `at` is the next entry to add, and the copy ends
     before `stop`.
     """
@@ -62,7 +62,7 @@ class Packing:
         self._head_bytes = head_bytes
         self._block_bytes = block_bytes
         self._fd: int | None = None
-        self._copy: _Copy | None = None
+        self._copy: _PackedCopy | None = None
         self._refused: set[int] = set()
 
     def has_work(self, applied: int) -> bool:
@@ -140,7 +140,7 @@ class Packing:
 
     def _has_disk_for(self, size: int) -> bool:
         store = self._store
-        spare = store.segment_bytes + store.segment_bytes // SPARE_PART
+        spare = store.segment_bytes + store.segment_bytes // SPARE_SEGMENT_DIVISOR
         return not store.is_out_of_room and self._files.free_bytes(store.directory) >= spare + size
 
     def _begin(self, segment: Segment, stop: int) -> bool:
@@ -164,12 +164,12 @@ class Packing:
             head_bytes=self._head_bytes,
             block_bytes=self._block_bytes,
         )
-        self._copy = _Copy(
+        self._copy = _PackedCopy(
             segment=segment, header=header, writer=writer, at=segment.first_index, stop=stop
         )
         return True
 
-    def _advance(self, copy: _Copy) -> bool:
+    def _advance(self, copy: _PackedCopy) -> bool:
         store, writer = self._store, copy.writer
         room = self._spare_bytes() - writer.size
         if room < 0 or not self._has_disk_for(0):

@@ -37,7 +37,7 @@ __all__ = [
     "SyncedMark",
     "conf_state_from_pb",
     "conf_state_to_pb",
-    "pack_around",
+    "pack_entry_framing",
     "pack_header",
     "pack_record",
     "snapshot_from_pb",
@@ -179,7 +179,7 @@ STATE_KIND = int(RecordKind.HARD_STATE)
 MARK_KIND = int(RecordKind.SYNCED)
 
 
-def pack_around(
+def pack_entry_framing(
     entry: Entry,
     *,
     length: int,

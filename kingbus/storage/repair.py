@@ -56,7 +56,7 @@ from kingbus.storage.segment import (
     sequence_of,
 )
 
-__all__ = ["CannotRepairError", "Repaired", "SegmentRepair", "repair_log"]
+__all__ = ["CannotRepairError", "RepairResult", "SegmentRepair", "repair_log"]
 
 FILLER_BYTES_MAX = 32 << 20
 FETCH_ENTRIES = 256
@@ -73,7 +73,7 @@ class CannotRepairError(CorruptRecordError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Repaired:
+class RepairResult:
     """One completed repair of the file `path`. `entries` is the number of entries taken from the
     peer.
     """
@@ -90,7 +90,7 @@ def repair_log(
     files: FileSystem | None = None,
     keys: Keyring | None = None,
     head_bytes: HeadBytes = len,
-) -> Iterator[Repaired]:
+) -> Iterator[RepairResult]:
     """Repair the log of a stopped node, and yield each repair once it is durable.
 
     This call blocks. It is safe to interrupt at any step and to repeat. `head_bytes` splits the
@@ -122,7 +122,7 @@ def repair_log(
         files.unlock(lock)
 
 
-def _repair_headers(files: FileSystem, directory: Path) -> Iterator[Repaired]:
+def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult]:
     """Repair segment headers in which one byte is damaged.
 
     No peer has a segment's header, but its checksum identifies one changed byte.
@@ -134,7 +134,7 @@ def _repair_headers(files: FileSystem, directory: Path) -> Iterator[Repaired]:
         except StorageError:
             if header := corrected_header(files, fd):
                 _write_durably(files, fd, header, 0)
-                yield Repaired(path=path, what="its header was restored")
+                yield RepairResult(path=path, what="its header was restored")
         finally:
             files.close(fd)
 
@@ -144,7 +144,7 @@ def _repair_headers(files: FileSystem, directory: Path) -> Iterator[Repaired]:
 
 def _repair_closed(
     files: FileSystem, segment: Segment, after: SegmentHeader, source: RepairSource
-) -> Repaired | None:
+) -> RepairResult | None:
     fd = files.open(segment.path, write=True)
     try:
         repair = SegmentRepair(files, fd, segment, after, source)
@@ -182,7 +182,7 @@ class SegmentRepair:
         )
         self._taken = 0
         self.fault: CorruptRecordError | None = None
-        self.done: Repaired | None = None
+        self.done: RepairResult | None = None
 
     def in_place(self, pause: Callable[[], None] = lambda: None) -> bool:
         """Restore the header, the index and every record whose original bytes can be proven.
@@ -193,7 +193,7 @@ class SegmentRepair:
         header = segment.header.pack()[0]
         if files.pread(fd, len(header), 0) != header:
             _write_durably(files, fd, header, 0)
-            self._did("its damaged header was restored")
+            self._record_repair("its damaged header was restored")
         while True:
             for _ in replay.steps():
                 pause()
@@ -208,11 +208,11 @@ class SegmentRepair:
             what, record, taken = found
             _write_durably(files, fd, record, replay.end)
             self._taken += taken
-            self._did(f"{what} was restored, damaged at byte {replay.end}")
+            self._record_repair(f"{what} was restored, damaged at byte {replay.end}")
             replay.resume()
         if self._footer != (replay.index, replay.end):
             _write_footer(files, fd, replay.index, replay.end, replay.previous)
-            self._did("the index at its end was written again")
+            self._record_repair("the index at its end was written again")
         return True
 
     def _next_entries(self) -> list[Entry]:
@@ -225,8 +225,12 @@ class SegmentRepair:
         if first >= self._after.first_index:
             return []
         if not self._segment.header.packed:
-            return list(self._of_peer(first, first + 1))
-        return list(self._of_peer(first, self._index.locate(first).stop)) if self._index else []
+            return list(self._fetch_from_peer(first, first + 1))
+        return (
+            list(self._fetch_from_peer(first, self._index.locate(first).stop))
+            if self._index
+            else []
+        )
 
     def rewrite(self, install: Callable[[Path, SegmentIndex], None]) -> None:
         """Write and sync a repaired copy of the segment, and call `install` to rename it into
@@ -235,7 +239,12 @@ class SegmentRepair:
         files, path = self._files, self._segment.path.parent / REPAIR_NAME
         fd = files.open(path, create=True)
         try:
-            install(path, self._blocks(fd) if self._segment.header.packed else self._records(fd))
+            install(
+                path,
+                self._rewrite_blocks(fd)
+                if self._segment.header.packed
+                else self._rewrite_records(fd),
+            )
         except BaseException:
             with suppress(FileNotFoundError):
                 files.unlink(path)  # The incomplete copy may be filling the disk.
@@ -244,12 +253,12 @@ class SegmentRepair:
             files.close(fd)
         files.sync_directory(path.parent)
         fault = self._replay.fault or "it is truncated"
-        self._did(f"written again, damaged at byte {self._replay.end}: {fault}")
+        self._record_repair(f"written again, damaged at byte {self._replay.end}: {fault}")
 
-    def _did(self, what: str) -> None:
-        self.done = Repaired(path=self._segment.path, what=what, entries=self._taken)
+    def _record_repair(self, what: str) -> None:
+        self.done = RepairResult(path=self._segment.path, what=what, entries=self._taken)
 
-    def _blocks(self, fd: int) -> SegmentIndex:
+    def _rewrite_blocks(self, fd: int) -> SegmentIndex:
         files, segment, source = self._files, self._segment, self._source
         header, known = segment.header, self._index or self._replay.index
         if header.key_id:
@@ -269,14 +278,14 @@ class SegmentRepair:
                 with suppress(CorruptRecordError):
                     writer.copy(*read_block(files, self._fd, segment.path, run)[:3])
                     at = stop
-            writer.add(self._of_peer(at, stop))
+            writer.add(self._fetch_from_peer(at, stop))
             self._taken += stop - at
             at = stop
         writer.finish()
         self._check_terms(writer.index)
         return writer.index
 
-    def _records(self, fd: int) -> SegmentIndex:
+    def _rewrite_records(self, fd: int) -> SegmentIndex:
         """Write all entries to `fd`, padded to the length that the next segment's header
         records.
         """
@@ -290,7 +299,7 @@ class SegmentRepair:
             head, previous = _record_header(RecordKind.ENTRY, entry, body, flags, previous)
             at = write_all(files, fd, [head, body], at)
 
-        for entry, body, flags in self._stored():
+        for entry, body, flags in self._entries_with_bodies():
             room = end - at - HEADER_BYTES - len(body)
             while entry.index == self._after.first_index - 1 and room >= HEADER_BYTES:
                 # Pad with a dummy entry that the real entry then replaces, as after an election.
@@ -304,26 +313,26 @@ class SegmentRepair:
         _write_footer(files, fd, index, end, previous)
         return index
 
-    def _stored(self) -> Iterator[tuple[Entry, bytes, int]]:
+    def _entries_with_bodies(self) -> Iterator[tuple[Entry, bytes, int]]:
         """Yield each entry of the segment with its record's body and flags, fetching lost entries
         from the peer.
         """
         at, stop = self._segment.first_index, self._after.first_index
-        for found in _salvaged(self._files, self._fd, self._index):
+        for found in _intact_entries(self._files, self._fd, self._index):
             if at <= found[0].index < stop:
-                yield from self._stored_of_peer(at, found[0].index)
+                yield from self._peer_entries_with_bodies(at, found[0].index)
                 yield found
                 at = found[0].index + 1
-        yield from self._stored_of_peer(at, stop)
+        yield from self._peer_entries_with_bodies(at, stop)
 
-    def _stored_of_peer(self, lo: int, hi: int) -> Iterator[tuple[Entry, bytes, int]]:
-        for entry in self._of_peer(lo, hi):
+    def _peer_entries_with_bodies(self, lo: int, hi: int) -> Iterator[tuple[Entry, bytes, int]]:
+        for entry in self._fetch_from_peer(lo, hi):
             nonce = self._files.random_bytes(NONCE_BYTES)
             bodies = self._source.bodies(self._segment, [entry], nonce)
             self._taken += 1
             yield entry, *min(bodies, key=lambda each: len(each[0]))
 
-    def _of_peer(self, lo: int, hi: int) -> Iterator[Entry]:
+    def _fetch_from_peer(self, lo: int, hi: int) -> Iterator[Entry]:
         """Yield entries `lo` to `hi` - 1 from the peer, with empty placeholders for purged
         entries.
         """
@@ -335,10 +344,10 @@ class SegmentRepair:
             entries = self._source.fetch(lo, min(hi, lo + FETCH_ENTRIES))[: hi - lo]
             if not entries or any(each.index != at for at, each in enumerate(entries, lo)):
                 raise self._refusal(f"the peer did not send entry {lo}")
-            yield from map(self._checked, entries)
+            yield from map(self._check_entry_term, entries)
             lo += len(entries)
 
-    def _checked(self, entry: Entry) -> Entry:
+    def _check_entry_term(self, entry: Entry) -> Entry:
         if self._index is not None and entry.term != self._index.term(entry.index):
             raise self._refusal(
                 f"entry {entry.index} has term {entry.term} at the peer, but had term"
@@ -393,7 +402,7 @@ def _record_header(
     )
 
 
-def _salvaged(
+def _intact_entries(
     files: FileSystem, fd: int, index: SegmentIndex | None
 ) -> Iterator[tuple[Entry, bytes, int]]:
     """Yield the intact entries of a damaged segment, each as an empty `Entry` with its body and
@@ -433,7 +442,9 @@ def _salvaged(
 # The last segment
 
 
-def _repair_last(files: FileSystem, directory: Path, source: RepairSource) -> Iterator[Repaired]:
+def _repair_last(
+    files: FileSystem, directory: Path, source: RepairSource
+) -> Iterator[RepairResult]:
     while True:
         found = find_last(files, directory)
         if found is None:
@@ -452,7 +463,7 @@ def _repair_last(files: FileSystem, directory: Path, source: RepairSource) -> It
             _write_durably(files, fd, record, replay.end)
         finally:
             files.close(fd)
-        yield Repaired(path=segment.path, what=f"{what} at byte {replay.end}", entries=taken)
+        yield RepairResult(path=segment.path, what=f"{what} at byte {replay.end}", entries=taken)
 
 
 class _LostRecord:
@@ -476,8 +487,11 @@ class _LostRecord:
 
         Returns the record's kind and bytes, and how many entries came from the peer.
         """
-        if found := self._proven(
-            self._marks(), self._hard_states(), self._starts(), self._entries()
+        if found := self._first_proven_candidate(
+            self._sync_mark_candidates(),
+            self._hard_state_candidates(),
+            self._log_start_candidates(),
+            self._entries(),
         ):
             return found
         fault = self._replay.fault or "zeros where a record should be"
@@ -491,21 +505,27 @@ class _LostRecord:
         `entries` returns the entries that the record may hold. The result is like that of
         `in_last`.
         """
-        own = () if self._segment.header.packed else (self._marks(), self._hard_states())
-        return self._proven(*own) or self._proven(self._holding(entries()))
+        own = (
+            ()
+            if self._segment.header.packed
+            else (self._sync_mark_candidates(), self._hard_state_candidates())
+        )
+        return self._first_proven_candidate(*own) or self._first_proven_candidate(
+            self._candidates_for_entries(entries())
+        )
 
-    def _proven(
+    def _first_proven_candidate(
         self, *kinds: Iterator[tuple[str, bytes, int, int]]
     ) -> tuple[str, bytes, int] | None:
         for what, record, crc, taken in chain(*kinds):
-            if self._fits(record, crc):
+            if self._is_original_record(record, crc):
                 is_there = self._files.pread(self._fd, len(record), self._at) == record
                 # If the file already has these bytes, writing them would not get the scan any
                 # further.
                 return None if is_there else (what, record, taken)
         return None
 
-    def _fits(self, record: bytes, crc: int) -> bool:
+    def _is_original_record(self, record: bytes, crc: int) -> bool:
         """Return whether a candidate record is proven to be the original.
 
         The proof is its checksum in the next record's header, its own intact header, or an idle
@@ -525,7 +545,7 @@ class _LostRecord:
             return True
         return _ends_here(self._files, self._segment, end)
 
-    def _marks(self) -> Iterator[tuple[str, bytes, int, int]]:
+    def _sync_mark_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
         idle = _ends_here(self._files, self._segment, self._at + SYNCED_BYTES)
         # Only a record with the length of a mark is worth a search through the whole segment.
         around = self._files.pread(self._fd, SYNCED_BYTES + HEADER_BYTES, self._at)
@@ -545,7 +565,7 @@ class _LostRecord:
             record, crc = pack_record(RecordKind.SYNCED, mark.pack(), self._previous)
             yield "a mark", record, crc, 0
 
-    def _hard_states(self) -> Iterator[tuple[str, bytes, int, int]]:
+    def _hard_state_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
         known, index = self._replay.hard_state, self._replay.index
         terms = {known.term, max(known.term, index.last_term)}
         stop = min(index.last_index, known.commit + COMMITS_TRIED_MAX) + 1
@@ -554,11 +574,11 @@ class _LostRecord:
             record, crc = pack_record(RecordKind.HARD_STATE, body, self._previous)
             yield "a hard state", record, crc, 0
 
-    def _starts(self) -> Iterator[tuple[str, bytes, int, int]]:
+    def _log_start_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
         """Yield candidates for a LOG_START record of a purge, which must point into the oldest
         segment.
         """
-        known, (oldest, stop) = self._replay.log_start, self._oldest()
+        known, (oldest, stop) = self._replay.log_start, self._oldest_segment()
         last_term = self._replay.index.last_term
         tried = 0
         for index in range(max(oldest.first_index - 1, known.index), stop):
@@ -573,7 +593,7 @@ class _LostRecord:
                 record, crc = pack_record(RecordKind.LOG_START, start.pack(), self._previous)
                 yield "the start of the log", record, crc, 0
 
-    def _oldest(self) -> tuple[SegmentHeader, int]:
+    def _oldest_segment(self) -> tuple[SegmentHeader, int]:
         """Return the oldest segment's header, and the exclusive upper bound for the log's start
         index.
         """
@@ -598,9 +618,11 @@ class _LostRecord:
         for number in range(stop - 1, first - 1, -1):
             for entry in self._source.fetch(number, number + 1):
                 if entry.index == number:
-                    yield from self._holding([entry])
+                    yield from self._candidates_for_entries([entry])
 
-    def _holding(self, entries: list[Entry]) -> Iterator[tuple[str, bytes, int, int]]:
+    def _candidates_for_entries(
+        self, entries: list[Entry]
+    ) -> Iterator[tuple[str, bytes, int, int]]:
         if not entries:
             return
         first, is_block = entries[0], self._segment.header.packed

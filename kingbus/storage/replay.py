@@ -14,8 +14,15 @@ from google.protobuf.message import DecodeError
 
 from kingbus.crc import crc32
 from kingbus.raft.types import Entry, HardState, encoded_size
-from kingbus.storage.at_rest import FORMS, LENGTH_BYTES, SEALED, Keyring, data_length, open_body
-from kingbus.storage.block import Block, BlockPlace, count_of, open_block
+from kingbus.storage.at_rest import (
+    FORMS,
+    LENGTH_BYTES,
+    SEALED,
+    Keyring,
+    data_length,
+    decode_record_body,
+)
+from kingbus.storage.block import Block, BlockRange, count_of, open_block
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
@@ -170,20 +177,20 @@ class Replay:
                 self._stop("the record's body does not verify")
                 break
             if is_packed and kind != RecordKind.INDEX:
-                if not self._block(body, HEADER.unpack_from(view, at)[4:], start + at):
+                if not self._scan_block_record(body, HEADER.unpack_from(view, at)[4:], start + at):
                     break
             elif kind == ENTRY_KIND:
-                if flags and not self._opens(body, flags, index, term, entry_type):
+                if flags and not self._can_decode_entry(body, flags, index, term, entry_type):
                     break
-                if not self._entry(index, term, entry_type, start + at):
+                if not self._scan_entry_record(index, term, entry_type, start + at):
                     break
-            elif not self._other(kind, body, start + at):
+            elif not self._scan_control_record(kind, body, start + at):
                 break
             self.previous = crc
             at = stop
             self.end = start + at
 
-    def _block(self, body: memoryview, described: tuple[int, ...], offset: int) -> bool:
+    def _scan_block_record(self, body: memoryview, described: tuple[int, ...], offset: int) -> bool:
         """Verify and index one BLOCK record, decoding it if its key is known. Returns False if it
         is invalid.
         """
@@ -199,7 +206,7 @@ class Replay:
                 self.unopened += count
             elif keys is not None:
                 cipher = keys.cipher(key_id, self._header.segment_id) if key_id else None
-                place = BlockPlace(
+                place = BlockRange(
                     first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type]
                 )
                 open_block(body, flags, cipher, place).data(first, first)
@@ -211,7 +218,9 @@ class Replay:
         self.entries += count
         return True
 
-    def _opens(self, body: memoryview, flags: int, index: int, term: int, entry_type: int) -> bool:
+    def _can_decode_entry(
+        self, body: memoryview, flags: int, index: int, term: int, entry_type: int
+    ) -> bool:
         """Check that a compressed or encrypted entry can be decoded, as far as the known keys
         allow.
         """
@@ -227,13 +236,13 @@ class Replay:
                 return True
             cipher = self._keys.cipher(key_id, self._header.segment_id)
         try:
-            open_body(body, flags, cipher, index=index, term=term, entry_type=entry_type)
+            decode_record_body(body, flags, cipher, index=index, term=term, entry_type=entry_type)
         except ValueError as error:
             self._stop(f"entry {index}: {error}")
             return False
         return True
 
-    def _entry(self, index: int, term: int, entry_type: int, offset: int) -> bool:
+    def _scan_entry_record(self, index: int, term: int, entry_type: int, offset: int) -> bool:
         last = self.index.last_index
         if index <= last:
             first = self._header.first_index
@@ -253,7 +262,7 @@ class Replay:
         self.entries += 1
         return True
 
-    def _other(self, kind: int, body: memoryview, offset: int) -> bool:
+    def _scan_control_record(self, kind: int, body: memoryview, offset: int) -> bool:
         try:
             # Sync marks and hard states may accompany every entry, so no objects are created for
             # them.
@@ -448,7 +457,7 @@ class EntryReader:
                 )
             if flags:
                 place = (header, path, offset + at)
-                data, body_crc = self._opened(place, data, flags, index, term, entry_type)
+                data, body_crc = self._decode_entry(place, data, flags, index, term, entry_type)
             self.entries.append(Entry(term, index, ENTRY_TYPES[entry_type], data, body_crc))
             at = start + length
             self.ends += (0 if flags else offset + at,)
@@ -462,7 +471,7 @@ class EntryReader:
             length_field = self._files.pread(fd, LENGTH_BYTES, offset + start)
         return data_length(length_field.ljust(LENGTH_BYTES, b"\0"))
 
-    def _opened(
+    def _decode_entry(
         self,
         place: tuple[SegmentHeader, Path, int],
         stored: bytes,
@@ -480,6 +489,8 @@ class EntryReader:
             self._keys.require(header.key_id, path)
             cipher = self._keys.cipher(header.key_id, header.segment_id)
         try:
-            return open_body(stored, flags, cipher, index=index, term=term, entry_type=entry_type)
+            return decode_record_body(
+                stored, flags, cipher, index=index, term=term, entry_type=entry_type
+            )
         except ValueError as error:
             raise CorruptRecordError(path, offset, f"entry {index}: {error}") from None

@@ -27,7 +27,7 @@ from pathlib import Path
 
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError, NewerFormatError
-from kingbus.storage.files import FileSystem, FormerFile
+from kingbus.storage.files import FileSystem, ReplacedFile
 from kingbus.storage.record import HEADER, HEADER_BYTES, RecordKind, pack_record
 
 __all__ = [
@@ -407,7 +407,7 @@ class SegmentIndex:
             self.first_index, self.last_index, len(self.points), len(self.term_starts)
         )
         arrays = (self.points, self.offsets, self.term_starts, self.terms)
-        return counts + b"".join(_little(values).tobytes() for values in arrays)
+        return counts + b"".join(_to_little_endian(values).tobytes() for values in arrays)
 
     @classmethod
     def decode(cls, body: bytes) -> "SegmentIndex":
@@ -426,7 +426,7 @@ class SegmentIndex:
             ("terms", terms),
         ):
             values = array("Q", body[at : at + 8 * count])
-            setattr(index, name, _little(values))
+            setattr(index, name, _to_little_endian(values))
             at += 8 * count
         index.last_index = last_index
         index.last_term = index.terms[-1] if terms else -1
@@ -443,7 +443,7 @@ class SegmentIndex:
 _COUNTS = struct.Struct("<QQQQ")
 
 
-def _little(values: "array[int]") -> "array[int]":
+def _to_little_endian(values: "array[int]") -> "array[int]":
     if sys.byteorder == "big":
         values = values[:]
         values.byteswap()
@@ -466,7 +466,7 @@ class Segment:
     end: int = 0
     file_bytes: int = 0
     rebuilt: bool = False
-    former: FormerFile = field(default_factory=FormerFile)
+    former: ReplacedFile = field(default_factory=ReplacedFile)
 
     @property
     def first_index(self) -> int:

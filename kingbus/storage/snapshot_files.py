@@ -38,13 +38,13 @@ __all__ = [
     "SNAPSHOT_VERSION",
     "UnreadableSnapshotError",
     "can_rebuild_database",
+    "decode_start_file",
     "finish_interrupted",
-    "keep_start",
     "pack_snapshot",
     "read_start_file",
     "rebuild_database",
-    "start_in",
     "unpack_snapshot",
+    "write_start_file",
 ]
 
 SNAPSHOT_VERSION = 1
@@ -103,12 +103,12 @@ def finish_interrupted(
         log.publish(write)
     record = RelayState.FromString(state)
     with suppress(NoRoomError):  # The database then cannot be rebuilt until the next purge.
-        keep_start(directory, snapshot)
+        write_start_file(directory, snapshot)
     database.finish_install(snapshot, state=record, members=members)
     return snapshot
 
 
-def keep_start(directory: DataDirectory, snapshot: Snapshot) -> None:
+def write_start_file(directory: DataDirectory, snapshot: Snapshot) -> None:
     """Durably write the `log-start` file, with the state just before the log's new start.
     Blocks.
     """
@@ -120,8 +120,8 @@ def _start_file(snapshot: Snapshot) -> bytes:
     return crc32(data).to_bytes(_CRC_BYTES, "little") + data
 
 
-def _kept_start(directory: DataDirectory) -> Snapshot | None:
-    return start_in(read_start_file(directory.path, directory.identity))
+def _read_log_start(directory: DataDirectory) -> Snapshot | None:
+    return decode_start_file(read_start_file(directory.path, directory.identity))
 
 
 def read_start_file(data_dir: Path, identity: Identity | None) -> bytes:
@@ -133,7 +133,7 @@ def read_start_file(data_dir: Path, identity: Identity | None) -> bytes:
         data = (data_dir / LOG_START_FILE).read_bytes()
     except OSError:
         return b""
-    if (snapshot := start_in(data)) is None:
+    if (snapshot := decode_start_file(data)) is None:
         return b""
     if identity is not None and identity.former_ids:
         members, state = unpack_snapshot(snapshot)
@@ -143,7 +143,7 @@ def read_start_file(data_dir: Path, identity: Identity | None) -> bytes:
     return data
 
 
-def start_in(data: bytes) -> Snapshot | None:
+def decode_start_file(data: bytes) -> Snapshot | None:
     """Decode the content of a `log-start` file, or return None if its checksum is wrong."""
     if not data or crc32(data[_CRC_BYTES:]) != int.from_bytes(data[:_CRC_BYTES], "little"):
         return None
@@ -162,7 +162,7 @@ def can_rebuild_database(directory: DataDirectory) -> bool:
         return (
             not identity.former_ids
         )  # After a forced new cluster, the log lacks the current cluster id.
-    kept = _kept_start(directory)
+    kept = _read_log_start(directory)
     return kept is not None and start <= kept.index
 
 
@@ -173,7 +173,7 @@ def rebuild_database(directory: DataDirectory, database: StateStore, log: LogSto
     """
     if database.applied() or log.first_index() == 1:
         return
-    snapshot = _kept_start(directory)
+    snapshot = _read_log_start(directory)
     if snapshot is None or not log.first_index() <= snapshot.index + 1 <= log.last_index() + 1:
         return
     _, conf_state = log.initial_state()

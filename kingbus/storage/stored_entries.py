@@ -24,7 +24,7 @@ from kingbus.storage.cache import EntryCache
 from kingbus.storage.checked import CheckedEntries
 from kingbus.storage.damage import Damages
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.files import DescriptorPool, FileSystem, FormerFile
+from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedFile
 from kingbus.storage.record import LogStart
 from kingbus.storage.replay import EntryReader, Replay
 from kingbus.storage.segment import (
@@ -243,7 +243,7 @@ class StoredEntries:
         run = self._run_at(self._segment_at(lo)[0], lo)[2]
         return self.read(lo, min(hi, run.stop), RUN_BYTES_MAX)
 
-    def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
+    def read_with_offsets(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
         """Read entries like `read`, and also return the end offset of each entry's data for
         `read_tails`.
         """
@@ -255,9 +255,9 @@ class StoredEntries:
         concatenated.
 
         The bytes are not verified. They are wrong if `lengths` are not those of whole tails, or if
-        a segment was rewritten since `read_placed` returned the offsets `places`. A packed segment
-        needs no offsets. Returns None if the caller must use `read` instead. This call blocks, is
-        thread-safe, and raises like `read`.
+        a segment was rewritten since `read_with_offsets` returned the offsets `places`. A packed
+        segment needs no offsets. Returns None if the caller must use `read` instead. This call
+        blocks, is thread-safe, and raises like `read`.
         """
         parts: list[Bytes] = []
         first = 0
@@ -326,7 +326,7 @@ class StoredEntries:
                 self._checked.add(reader.entries[0].index, reader.entries[-1].index + 1)
         return reader
 
-    def _run_at(self, segment: Segment, at: int) -> tuple[SegmentHeader, FormerFile, Location]:
+    def _run_at(self, segment: Segment, at: int) -> tuple[SegmentHeader, ReplacedFile, Location]:
         """Return a consistent header, file and run for the entry `at`, even while the segment is
         being packed.
         """
@@ -395,13 +395,17 @@ class StoredEntries:
             try:
                 self._files.rename(new, segment.path)
             except OSError:
-                segment.former = FormerFile()
+                segment.former = ReplacedFile()
                 raise
             self._pool.drop(segment.path)
             with self._lock:
                 # Readers detect the new file by the header object's identity, so copy the header
                 # even if a repair left its value unchanged.
-                segment.header, segment.index, segment.former = replace(header), index, FormerFile()
+                segment.header, segment.index, segment.former = (
+                    replace(header),
+                    index,
+                    ReplacedFile(),
+                )
                 segment.file_bytes, segment.rebuilt = size, False
                 self._set_segments(self._segments)
         return True
@@ -441,7 +445,7 @@ class StoredEntries:
             raise UnavailableError
 
     @contextmanager
-    def _descriptor(self, segment: Segment, former: FormerFile) -> Iterator[int]:
+    def _descriptor(self, segment: Segment, former: ReplacedFile) -> Iterator[int]:
         """Yield a descriptor of the segment's file, or of the replaced file that `former` keeps
         open.
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError
-from kingbus.storage.files import DescriptorPool, FileSystem, FormerFile
+from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedFile
 from kingbus.storage.record import BODY_BYTES_MAX, CRC_BYTES, HEADER, HEADER_BYTES, RecordKind
 
 __all__ = ["StoredEntry"]
@@ -34,7 +34,7 @@ class StoredEntry:
     files: FileSystem
     descriptors: DescriptorPool
     path: Path
-    former: FormerFile
+    former: ReplacedFile
     first: int
     offset: int
     index: int

@@ -28,7 +28,7 @@ CONNECTIONS_MAX: Final = 16
 
 
 @dataclass(slots=True, eq=False)
-class _Kept:
+class _KeptConnection:
     connection: Connection
     is_taken: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -43,7 +43,7 @@ class KeptConnections:
 
     def __init__(self) -> None:
         self.nursery: trio.Nursery | None = None
-        self._kept: dict[int, list[_Kept]] = {}
+        self._kept: dict[int, list[_KeptConnection]] = {}
         self._renewals = 0
 
     def __len__(self) -> int:
@@ -61,7 +61,7 @@ class KeptConnections:
             return False
         if len(self._kept.get(member_id, ())) >= CONNECTIONS_MAX:
             return False
-        kept = _Kept(connection)
+        kept = _KeptConnection(connection)
         self._kept.setdefault(member_id, []).append(kept)
         self.nursery.start_soon(self._watch, member_id, kept)
         return True
@@ -101,13 +101,13 @@ class KeptConnections:
             kept.scope.cancel()
         self._kept.clear()
 
-    def _forget(self, member_id: int, kept: _Kept) -> None:
+    def _forget(self, member_id: int, kept: _KeptConnection) -> None:
         if kept in self._kept.get(member_id, ()):
             self._kept[member_id].remove(kept)
             if not self._kept[member_id]:
                 del self._kept[member_id]
 
-    async def _watch(self, member_id: int, kept: _Kept) -> None:
+    async def _watch(self, member_id: int, kept: _KeptConnection) -> None:
         """Close the connection when it was idle for long, or as soon as unexpected data arrives."""
         if kept.is_taken:
             return

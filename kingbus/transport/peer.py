@@ -228,7 +228,7 @@ class LaneSender:
             except LINK_ERRORS as error:
                 delay = backoff.next()
                 self._peer.not_reached(url, is_refused=getattr(error, "is_down", False))
-                self._lost(error)
+                self._report_lost_connection(error)
             else:
                 delay = timings.back_off_first
                 backoff.reset()
@@ -240,7 +240,7 @@ class LaneSender:
                 await self._use(connection)
                 if trio.current_time() >= lasts_at:
                     longest = REDIAL_SECONDS
-            await self._rest(min(longest, delay))
+            await self._pause_before_redial(min(longest, delay))
 
     async def _connect(self, url: str) -> Connection:
         timings = self._link.timings
@@ -278,7 +278,7 @@ class LaneSender:
             self._unproven, self._idle, self._unsent = None, None, b""
             self._set_connected(connected=False)
             await connection.aclose()
-        self._lost(reasons[0] if reasons else None)
+        self._report_lost_connection(reasons[0] if reasons else None)
 
     async def _write(self, connection: Connection, probes: _Probes) -> None:
         timings = self._link.timings
@@ -322,7 +322,7 @@ class LaneSender:
                     raise FrameError(f"reply to unknown probe {reply.number}")
                 self._peer.measured(self._lane, reply, trio.current_time() - sent)
 
-    async def _rest(self, longest: float) -> None:
+    async def _pause_before_redial(self, longest: float) -> None:
         """Wait up to this many seconds before dialling again, or until the peer connects."""
         self._rested = trio.Event()
         self._resting = True
@@ -335,7 +335,7 @@ class LaneSender:
         self.connected = connected
         self._peer.connection_changed()
 
-    def _lost(self, error: BaseException | None) -> None:
+    def _report_lost_connection(self, error: BaseException | None) -> None:
         """Drop the queued messages of a lost connection, tell the core, and log a new reason.
 
         `error` is None if the connection is being reopened on purpose.

@@ -41,17 +41,17 @@ _ALERTS: Final = {
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it is missing",
 }
 """How the other side's alerts about this member's certificate are explained."""
-_OF_ANOTHER: Final = "its authority is not trusted here"
-_DOUBTS: Final = {
+_UNTRUSTED_AUTHORITY: Final = "its authority is not trusted here"
+_VERIFY_ERRORS: Final = {
     9: "it is not valid yet; compare the clocks",
     10: "it has expired; compare the clocks",
-    18: _OF_ANOTHER,
-    19: _OF_ANOTHER,
-    20: _OF_ANOTHER,
+    18: _UNTRUSTED_AUTHORITY,
+    19: _UNTRUSTED_AUTHORITY,
+    20: _UNTRUSTED_AUTHORITY,
 }
 """Explanations of failed certificate checks, by OpenSSL's error number (X509_V_ERR_...)."""
 _CLOSED: Final = "the other side closed the connection during the TLS handshake"
-_OTHERS: Final = {
+_OTHER_ERRORS: Final = {
     "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
     "HTTP_REQUEST": "an HTTP client connected to the peer port",
     "UNSUPPORTED_PROTOCOL": "the other side supports only versions older than TLS 1.3",
@@ -140,7 +140,7 @@ class TlsStream(trio.abc.Stream):
         try:
             await made._shake_hands()
         except ssl.SSLError as error:
-            await made._say_goodbye()
+            await made._close_after_alert()
             raise TlsError(explained(error), is_silent=_is_end(error)) from None
         except (ConnectionResetError, BrokenPipeError):
             await made.aclose()
@@ -158,16 +158,16 @@ class TlsStream(trio.abc.Stream):
             try:
                 self._tls.do_handshake()
             except ssl.SSLWantReadError:
-                await self._send_own()
+                await self._send_tls_messages()
                 await trio.lowlevel.wait_readable(self.socket)
                 with suppress(BlockingIOError):
                     if not self._take():
                         self._came.write_eof()
             else:
-                await self._send_own()
+                await self._send_tls_messages()
                 return
 
-    async def _send_own(self) -> None:
+    async def _send_tls_messages(self) -> None:
         """Send the handshake messages and alerts that OpenSSL has produced."""
         own = self._leaves.read()
         while own:
@@ -175,13 +175,13 @@ class TlsStream(trio.abc.Stream):
             with suppress(BlockingIOError):
                 own = own[self.socket.send(own) :]
 
-    async def _say_goodbye(self) -> None:
+    async def _close_after_alert(self) -> None:
         """Send the TLS alert, and close only after the other side, so that the alert is not
         lost.
         """
         try:
             with trio.move_on_after(_GOODBYE_SECONDS), suppress(OSError):
-                await self._send_own()
+                await self._send_tls_messages()
                 self.socket.shutdown(socket.SHUT_WR)
                 while True:
                     await trio.lowlevel.wait_readable(self.socket)
@@ -217,7 +217,7 @@ class TlsStream(trio.abc.Stream):
         except (BlockingIOError, ssl.SSLWantReadError):
             return b""
         except ssl.SSLError as error:
-            self._tell_why()
+            self._send_alert()
             raise TlsError(explained(error)) from None
         self._has_ended = not record
         self.is_empty = self._is_drained and not (self._has_ended or self._came.pending)
@@ -250,7 +250,7 @@ class TlsStream(trio.abc.Stream):
         except BlockingIOError:
             self._is_drained = self.is_empty = True
         except ssl.SSLError as error:
-            self._tell_why()
+            self._send_alert()
             raise TlsError(explained(error)) from None
         return count
 
@@ -264,7 +264,7 @@ class TlsStream(trio.abc.Stream):
             self._received = memoryview(bytearray(2 * received))
         return received
 
-    def _tell_why(self) -> None:
+    def _send_alert(self) -> None:
         """Send the alert to a member that will be disconnected, if possible without waiting."""
         if not self._unsent:
             with suppress(OSError):
@@ -348,14 +348,14 @@ class TlsStream(trio.abc.Stream):
 def explained(error: ssl.SSLError) -> str:
     """Describe a TLS error for this node's log."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        doubt = _DOUBTS.get(error.verify_code, error.verify_message)
+        doubt = _VERIFY_ERRORS.get(error.verify_code, error.verify_message)
         return f"the certificate of the other side is refused: {doubt}"
     reason = error.reason or ""
     if reason in _ALERTS:
         return f"this member's certificate is refused: {_ALERTS[reason]}"
     if _is_end(error):
         return _CLOSED
-    return _OTHERS.get(reason) or f"TLS: {reason.lower().replace('_', ' ') or error}"
+    return _OTHER_ERRORS.get(reason) or f"TLS: {reason.lower().replace('_', ' ') or error}"
 
 
 def _is_end(error: ssl.SSLError) -> bool:

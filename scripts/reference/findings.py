@@ -1,6 +1,6 @@
 """The tables of problems and alerts in findings.md; the rest of that page is written by hand."""
 
-from kingbus.health.table import TABLE, Kind
+from kingbus.health.table import TABLE, ProblemKind
 from scripts.reference import alerts
 from scripts.reference.markdown import code, line, table, with_generated
 
@@ -24,7 +24,7 @@ def _problems() -> str:
     return table(("code", "severity", "`doctor` exits", "means", "action"), rows)
 
 
-def _meaning(kind: Kind) -> str:
+def _meaning(kind: ProblemKind) -> str:
     return line(kind.meaning + (f". Only a warning if {kind.mild_if}" if kind.mild_if else ""))
 
 

@@ -20,7 +20,7 @@ from kingbus.raft.types import Entry, HardState
 from kingbus.relay.relays import Relays
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import AS_THEY_ARE, AtRest, Keyring, RestKey
+from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, Keyring, RestKey
 from kingbus.storage.copy.donor import Donor
 from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError
 from kingbus.storage.copy.install import install, trim
@@ -30,7 +30,7 @@ from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
 from kingbus.storage.packing import Packing
 from kingbus.storage.repair import repair_log
-from kingbus.storage.snapshot_files import keep_start
+from kingbus.storage.snapshot_files import write_start_file
 from kingbus.storage.state_store import StateStore
 from kingbus.storage.verify import verify_log
 from tests.damage.crashing_files import CrashingFiles
@@ -51,7 +51,7 @@ from tests.support.relay_node import run_inline
 from tests.support.storage.simulated_disk import PowerLostError
 
 SEALED = AtRest(key=RestKey(key_id="0123456789abcdef", key=bytes(range(32))))
-FORMS = {"plain": AS_THEY_ARE, "sealed": SEALED}
+FORMS = {"plain": PLAIN_AT_REST, "sealed": SEALED}
 CHUNK_BYTES = 7000
 RECIPIENTS = ("new", "deposed", "away", "no index")
 
@@ -193,7 +193,7 @@ def _keep_start(machine: Machine) -> None:
         closing(open_log(machine, directory)) as log,
     ):
         relays = Relays.load(database=database, log=log, runner=run_inline)
-        keep = partial(keep_start, directory)
+        keep = partial(write_start_file, directory)
         trio.run(
             RelaySnapshots(relays=relays, database=database, runner=run_inline, keep=keep).sync
         )

@@ -22,7 +22,7 @@ from kingbus.node.core import initial_hard_state
 from kingbus.raft.types import HardState
 from kingbus.relay.relays import Relays
 from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import AS_THEY_ARE
+from kingbus.storage.at_rest import PLAIN_AT_REST
 from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
@@ -58,7 +58,7 @@ class Machine:
         self.files: FileSystem = LocalFileSystem()
         self.identity = IDENTITY
         self.segment_bytes = SEGMENT_BYTES
-        self.at_rest = AS_THEY_ARE
+        self.at_rest = PLAIN_AT_REST
 
     def database(self, path: Path) -> StateStore:
         return StateStore.open(path)

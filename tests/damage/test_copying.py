@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.raft.types import Entry, HardState
-from kingbus.storage.at_rest import AS_THEY_ARE
+from kingbus.storage.at_rest import PLAIN_AT_REST
 from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError, UnfitOfferError
 from kingbus.storage.copy.install import install
 from kingbus.storage.copy.offer import IndexFile, Offer
@@ -122,7 +122,7 @@ def test_a_member_that_received_a_copy_can_compress_its_log_and_act_as_a_donor(
 def test_malformed_foreign_or_oversized_copy_offers_are_refused(members: Members) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
         offer = donor.offer
-    key_id = "11" * 8 if FORMS[members.form] is AS_THEY_ARE else ""
+    key_id = "11" * 8 if FORMS[members.form] is PLAIN_AT_REST else ""
     pieces = tuple(replace(p, header=replace(p.header, key_id=key_id)) for p in offer.segments)
     stray = replace(offer, index_files=(IndexFile(name="../FORMAT", size=1, digest=""),))
     for data in (stray.encode(), offer.encode()[:50]):

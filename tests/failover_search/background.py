@@ -8,8 +8,8 @@ from functools import cache
 from typing import Final
 
 from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.procedures.guard.witness import Testimony
-from kingbus.servers.semi_sync import SemiSync, breach
+from kingbus.procedures.guard.witness import SemiSyncEvidence
+from kingbus.servers.semi_sync import SemiSync, unsafe_commits_problem
 from kingbus.source.monitor import safety
 from kingbus.state.instances import note_writable
 from tests.failover_search import mysql, relay
@@ -90,7 +90,9 @@ def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
         note_writable(choice)
         found = safety.without_semi_sync(safety.Safety.of(choice), seconds_behind=0)
         if asks:
-            broken = breach(choice.address, SemiSync(word="", settings=settings), others=0)
+            broken = unsafe_commits_problem(
+                choice.address, SemiSync(word="", settings=settings), others=0
+            )
             found = safety.with_semi_sync(
                 safety.Safety.of(choice), holds=not broken, breach=broken, has_caught_up=True
             )
@@ -102,12 +104,14 @@ def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
     """Let a guard watch the source, as `guard.watcher` does, and let some seconds pass."""
     agent, source = world.agents[guard], relay.source_of(world)
     address = relay.parsed(world.record).address
-    known = agent.testimony if agent.testimony.source == address else Testimony(source=address)
+    known = (
+        agent.testimony if agent.testimony.source == address else SemiSyncEvidence(source=address)
+    )
     if world.is_pulling and not doubt(known):
         known = _settled(address, known.started if source in agent.unreachable else 0)
     elif world.reaches(guard, source):
         if world.servers[source].damage != "stranger":
-            known = known.after_look(relay.facts(world, source), NOW, has_notice=has_notice)
+            known = known.after_poll(relay.facts(world, source), NOW, has_notice=has_notice)
     elif source in agent.unreachable or world.is_relay_up:
         if known.safe_until == NOW:
             known = replace(known, safe_until=_AFTER_OUTAGE)
@@ -119,9 +123,9 @@ def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
 
 
 @cache
-def _settled(address: str, started: int) -> Testimony:
-    return Testimony(source=address, started=started or THIS_START).settled(NOW)
+def _settled(address: str, started: int) -> SemiSyncEvidence:
+    return SemiSyncEvidence(source=address, started=started or THIS_START).settled(NOW)
 
 
-def doubt(testimony: Testimony) -> str:
+def doubt(testimony: SemiSyncEvidence) -> str:
     return testimony.doubt(NOW, _SECONDS_SINCE_OUTAGE)

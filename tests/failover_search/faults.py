@@ -9,7 +9,7 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import Final
 
-from kingbus.procedures.guard.witness import Testimony
+from kingbus.procedures.guard.witness import SemiSyncEvidence
 from kingbus.state.promotion import open_promotion
 from tests.failover_search import background, mysql, operators, promotions, relay, sightings
 from tests.failover_search.world import (
@@ -153,7 +153,7 @@ def guard_death(world: World) -> Iterator[Step]:
     if agent.is_running:
         known = agent.testimony
         is_saved = not world.is_relay_up or bool(background.doubt(known))
-        saved = known if is_saved and known.is_worth_keeping(NOW) else Testimony()
+        saved = known if is_saved and known.is_worth_keeping(NOW) else SemiSyncEvidence()
         after = world.with_agent(
             guard, is_running=False, run=None, failed=frozenset(), testimony=saved
         )

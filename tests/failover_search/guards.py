@@ -179,7 +179,7 @@ def _perform(world: World, server: int, do: Do) -> World:
             facts = relay.facts(world, server)
             return mysql.execute(world, server, statements.switching_on(facts, SAFE_SETTINGS))
         case Do.OPEN:
-            return mysql.execute(world, server, statements.opening(facts))
+            return mysql.execute(world, server, statements.make_writable_statements(facts))
         case Do.FENCE:
             return mysql.fence(world, server)
         case Do.MOVE:

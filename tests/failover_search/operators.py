@@ -36,7 +36,7 @@ def _release(world: World, server: int) -> World:
     facts = relay.facts(world, server)
     world = mysql.execute(world, server, statements.switching_off(facts))
     if facts.guards:
-        world = mysql.execute(world, server, statements.opening(facts))
+        world = mysql.execute(world, server, statements.make_writable_statements(facts))
     return world.with_server(server, is_kept_read_only=False)
 
 

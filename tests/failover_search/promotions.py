@@ -9,12 +9,12 @@ from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.channels import promotion_record
 from kingbus.procedures.promotion.scene import (
-    Kind,
-    Scene,
+    PromotionSnapshot,
+    StepKind,
     required_semi_sync,
 )
 from kingbus.procedures.shared import read_only, statements
-from kingbus.procedures.shared.observations import Before, Reach
+from kingbus.procedures.shared.observations import Reachability, SettingsBeforeFence
 from kingbus.state.choice import FAILOVER, replaced
 from kingbus.state.instances import note_roles
 from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, DONE
@@ -121,7 +121,7 @@ def restore(world: World, agent: int) -> World:
             world = sightings.report(world, server)
             is_left = is_left or bool(sightings.suspect(world, server))
         if world.reaches(agent, server) and not is_left:
-            world = mysql.execute(world, server, statements.restoring(facts, before))
+            world = mysql.execute(world, server, statements.unfence_statements(facts, before))
             if "read_only" not in before.were_on:
                 world = relay.edit(world, server, awaits_opening=False)
     is_on = mysql.SEMI_SYNC in world.servers[candidate].on
@@ -144,9 +144,9 @@ def _ended(world: World, agent: int, *, has_failed: bool) -> World:
     return world.with_agent(agent, run=None, failed=failed)
 
 
-def _begin(world: World, agent: int, scene: Scene) -> World:
+def _begin(world: World, agent: int, scene: PromotionSnapshot) -> World:
     run, choice = _run_of(world, agent), relay.parsed(world.record)
-    is_silent = scene.old.state is None if scene.abandons else scene.old.reach is Reach.LOST
+    is_silent = scene.old.state is None if scene.abandons else scene.old.reach is Reachability.LOST
     request = _beginning(
         candidate=scene.new.address,
         replaces=scene.relay.source,
@@ -167,36 +167,39 @@ def _begin(world: World, agent: int, scene: Scene) -> World:
     return world.with_agent(agent, run=run._replace(record=relay.promotion_in(world.record)))
 
 
-def _perform(world: World, agent: int, kind: Kind, scene: Scene) -> Outcome | None:
+def _perform(world: World, agent: int, kind: StepKind, scene: PromotionSnapshot) -> Outcome | None:
     run, new = _run_of(world, agent), scene.new
     candidate = run.candidate
-    if kind in {Kind.START, Kind.SEMI_SYNC}:  # `next_step` asks about no other finished step
+    if kind in {
+        StepKind.START,
+        StepKind.SEMI_SYNC,
+    }:  # `next_step` asks about no other finished step
         world = world.with_agent(agent, run=run._replace(done=run.done | {kind}))
     match kind:
-        case Kind.WAIT:
+        case StepKind.WAIT:
             return None
-        case Kind.FENCE:
+        case StepKind.FENCE:
             return _fence(world, agent, scene)
-        case Kind.CHANGE:
+        case StepKind.CHANGE:
             return _change(world, candidate, scene)
-        case Kind.START | Kind.ATTACH:
+        case StepKind.START | StepKind.ATTACH:
             world = world.with_server(candidate, channel="running", is_kept_stopped=False)
-        case Kind.RELEASE:
+        case StepKind.RELEASE:
             world = mysql.execute(world, candidate, statements.switching_off(new))
-        case Kind.SEMI_SYNC:
+        case StepKind.SEMI_SYNC:
             required = required_semi_sync(scene)
             assert required is not None and new.semi_sync is not None
-            fitting = statements.fitting(
+            fitting = statements.candidate_settings(
                 required, new.semi_sync, is_pulled_from=scene.relay.is_changed
             )
             world = mysql.execute(world, candidate, statements.switching_on(new, fitting))
-        case Kind.DETACH if world.servers[candidate].damage == "hanging":
+        case StepKind.DETACH if world.servers[candidate].damage == "hanging":
             return give_up(world, agent, "STOP REPLICA hangs")
-        case Kind.DETACH:
+        case StepKind.DETACH:
             world = world.with_server(candidate, channel="", lags=False, is_kept_stopped=False)
-        case Kind.OPEN:
-            world = mysql.execute(world, candidate, statements.opening(new))
-        case Kind.DONE:
+        case StepKind.OPEN:
+            world = mysql.execute(world, candidate, statements.make_writable_statements(new))
+        case StepKind.DONE:
             world = advance(_ended(world, agent, has_failed=False), DONE)
             world = relay.edit(world, candidate, started=new.started)
         case _:
@@ -204,15 +207,15 @@ def _perform(world: World, agent: int, kind: Kind, scene: Scene) -> Outcome | No
     return f"takes the step {kind.name} at {NAMES[candidate]}", world
 
 
-def _fence(world: World, agent: int, scene: Scene) -> Outcome | None:
+def _fence(world: World, agent: int, scene: PromotionSnapshot) -> Outcome | None:
     run, old = _run_of(world, agent), scene.old.state
     assert old is not None and run.record is not None
     server = ADDRESSES.index(old.address)
     entry = relay.entries(world.record)[server]
-    if old.address == scene.relay.source and not read_only.is_operators(entry, old):
+    if old.address == scene.relay.source and not read_only.is_read_only_by_operator(entry, old):
         world = relay.edit(world, server, awaits_opening=True)
     if all(each.address != old.address for each in run.record.fenced):
-        before = Before.of(old)
+        before = SettingsBeforeFence.of(old)
         were_on = sorted(before.were_on)
         fenced = {"address": old.address, "were_on": were_on, "persisted": before.persisted}
         world = advance(world, run.record.state, fenced=fenced)
@@ -224,7 +227,7 @@ def _fence(world: World, agent: int, scene: Scene) -> Outcome | None:
     return f"fences {NAMES[server]}", mysql.fence(world, server)
 
 
-def _change(world: World, candidate: int, scene: Scene) -> Outcome | None:
+def _change(world: World, candidate: int, scene: PromotionSnapshot) -> Outcome | None:
     """Change the relay's source, unless the relay sees that the old source has more."""
     before, source = relay.parsed(world.record), relay.source_of(world)
     assert before.promotion.state == BEGUN

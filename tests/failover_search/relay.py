@@ -9,14 +9,14 @@ from kingbus.admin.channels.promotion_record import MAINTENANCE
 from kingbus.admin.channels.reach import LOST_COMMITS
 from kingbus.admin.common import views
 from kingbus.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
-from kingbus.procedures.shared.observations import Record, RelayState
+from kingbus.procedures.shared.observations import PromotionRecord, RelayState
 from kingbus.procedures.shared.record import record_of
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.servers.facts import Facts
 from kingbus.source.choice.fitness import Judgement, Verdict
 from kingbus.source.monitor import safety
 from kingbus.state import instances
-from kingbus.state.choice import primary_evidence, under_config
+from kingbus.state.choice import choice_for_config, primary_evidence
 from kingbus.state.instances import Instance
 from kingbus.state.promotion import DONE, OPEN, last_failover
 from tests.failover_search import mysql
@@ -52,7 +52,7 @@ def source_of(world: World) -> int:
 
 
 @cache
-def promotion_in(record: bytes) -> Record | None:
+def promotion_in(record: bytes) -> PromotionRecord | None:
     last = parsed(record).promotion
     data: Any = views.promotion(last).model_dump()
     return record_of(data) if last.id else None
@@ -112,7 +112,9 @@ def _edited(record: bytes, server: int, **changes: Any) -> bytes:
 def ask_for_semi_sync(world: World, *, asks: bool) -> World:
     before = CONFIGS[world.asks_for_semi_sync]
     nothing = mysql.gtid_set((), is_mariadb=False)
-    choice = under_config(SourceChoice.FromString(world.record), nothing, before, CONFIGS[asks])
+    choice = choice_for_config(
+        SourceChoice.FromString(world.record), nothing, before, CONFIGS[asks]
+    )
     return store(world, choice)._replace(asks_for_semi_sync=asks)
 
 

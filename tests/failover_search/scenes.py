@@ -4,9 +4,14 @@ from dataclasses import replace
 from functools import cache
 from typing import NamedTuple
 
-from kingbus.procedures.promotion.scene import Kind, Scene, is_wiped, was_unprotected
+from kingbus.procedures.promotion.scene import (
+    PromotionSnapshot,
+    StepKind,
+    is_wiped,
+    was_unprotected,
+)
 from kingbus.procedures.promotion.steps import next_step
-from kingbus.procedures.shared.observations import Old, PromotionError, Reach
+from kingbus.procedures.shared.observations import OldSourceState, PromotionError, Reachability
 from kingbus.state.promotion import OPEN, SWITCHED
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import ADDRESSES, Run
@@ -30,7 +35,7 @@ class Sight(NamedTuple):
 
 
 @cache
-def decide(sight: Sight, run: Run) -> tuple[Scene, Run, Kind | str]:
+def decide(sight: Sight, run: Run) -> tuple[PromotionSnapshot, Run, StepKind | str]:
     """Return the scene, what the run now remembers, and its next step or its reason to give up."""
     scene, run = _observe(sight, run)
     if not scene.relay.is_changed and scene.relay.former != run.former:
@@ -41,7 +46,7 @@ def decide(sight: Sight, run: Run) -> tuple[Scene, Run, Kind | str]:
         return scene, run, str(error)
 
 
-def _observe(sight: Sight, run: Run) -> tuple[Scene, Run]:
+def _observe(sight: Sight, run: Run) -> tuple[PromotionSnapshot, Run]:
     """Follow `Promotion._observe`."""
     state = relay.state_of(
         sight.view, run.candidate, sight.relayed, is_mariadb=sight.new.is_mariadb
@@ -62,11 +67,11 @@ def _observe(sight: Sight, run: Run) -> tuple[Scene, Run]:
             is_free = old.state is not None and not sight.is_old_locked
             run = run._replace(abandons=not is_open and (sight.by_guard or is_free))
     if old.state is not None and is_cut_off and is_wiped(state, old.state):
-        old = Old(reach=Reach.GONE, address=old.address)
+        old = OldSourceState(reach=Reachability.GONE, address=old.address)
     if old.state is not None and run.was_unprotected is None:
         was = was_unprotected(old.state, verified_start=sight.old_start)
         run = run._replace(was_unprotected=was)
-    scene = Scene(
+    scene = PromotionSnapshot(
         relay=state,
         verdict=relay.judgement_of(sight.comparison),
         old=replace(old, is_locked=True) if run.is_locked else old,
@@ -82,10 +87,14 @@ def _observe(sight: Sight, run: Run) -> tuple[Scene, Run]:
     return scene, run
 
 
-def _old_source(sight: Sight) -> Old:
+def _old_source(sight: Sight) -> OldSourceState:
     address = ADDRESSES[sight.former]
     if sight.old is None:
-        return Old(reach=Reach.HIDDEN if sight.is_old_heard else Reach.LOST, address=address)
+        return OldSourceState(
+            reach=Reachability.HIDDEN if sight.is_old_heard else Reachability.LOST, address=address
+        )
     if sight.old.server.damage == "stranger":
-        return Old(reach=Reach.GONE, address=address)
-    return Old(reach=Reach.ANSWERS, address=address, state=mysql.facts_of(sight.old))
+        return OldSourceState(reach=Reachability.GONE, address=address)
+    return OldSourceState(
+        reach=Reachability.ANSWERS, address=address, state=mysql.facts_of(sight.old)
+    )

@@ -39,7 +39,7 @@ def report(world: World, server: int) -> World:
 @cache
 def _noted(rules: Rules, record: bytes, seen: mysql.Appearance) -> bytes:
     sighting = sighting_of(mysql.facts_of(seen), OURS)
-    if suspects.needs_shutdown(
+    if suspects.needs_shutdown_check(
         suspects.record_of(relay.parsed(record), sighting.identity), sighting
     ):
         shutdown: suspects.Shutdown = "crash" if seen.server.has_unseen_crash else "orderly"

@@ -6,9 +6,9 @@ from typing import Any, Final, NamedTuple, Self
 
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.guard import rule
-from kingbus.procedures.guard.witness import Testimony
-from kingbus.procedures.promotion.scene import Kind
-from kingbus.procedures.shared.observations import Record
+from kingbus.procedures.guard.witness import SemiSyncEvidence
+from kingbus.procedures.promotion.scene import StepKind
+from kingbus.procedures.shared.observations import PromotionRecord
 from kingbus.state import instances, suspects
 
 ADDRESSES: Final = ("db1:3306", "db2:3306", "db3:3306")
@@ -124,9 +124,9 @@ class Run(NamedTuple):
     """What a running promotion remembers between its steps; see `promotion.runner.Promotion`."""
 
     candidate: int
-    record: Record | None = None
+    record: PromotionRecord | None = None
     former: str = ""
-    done: frozenset[Kind] = frozenset()
+    done: frozenset[StepKind] = frozenset()
     abandons: bool = False
     was_unprotected: bool | None = None
     is_locked: bool = False
@@ -142,7 +142,7 @@ class Agent(NamedTuple):
     unreachable: frozenset[int] = frozenset()
     """The servers to which this agent's network is down."""
     failed: frozenset[str] = frozenset()
-    testimony: Testimony = Testimony()
+    testimony: SemiSyncEvidence = SemiSyncEvidence()
     run: Run | None = None
     awaits_repeated_exit: bool = False
     """The guard was not running during an emergency exit of which the relay knows nothing."""

@@ -10,7 +10,7 @@ import pytest
 from kingbus.procedures.rejoin import own_log
 from kingbus.procedures.rejoin.comparison import executed_at
 from kingbus.procedures.rejoin.confirmation import doubts
-from kingbus.procedures.rejoin.sets import Split
+from kingbus.procedures.rejoin.sets import GtidSplit
 from kingbus.security.secrets import Secret
 from kingbus.servers.look import look
 from kingbus.servers.server import Account
@@ -55,7 +55,7 @@ def test_commits_are_provably_unconfirmed_only_after_a_crash_during_semi_sync_wa
             (server.stop if is_clean else server.kill9)()
         server.start()
         with closing(session), tempfile.TemporaryFile() as spool:
-            split = Split(kept=kept, own=executed_at(session).subtract(kept))
+            split = GtidSplit(kept=kept, own=executed_at(session).subtract(kept))
             assert split.own
             log = own_log.read(session, split, world.directory, spool)
             return next(doubts(log.runs.all, look(session), lost_at=time.time()), "")

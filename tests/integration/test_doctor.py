@@ -8,7 +8,7 @@ import pytest
 
 from kingbus.cli.doctor.replica_servers import NEEDS
 from kingbus.cli.status import fetch_report
-from kingbus.health.checks.examination import examined
+from kingbus.health.checks.examination import find_problems
 from kingbus.servers.privileges import EXPLAIN_WORKERS
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
@@ -121,5 +121,5 @@ def test_binlog_retention_is_read_from_the_rds_configuration_procedure(
     cluster.wait_for_gtids(source.gtid_executed(), source)
     node.ask("PUT", "/binlog/syncer/stop")
     for seconds, is_found in ((600, False), (5400, True)):
-        findings = examined(fetch_report(node.admin_url, None), time.time() + seconds)
+        findings = find_problems(fetch_report(node.admin_url, None), time.time() + seconds)
         assert ("source-purges" in {each.code for each in findings}) is is_found

@@ -106,7 +106,7 @@ def test_a_lost_former_key_costs_only_its_own_files(world: World, modern: Instal
 
     early = archive_a_file()
     node.stop()
-    new.joined_by(old).store(key_file)
+    new.with_other_key(old).store(key_file)
     node.start()
     late = archive_a_file()
     *_, locked, readable, _ = source.binlog_files()

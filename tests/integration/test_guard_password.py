@@ -8,7 +8,7 @@ import httpx
 import pymysql
 import pytest
 
-from kingbus.procedures.shared.observations import Reach
+from kingbus.procedures.shared.observations import Reachability
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.security.secrets import Secret
 from kingbus.servers.login_policy import LoginPolicy
@@ -128,16 +128,16 @@ def test_a_server_with_another_certificate_is_not_taken_for_dead(world: World) -
     tls = ("ssl", f"ssl_ca={files.ca}", f"ssl_cert={files.cert}", f"ssl_key={files.key}")
     server = world.server(servers.mariadb(), "db1", server_id=1, extra=tls)
 
-    def reach(at: str, mode: str, ca: Path) -> Reach:
+    def reach(at: str, mode: str, ca: Path) -> Reachability:
         policy = LoginPolicy(tls_mode=mode, ca=ca)
         twin = Account(ADMIN_USER, Secret(ADMIN_PASSWORD), policy).at(at).twin()
         with closing(OldSource(twin, report=print)) as old:
             return old.observe(candidate="").reach
 
     by_name = f"localhost:{server.port}"
-    assert reach(address(server), "verify-identity", files.ca) is Reach.ANSWERS
-    assert reach(by_name, "verify-ca", files.ca) is Reach.ANSWERS
-    assert reach(by_name, "verify-identity", files.ca) is Reach.HIDDEN
-    assert reach(address(server), "verify-ca", other.ca) is Reach.HIDDEN
+    assert reach(address(server), "verify-identity", files.ca) is Reachability.ANSWERS
+    assert reach(by_name, "verify-ca", files.ca) is Reachability.ANSWERS
+    assert reach(by_name, "verify-identity", files.ca) is Reachability.HIDDEN
+    assert reach(address(server), "verify-ca", other.ca) is Reachability.HIDDEN
     server.kill9()
-    assert reach(address(server), "verify-ca", files.ca) is Reach.LOST
+    assert reach(address(server), "verify-ca", files.ca) is Reachability.LOST

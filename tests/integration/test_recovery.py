@@ -162,7 +162,7 @@ def test_old_binary_logs_are_not_taken_for_what_was_restored(
     assert facts.executed == end
     end.update(GtidSet.parse(f"{source.server_uuid()}:1-1000"))
     with pytest.raises(TargetError, match="that are not in its backup"):
-        checks.check_named(facts, had, end=end, claimed=None)
+        checks.check_matches_backup(facts, had, end=end, claimed=None)
 
 
 def test_mariadb_is_recovered_to_the_moment_before_the_mistake(world: World) -> None:

@@ -5,7 +5,7 @@ import contextlib
 import pymysql
 import pytest
 
-from kingbus.source.stream.semi_sync_exit import NOTHING
+from kingbus.source.stream.semi_sync_exit import EMPTY_ACKNOWLEDGEMENT
 from tests.support import processes, servers, workload
 from tests.support.certificates import certificate
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
@@ -165,7 +165,7 @@ def test_a_leader_that_stops_wakes_the_source_for_the_next_one(world: World) -> 
         workload.make_tables(source)
         proxy.hold()  # so the next leader does not get to replace this one's dump
         assert cluster.leader().stop() == 0
-        assert b"".join(proxy.last_sent.copy()).count(NOTHING) > 3
+        assert b"".join(proxy.last_sent.copy()).count(EMPTY_ACKNOWLEDGEMENT) > 3
         proxy.release()
         workload.small_transactions(source, 5)
     assert spelling.of_source(source, "no_tx") == "0"

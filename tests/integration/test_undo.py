@@ -574,7 +574,7 @@ def a_dry_run_waits_for_no_row(shop: Shop) -> None:
         assert shop.undo(mixed)["rows_to_lock"] == 8
     address = Address.parse(f"127.0.0.1:{shop.source.port}")
     with contextlib.closing(Session(address, user="dba", password=Secret("pw"))) as session:
-        assert session.ask_briefly("SELECT 1 FROM shop.n WHERE SLEEP(60)") is None
+        assert session.query_with_time_limit("SELECT 1 FROM shop.n WHERE SLEEP(60)") is None
     shop.run("DELETE FROM t WHERE id = 1")
     assert shop.undo(plain, refused="row that is gone")["tables"][0]["changed"] == 2100
     if shop.is_mariadb or shop.run("SELECT @@version >= '8'")[0][0]:

@@ -16,10 +16,10 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row, clipped
-from kingbus.replicas.dump.made_events import Made
+from kingbus.replicas.dump.made_events import GeneratedEvent
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.start import Begin
+from kingbus.replicas.dump.start import DumpStart
 
 if TYPE_CHECKING:
     from tests.simulation.host import Host
@@ -118,7 +118,7 @@ class Replica:
         session = DumpSession(request, server_id=SERVER_ID)
         has_all = host.applied >= self.world.checks.commit_max
         begin = session.start(state, caught_up=has_all)
-        if not isinstance(begin, Begin):
+        if not isinstance(begin, DumpStart):
             return  # nothing is there yet, or the node is behind: another time, or another node
         dump = _Dump(host, host.relay, session)
         first = begin.file.first_index
@@ -130,7 +130,7 @@ class Replica:
             self._find(dump, begin)
         self._dump = dump
 
-    def _find(self, dump: _Dump, begin: Begin) -> None:
+    def _find(self, dump: _Dump, begin: DumpStart) -> None:
         state = dump.host.relay.state
         last = min(begin.file.last_index, state.visible.index)
         row = dump.host.relay.default._search(
@@ -171,7 +171,7 @@ class Replica:
     def _read(self, dump: _Dump) -> None:
         state, database = dump.host.relay.state, dump.host.database
         visible = state.visible
-        if not dump.session.is_held_in(state):
+        if not dump.session.is_unpurged_in(state):
             raise dump.session.purged()
         moved = False
         for index, stored in database.batch_rows(0, dump.index, ROWS):
@@ -188,7 +188,7 @@ class Replica:
         self.world.checks.note_served(row.index)
         session, state = dump.session, dump.host.relay.state
         file = state.file(row.row.file)
-        if file is None or not session.is_held_in(state):
+        if file is None or not session.is_unpurged_in(state):
             raise session.purged()
         if file.ordinal != session.file:
             for made in session.enter(file, left=state.file(session.file)):
@@ -196,7 +196,7 @@ class Replica:
         if not session.skips(row, first, file):
             batch = self._batch(dump, row.index)
             for piece in session.pieces(row, batch, first, file, state):
-                if isinstance(piece, Made):
+                if isinstance(piece, GeneratedEvent):
                     self._take_made(piece.event)
                 else:
                     for packet in range(piece.first, piece.last):

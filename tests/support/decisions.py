@@ -3,7 +3,14 @@
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.decision import Context, Decision, Known, Proof, ServerReport, decide
+from kingbus.source.choice.decision import (
+    Context,
+    Decision,
+    Proof,
+    ServerReport,
+    StoredState,
+    decide,
+)
 
 
 def as_source(
@@ -19,7 +26,7 @@ def as_source(
 
     `executed` is what the relay has, None if it is empty; `known` is its last session.
     """
-    stored = Known(
+    stored = StoredState(
         config=SourceConfig(addresses=[info.address], **{"flavor": info.flavor, **settings}),
         choice=SourceChoice(address=info.address, reason="named", is_new=True),
         source=known,

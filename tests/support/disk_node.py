@@ -21,7 +21,7 @@ from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.replicas.dump.shared_sender import SharedSender
 from kingbus.replicas.server.context import Dumper
 from kingbus.replicas.wire.streams import SendingSink
-from kingbus.storage.at_rest import AS_THEY_ARE, AtRest
+from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.state_store import StateStore
 from tests.support.relay_logs import Cutter
@@ -47,7 +47,7 @@ class _Entries:
 class DiskNode(RelayNode):
     """`RelayNode` over stores on disk."""
 
-    def __init__(self, directory: Path, *, at_rest: AtRest = AS_THEY_ARE) -> None:
+    def __init__(self, directory: Path, *, at_rest: AtRest = PLAIN_AT_REST) -> None:
         self.at_rest = at_rest
         self.store = self._open_log(directory / "log")
         self.rows = StateStore.open(directory / "state")
@@ -179,7 +179,7 @@ class Attached(Replica):
 
 @asynccontextmanager
 async def dumping(
-    directory: Path, *, at_rest: AtRest = AS_THEY_ARE
+    directory: Path, *, at_rest: AtRest = PLAIN_AT_REST
 ) -> AsyncIterator[tuple[DiskNode, Dumper]]:
     """A node, and its dumps with a shared sender; what is done with them has 60 s."""
     node = DiskNode(directory, at_rest=at_rest)

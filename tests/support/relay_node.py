@@ -165,7 +165,7 @@ class MemoryLog:
             raise CompactedError
         return self._cut(lo, hi, max_bytes)
 
-    def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
+    def read_with_offsets(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
         entries = self.read(lo, hi, max_bytes)
         return entries, [len(entry.data) for entry in entries]
 

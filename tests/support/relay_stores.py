@@ -13,7 +13,7 @@ from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import encode
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore
-from kingbus.storage.snapshot_files import finish_interrupted, keep_start, rebuild_database
+from kingbus.storage.snapshot_files import finish_interrupted, rebuild_database, write_start_file
 from kingbus.storage.state_store import StateStore
 from tests.support.relay_logs import (
     UUID_A,
@@ -100,7 +100,7 @@ class RelayStores:
             relays=self.machine,
             database=self.database,
             runner=run_in_thread,
-            keep=partial(keep_start, self.directory),
+            keep=partial(write_start_file, self.directory),
         )
         self.members = self.database.members()
         self.log.at = self.database.at = self._at

@@ -18,7 +18,7 @@ from kingbus.admin.common.operation import Raw
 from kingbus.admin.http.page import events, live, routes
 from kingbus.admin.status.examiner import Examination
 from kingbus.admin.status.history import STEP_SECONDS, STEPS, Sample
-from kingbus.health.checks.examination import examined
+from kingbus.health.checks.examination import find_problems
 from kingbus.health.verdict import verdict_of
 from tests.support.admin.fakes import Pair
 from tests.support.health.reports import Facts
@@ -72,7 +72,7 @@ class Teller(ThreadingHTTPServer):
     def tell(self, facts: Facts, past: Facts = NO_PAST) -> None:
         """Open pages now show this report of `kingbus status`."""
         now = time.time()
-        findings = examined(facts, now)
+        findings = find_problems(facts, now)
         verdict = verdict_of(facts["cluster"], findings)
         shown = live.shown(Examination(report=facts, findings=findings, verdict=verdict), now)
         viewer = {"version": __version__, "viewer": {"node": "n1", "role": "operate"}}

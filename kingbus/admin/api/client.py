@@ -140,7 +140,7 @@ class AdminClient(RouteMethods):
         yet.
         """
         timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
-        with self._explained("GET"):
+        with self._translate_errors("GET"):
             request = self._client.build_request("GET", path, timeout=timeout)
             request.headers.pop("authorization", None)
             reply = self._client.send(request)
@@ -158,14 +158,14 @@ class AdminClient(RouteMethods):
         last: Any = {}
         timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
         with (
-            self._explained("GET"),
+            self._translate_errors("GET"),
             self._client.stream("GET", path, timeout=timeout) as reply,
         ):
             if reply.status_code >= 400:
                 reply.read()
                 self._data(reply)
             for line in reply.iter_lines():
-                last = self._parsed(line)
+                last = self._parse_object(line)
                 if "message" not in last:
                     take(last)
         if last.get("message") != "success":
@@ -173,23 +173,23 @@ class AdminClient(RouteMethods):
             raise AdminApiError(message, hint=last.get("hint", ""))
         return last
 
-    def _parsed(self, text: str | bytes, *, status: int = 200) -> dict[str, Any]:
+    def _parse_object(self, text: str | bytes, *, status: int = 200) -> dict[str, Any]:
         """Parse a JSON object. Raises AdminApiError if the text is anything else."""
         try:
             found = json.loads(text)
         except (ValueError, RecursionError):
             found = None
         if not isinstance(found, dict):
-            raise self._not_kingbus(status)
+            raise self._foreign_reply_error(status)
         return found
 
-    def _not_kingbus(self, status: int) -> AdminApiError:
+    def _foreign_reply_error(self, status: int) -> AdminApiError:
         return AdminApiError(
             f"{self.url} answered with status {status}, but not like kingbus", status=status
         )
 
     @contextmanager
-    def _explained(self, method: str) -> Iterator[None]:
+    def _translate_errors(self, method: str) -> Iterator[None]:
         try:
             yield
         except httpx.LocalProtocolError:  # The text of this exception would reveal the token.
@@ -218,13 +218,13 @@ class AdminClient(RouteMethods):
 
     def _request(self, method: str, path: str, body: object, seconds: float) -> httpx.Response:
         timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
-        with self._explained(method):
+        with self._translate_errors(method):
             return self._client.request(method, path, json=body, timeout=timeout)
 
     def _data(self, reply: httpx.Response) -> Any:
-        content = self._parsed(reply.content, status=reply.status_code)
+        content = self._parse_object(reply.content, status=reply.status_code)
         if "message" not in content:
-            raise self._not_kingbus(reply.status_code)
+            raise self._foreign_reply_error(reply.status_code)
         if reply.status_code >= 400:
             hint = content.get("hint") or (self._token_hint if reply.status_code == 401 else "")
             raise AdminApiError(

@@ -61,7 +61,7 @@ def explained(error: BaseException, tls: ClientTls) -> tuple[str, str] | None:
     """Return a message and a hint for a request that failed because of TLS, and otherwise None."""
     cause = next((each for each in _causes(error) if isinstance(each, ssl.SSLError)), None)
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return _verification(cause, tls)
+        return _explain_verification_error(cause, tls)
     if isinstance(cause, ssl.SSLEOFError):
         return "it closed the connection during the TLS handshake", ""
     if cause is None or not cause.reason:
@@ -79,7 +79,9 @@ def explained(error: BaseException, tls: ClientTls) -> tuple[str, str] | None:
     return reason.replace("_", " ").lower(), ""
 
 
-def _verification(error: ssl.SSLCertVerificationError, tls: ClientTls) -> tuple[str, str]:
+def _explain_verification_error(
+    error: ssl.SSLCertVerificationError, tls: ClientTls
+) -> tuple[str, str]:
     if error.verify_code in _UNKNOWN_ISSUER:
         known = f"by {tls.origin}" if tls.origin else "by an authority that this system trusts"
         return f"its certificate is not signed {known}", LOGIN_HINT

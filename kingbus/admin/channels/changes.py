@@ -31,7 +31,7 @@ DETACHING_SECONDS: Final = 2.0
 """How long a channel's removal waits for replicas to detach, because a replica that was just
 stopped may still be listed for a moment.
 """
-NAMED_MAX: Final = 3
+LISTED_REPLICAS_MAX: Final = 3
 """The most replicas that an error message lists by name."""
 
 _log = get_logger("admin")
@@ -164,20 +164,20 @@ class ChannelOperations:
             if number is None:
                 raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
             if not request.force:
-                await self._check_unread(name, number)
+                await self._check_no_replicas(name, number)
             await self._propose(Command(channel_removal=ChannelRecord(number=number, name=name)))
             _log.info("channel removed", channel=name, number=number)
         return self._channels()
 
-    async def _check_unread(self, name: str, number: int) -> None:
+    async def _check_no_replicas(self, name: str, number: int) -> None:
         attached = await self._purger.replicas.replicas_now(
             number
         )  # This call takes seconds if a member hangs.
         deadline = trio.current_time() + DETACHING_SECONDS
         while attached:
             if trio.current_time() >= deadline:
-                more = len(attached) - NAMED_MAX
-                shown = ", ".join(attached[:NAMED_MAX]) + and_more(more)
+                more = len(attached) - LISTED_REPLICAS_MAX
+                shown = ", ".join(attached[:LISTED_REPLICAS_MAX]) + and_more(more)
                 raise ConflictError(
                     f"replicas are attached to channel {name}: {shown}",
                     hint="stop them first, or end them with an error: "

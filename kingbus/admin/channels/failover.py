@@ -24,7 +24,7 @@ from kingbus.admin.api.errors import (
     SourceRefusedError,
     UnavailableError,
 )
-from kingbus.admin.channels.promotion_record import under_way
+from kingbus.admin.channels.promotion_record import open_promotion_error
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
@@ -37,10 +37,10 @@ from kingbus.servers.group import OUTSIDE, candidates_of
 from kingbus.servers.server_info import POSITION, SourceInfo
 from kingbus.source.choice.candidates import seconds_to_wait
 from kingbus.source.choice.codes import Code
-from kingbus.source.choice.decision import Context, Decision, Former, suspects_of
+from kingbus.source.choice.decision import Context, Decision, OldSourceReport, possibly_errant
 from kingbus.source.choice.fitness import Judgement
 from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.inquiry import Examined, Login
+from kingbus.source.choice.inquiry import ExaminationResult, Login
 from kingbus.source.choice.records import ChoiceChangedError, choice_after
 from kingbus.source.monitor.group_role import better_members, fixed_role
 from kingbus.source.receiver import Receiver
@@ -61,7 +61,7 @@ the leader's reply.
 """
 HALT_SECONDS_MAX: Final = 2.0
 """How long to wait for the receiver to close its connection to the old source."""
-TAKE_SECONDS_MAX: Final = 5.0
+FIRST_EVENT_SECONDS_MAX: Final = 5.0
 """How long the reply to a failover waits for the first events from the new source."""
 ANSWER_SECONDS_MAX: Final = 18.0
 """The deadline for the reply, from the start of the request. After that the forwarding member gives
@@ -74,8 +74,8 @@ GONE_SECONDS: Final = 0.5
 QUIET_SECONDS: Final = 1.0
 """An old source that is still writable must not have committed anything for this long."""
 _POLL_SECONDS: Final = 0.05
-_GOES_ON: Final = frozenset({BEGUN, SWITCHED})
-_MAY_PASS: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
+_ACTIVE_PROMOTION_STATES: Final = frozenset({BEGUN, SWITCHED})
+_TRANSIENT_CODES: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
 
 
 class SourceFailover:
@@ -106,7 +106,7 @@ class SourceFailover:
             for each in ([request.to] if request.to else addresses)
         ]
         if request.to and not request.accept_loss:
-            context = await self._with_others(logins[0], context)
+            context = await self._add_other_servers(logins[0], context)
         return await self._receiver.candidates.compare(logins, context)
 
     async def fail_over(
@@ -139,13 +139,13 @@ class SourceFailover:
         if self._is_done(stored, examined):
             raise ConflictError(f"the cluster already pulls from {address}", code=ALREADY_SOURCE)
         _check_promotion(examined.known.choice, address, request)
-        _refuse_unless(examined.decision, _MAY_PASS)
-        first = await self._with_others(login, context)
+        _refuse_unless(examined.decision, _TRANSIENT_CODES)
+        first = await self._add_other_servers(login, context)
         if not request.accept_loss:
             await self._drain(login, first)
         with self._receiver.held():
             mark = await self._wait_for_receiver(stored)
-            last = await self._asked_again(login, first)
+            last = await self._requery_old_source(login, first)
             examined = await self._wait_until_fit(login, context if request.accept_loss else last)
             info = examined.report.info
             assert info is not None
@@ -168,7 +168,7 @@ class SourceFailover:
             config.started = True
             await self._propose(Command(source_config=config))
         _log.warning("source failover", source=address, before=before.address)
-        notes = _promotion(address, info) + self._left_behind(last.former, info)
+        notes = _promotion_advice(address, info) + self._lost_transaction_notes(last.former, info)
         is_drained = last.former is not None and last.former.info is not None
         if loss and not is_drained and address != before.address:
             notes.append(f"{before.address} may have confirmed commits that are lost now: {loss}")
@@ -179,9 +179,9 @@ class SourceFailover:
                 "differ from it, though their GTID sets are equal: rebuild them with "
                 f"`{seed_command()} --from {shell_word(address)}`"
             )
-        return address, notes + await self._wait_until_pulled(address, answer_at)
+        return address, notes + await self._wait_for_first_event(address, answer_at)
 
-    def _is_done(self, stored: SourceConfig, examined: Examined) -> bool:
+    def _is_done(self, stored: SourceConfig, examined: ExaminationResult) -> bool:
         """Return whether the receiver already replicates from this server, so that nothing needs
         storing.
         """
@@ -194,7 +194,7 @@ class SourceFailover:
 
     # -- the old source -----------------------------------------------------------------------
 
-    async def _with_others(self, login: Login, context: Context) -> Context:
+    async def _add_other_servers(self, login: Login, context: Context) -> Context:
         """Add to `context` the transactions that the old source and the other stored candidates
         have.
         """
@@ -208,12 +208,12 @@ class SourceFailover:
         async with trio.open_nursery() as nursery:
             for address in set(login.config.addresses) - {chosen, login.address}:
                 nursery.start_soon(ask, address)
-            former = await self._former(replace(login, address=chosen))
+            former = await self._query_old_source(replace(login, address=chosen))
             if former.info is not None:
                 nursery.cancel_scope.cancel()
         return replace(context, former=former, others=tuple(others))
 
-    async def _former(self, login: Login) -> Former:
+    async def _query_old_source(self, login: Login) -> OldSourceReport:
         """Ask the old source which transactions it has.
 
         If the old source cannot be queried, the receiver's dump shows whether the source is still
@@ -244,14 +244,14 @@ class SourceFailover:
                     "",
                     info.server_uuid.lower(),
                 }:
-                    return Former(address=login.address, info=info)
+                    return OldSourceReport(address=login.address, info=info)
             finally:
                 nursery.cancel_scope.cancel()
         link = receiver.link()
         if link.is_running and link.silent_seconds < ALIVE_SECONDS:
             doubt = "" if link.is_quiet else refusal or f"{login.address} is still sending some"
-            return Former(address=login.address, doubt=doubt)
-        return Former(address=login.address, doubt=refusal)
+            return OldSourceReport(address=login.address, doubt=doubt)
+        return OldSourceReport(address=login.address, doubt=refusal)
 
     async def _cancel_once_silent(self, scope: trio.CancelScope) -> None:
         """Cancel `scope` once the source's dump has been silent for `ALIVE_SECONDS`.
@@ -263,12 +263,12 @@ class SourceFailover:
             await trio.sleep(_POLL_SECONDS)
         scope.cancel()
 
-    async def _asked_again(self, login: Login, context: Context) -> Context:
+    async def _requery_old_source(self, login: Login, context: Context) -> Context:
         """Query the old source again if it answered before, and return the updated context."""
         before = context.former
         if before is None or before.info is None:
             return context
-        now = await self._former(replace(login, address=before.address))
+        now = await self._query_old_source(replace(login, address=before.address))
         if now.info is None:
             return context
         is_written_to = (
@@ -284,11 +284,11 @@ class SourceFailover:
         former, began = context.former, trio.current_time()
         if former is not None and former.info is not None and not former.info.read_only:
             await trio.sleep(QUIET_SECONDS)
-            context = await self._asked_again(login, context)
+            context = await self._requery_old_source(login, context)
         while former is not None and (former.info or former.doubt or context.others):
             decision = (await self._examine(login, context)).decision
             if decision.code != Code.UNDRAINED:
-                _refuse_unless(decision, _MAY_PASS)
+                _refuse_unless(decision, _TRANSIENT_CODES)
                 return
             if not login.config.started:
                 raise ConflictError(
@@ -303,7 +303,9 @@ class SourceFailover:
                 raise SourceRefusedError(decision.text, hint=decision.hint)
             await trio.sleep(_POLL_SECONDS)
 
-    def _left_behind(self, former: Former | None, info: SourceInfo) -> list[str]:
+    def _lost_transaction_notes(
+        self, former: OldSourceReport | None, info: SourceInfo
+    ) -> list[str]:
         """Return a note that lists the old source's transactions whose loss the operator has
         accepted.
         """
@@ -320,7 +322,7 @@ class SourceFailover:
 
     # -- the new source -----------------------------------------------------------------------
 
-    async def _examine(self, login: Login, context: Context) -> Examined:
+    async def _examine(self, login: Login, context: Context) -> ExaminationResult:
         try:
             with trio.fail_after(CHECK_SECONDS_MAX):
                 return await self._receiver.candidates.examine(login, context, waits=False)
@@ -353,7 +355,7 @@ class SourceFailover:
             await self._propose(Command(source_config=stored))
         return self._relay.state.source_config
 
-    async def _wait_until_fit(self, login: Login, context: Context) -> Examined:
+    async def _wait_until_fit(self, login: Login, context: Context) -> ExaminationResult:
         """Wait until the new source has every transaction of the relay, whose receiver is
         paused.
         """
@@ -366,7 +368,7 @@ class SourceFailover:
             if (
                 decision.code == Code.UNCOMPARED
                 and info is not None
-                and not suspects_of(examined.known, info)
+                and not possibly_errant(examined.known, info)
             ):
                 # The server is slow to search its binary log. The receiver compares the histories
                 # before it replicates.
@@ -376,14 +378,14 @@ class SourceFailover:
             is_late = trio.current_time() >= give_up_at or (
                 decision.code == Code.UNDRAINED and examined.report.is_attached
             )
-            _refuse_unless(decision, () if is_late else _MAY_PASS)
+            _refuse_unless(decision, () if is_late else _TRANSIENT_CODES)
             await trio.sleep(_POLL_SECONDS)
 
-    async def _wait_until_pulled(self, address: str, answer_at: float) -> list[str]:
+    async def _wait_for_first_event(self, address: str, answer_at: float) -> list[str]:
         """Wait until events arrive from the new source. Return a note for the operator if none
         arrive.
         """
-        with trio.move_on_at(min(answer_at, trio.current_time() + TAKE_SECONDS_MAX)):
+        with trio.move_on_at(min(answer_at, trio.current_time() + FIRST_EVENT_SECONDS_MAX)):
             while self._receiver.status().status != "running":  # noqa: ASYNC110 - it has no event
                 await trio.sleep(_POLL_SECONDS / 5)
             return []
@@ -421,10 +423,12 @@ def _check_promotion(choice: SourceChoice, address: str, request: schema.Failove
     was called off.
     """
     record = choice.promotion
-    if request.promotion and (record.id != request.promotion or record.state not in _GOES_ON):
+    if request.promotion and (
+        record.id != request.promotion or record.state not in _ACTIVE_PROMOTION_STATES
+    ):
         raise ConflictError("the promotion was called off", code=OTHER_PROMOTION)
     if record.state == CALLING_OFF or (record.state == BEGUN and record.candidate != address):
-        raise under_way(record)
+        raise open_promotion_error(record)
 
 
 def _refuse_unless(decision: Decision, codes: Iterable[Code]) -> None:
@@ -432,7 +436,7 @@ def _refuse_unless(decision: Decision, codes: Iterable[Code]) -> None:
         raise SourceRefusedError(decision.text, hint=decision.hint)
 
 
-def _choice(examined: Examined, request: schema.Accepting) -> SourceChoice:
+def _choice(examined: ExaminationResult, request: schema.Accepting) -> SourceChoice:
     """Build the record that chooses the server which an operator named, even if it is a former
     source.
     """
@@ -471,7 +475,7 @@ def _refuse_other_role(stored: SourceConfig, info: SourceInfo) -> None:
         )
 
 
-def _promotion(address: str, info: SourceInfo) -> list[str]:
+def _promotion_advice(address: str, info: SourceInfo) -> list[str]:
     """Return advice for the operator if the new source is read-only or has left its replication
     group.
     """

@@ -17,7 +17,7 @@ from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.channels.instances import Instances
 from kingbus.admin.channels.outages import Outages
 from kingbus.admin.channels.promotion_record import MAINTENANCE, schedule_of
-from kingbus.admin.channels.promotions import check_kept
+from kingbus.admin.channels.promotions import check_promotions_supported
 from kingbus.admin.channels.reach import LOST_COMMITS, SourceReach
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
@@ -33,7 +33,7 @@ from kingbus.source.monitor.safety import guard_obstacle, note_unsafe
 from kingbus.state.approvals import approve_command
 from kingbus.state.choice import primary_evidence
 from kingbus.state.instances import FORMER_SOURCE, Instance, in_maintenance, to_rejoin
-from kingbus.state.promotion import cool_down_in, last_failover, open_promotion
+from kingbus.state.promotion import last_failover, open_promotion, parse_cool_down
 
 GUARDS_MAX: Final = 32
 GONE_SECONDS: Final = 5.0
@@ -83,13 +83,13 @@ class Guards:
         changes_nothing=True,
     )
     async def report(self, request: schema.GuardReport) -> dict[str, Any]:
-        self._reports = dict(list(self._present().items())[:GUARDS_MAX])
+        self._reports = dict(list(self._recent_reports().items())[:GUARDS_MAX])
         self._reports[request.name] = trio.current_time(), request
         self._instances.watch.note_facts(request.facts)
         if request.is_leaving:
             del self._reports[request.name]
         elif request.source:
-            await self._wait_for_news()
+            await self._wait_for_source_change()
         reach = await self._reach.now(seconds=REACH_SECONDS)
         choice = self._relay.state.choice or SourceChoice()
         is_paused = in_maintenance(choice, time.time())
@@ -109,7 +109,7 @@ class Guards:
             awaiting_rejoin=[] if is_paused else to_rejoin(choice),
             is_guarded=choice.is_guarded,
             schedule=views.schedule(choice),
-            guards=sorted(self._present()),
+            guards=sorted(self._recent_reports()),
             instances=self._instances.rows(),
             semi_sync=self._reach.has_semi_sync and self._reach.is_pulled,
             lost_commits=reach.lacks if reach.lacks == LOST_COMMITS else "",
@@ -120,7 +120,7 @@ class Guards:
             approved=self._instances.watch.approved(),
         ).model_dump()
 
-    async def _wait_for_news(self) -> None:
+    async def _wait_for_source_change(self) -> None:
         """Wait up to a second, until the source falls silent or its record changes.
 
         Do not wait during a promotion.
@@ -147,7 +147,7 @@ class Guards:
             elif request.schedule is not None and request.source == choice.address:
                 choice.schedule.CopyFrom(schedule_of(request.schedule))
 
-        check_kept(self._records)
+        check_promotions_supported(self._records)
         await self._records.amend(change)
         return ""
 
@@ -165,7 +165,7 @@ class Guards:
                 raise ConflictError(f"the source is {choice.address}, not {request.source}")
             note_unsafe(choice, request.reason)
 
-        check_kept(self._records)
+        check_promotions_supported(self._records)
         await self._records.amend(change)
         return ""
 
@@ -174,7 +174,7 @@ class Guards:
         candidate.
         """
         choice = self._relay.state.choice or SourceChoice()
-        reports = [report for _, report in self._present().values()]
+        reports = [report for _, report in self._recent_reports().values()]
         current = [each for each in reports if each.source == choice.address]
         candidate = next((each.candidate for each in current if each.candidate), "")
         obstacle = self._obstacle()
@@ -208,7 +208,7 @@ class Guards:
             action = SWITCH_ON
         elif self._obstacle():
             action = "remove that obstacle; if the source dies meanwhile, promote by hand"
-        elif (seconds := cool_down_in(found.obstacle)) is not None:
+        elif (seconds := parse_cool_down(found.obstacle)) is not None:
             end = last_failover(self._relay.state.choice or SourceChoice()) + seconds
             action = AWAIT_COOL_DOWN
             text = f"the cool-down after the last failover ends at {schema.time_text(end)}"
@@ -229,7 +229,7 @@ class Guards:
 
     def _presence(self, entry: Instance) -> Presence:
         watch = self._instances.watch
-        reports = [report.facts for _, report in self._present().values()]
+        reports = [report.facts for _, report in self._recent_reports().values()]
         answers = [each[entry.address] for each in reports if entry.address in each]
         if not any(answers):
             # The leader's own login distinguishes a dead server from a server that only refuses the
@@ -241,7 +241,7 @@ class Guards:
         is_same = facts is not None and entry.identity in {"", facts.uuid}
         return "read-only" if facts is not None and is_same and not facts.is_writable else ""
 
-    def _present(self) -> dict[str, tuple[float, schema.GuardReport]]:
+    def _recent_reports(self) -> dict[str, tuple[float, schema.GuardReport]]:
         since = trio.current_time() - GONE_SECONDS
         return {name: each for name, each in self._reports.items() if each[0] > since}
 

@@ -25,7 +25,7 @@ from kingbus.servers.server_info import POSITION
 from kingbus.source.choice.candidates import ASK_SECONDS_MAX, seconds_to_wait
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import Context, missing_at
-from kingbus.source.choice.fitness import Flaw, Judgement, judge, on_record
+from kingbus.source.choice.fitness import Flaw, Judgement, judge, recorded_obstacles
 from kingbus.source.choice.inquiry import Identity, Login
 from kingbus.source.receiver import Receiver
 from kingbus.state.approvals import approve_command, approved_addresses
@@ -60,12 +60,12 @@ REPLACED_SECONDS: Final = 30.0
 """For this long after a promotion, the failed source counts as down unless it answers."""
 _TICK_SECONDS: Final = 1.0
 _SILENT: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
-_PASSING: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
+_TEMPORARY_FLAWS: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
 """Temporary flaws, as during a nightly backup, for which no replica is reported as unfit."""
 
 
 @dataclass(slots=True, kw_only=True)
-class _Seen:
+class _LastLogin:
     """The result of the leader's last login to a server. It is valid only while `key` stays the
     same.
     """
@@ -100,7 +100,7 @@ class InstanceWatch:
         self._receiver = receiver
         self._identity = identity
         self._facts: dict[str, tuple[float, Facts]] = {}
-        self._seen: dict[str, _Seen] = {}
+        self._seen: dict[str, _LastLogin] = {}
         self._comparing = trio.Lock()
 
     def note_facts(self, reported: Mapping[str, Mapping[str, Any] | None]) -> None:
@@ -142,13 +142,19 @@ class InstanceWatch:
 
         `decision` is the comparison to use; by default it is the leader's last comparison.
         """
-        decision = decision or self._seen_at(entry).found
+        decision = decision or self._last_login_at(entry).found
         facts = self.facts(entry.address)
         if self._is_still_lost(entry, decision):
-            return replace(decision or _lost(entry), address=entry.address)
+            return replace(decision or _lost_source_judgement(entry), address=entry.address)
         if facts is None and decision is not None and decision.verdict == "unreachable":
             return replace(decision, address=entry.address)
-        return judge(self._identified(entry), facts, decision, ours=self._ours(), waived=waived)
+        return judge(
+            self._with_identity(entry),
+            facts,
+            decision,
+            ours=self._relay_and_source_names(),
+            waived=waived,
+        )
 
     def _is_still_lost(self, entry: Instance, found: Judgement | None) -> bool:
         """Return whether a former source is still down, so that it can be reported without the
@@ -180,7 +186,7 @@ class InstanceWatch:
         age = trio.current_time() - reported_at
         return age < FACTS_SECONDS and time.time() - age > unix_time + FACTS_SECONDS
 
-    def _identified(self, entry: Instance) -> Instance:
+    def _with_identity(self, entry: Instance) -> Instance:
         """Fill in a suspect entry's missing identity from the server that was last seen at its
         address.
         """
@@ -188,7 +194,7 @@ class InstanceWatch:
         record = record_of(choice, entry.identity, entry.address)
         return replace(entry, identity=record.identity) if entry.doubt else entry
 
-    def _ours(self) -> frozenset[str]:
+    def _relay_and_source_names(self) -> frozenset[str]:
         """Collect the addresses and identities of the relay and of its sources."""
         config = self._relay.state.source_config or SourceConfig()
         choice = self._receiver.records.choice(config)
@@ -205,35 +211,37 @@ class InstanceWatch:
         """Yield the problems of all servers other than the source, and a problem for each suspect
         server.
         """
-        entries = [self._identified(each) for each in self._receiver.records.instances()]
+        entries = [self._with_identity(each) for each in self._receiver.records.instances()]
         yield from filter(None, (problem_of(each, entries) for each in entries))
         choice = self._relay.state.choice
         is_guarded, approved = choice is not None and choice.is_guarded, self.approved()
         guards_act = is_guarded and not in_maintenance(choice or SourceChoice(), time.time())
-        for entry in self._watched():
-            seen, facts = self._seen_at(entry), self.facts(entry.address)
+        for entry in self._watched_instances():
+            seen, facts = self._last_login_at(entry), self.facts(entry.address)
             found = seen.found or Judgement(verdict="unchecked")
             is_down = facts is None and seen.at - seen.silent_since >= DOWN_SECONDS
             if self._is_still_lost(entry, seen.found):
-                yield _down(entry, seen.found or _lost(entry), guards_act=guards_act)
+                yield _down_problem(
+                    entry, seen.found or _lost_source_judgement(entry), guards_act=guards_act
+                )
             # A refused login is not reported for a configured address that never accepted one,
             # because that server may get the account later.
             elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
-                yield _down(entry, found, guards_act=guards_act)
+                yield _down_problem(entry, found, guards_act=guards_act)
             # A guard that was given the address with --candidate reports on the server even without
             # an approval.
             if is_guarded and facts is None and entry.address not in approved:
-                yield _unapproved(entry.address)
+                yield _unapproved_problem(entry.address)
             identity = facts.uuid if facts else found.server_uuid.lower()
-            yield from _undecided(entry, identity)
-            if facts is not None and not any(on_record(entry, identity)):
-                yield from self._unfit(entry, seen)
+            yield from _problems_for_operator(entry, identity)
+            if facts is not None and not any(recorded_obstacles(entry, identity)):
+                yield from self._unfit_problems(entry, seen)
 
-    def _unfit(self, entry: Instance, seen: _Seen) -> Iterator[Problem]:
+    def _unfit_problems(self, entry: Instance, seen: _LastLogin) -> Iterator[Problem]:
         """Report a candidate that stays unfit for promotion, which nobody would notice while
         another is fit.
         """
-        found, now = self.judged(entry, waived=_PASSING), trio.current_time()
+        found, now = self.judged(entry, waived=_TEMPORARY_FLAWS), trio.current_time()
         is_unfit = entry.role == REPLICA and found.verdict == "unfit"
         seen.unfit_since = min(seen.unfit_since, now) if is_unfit else math.inf
         if now - seen.unfit_since >= DOWN_SECONDS:
@@ -247,8 +255,8 @@ class InstanceWatch:
         """Compare all servers with the relay now. Concurrent requests share one comparison."""
         began = trio.current_time()
         async with self._comparing, trio.open_nursery() as nursery:
-            for entry in self._watched():
-                seen = self._seen_at(entry)
+            for entry in self._watched_instances():
+                seen = self._last_login_at(entry)
                 if seen.at <= began and seen.is_older(0):
                     seen.observed_at = -math.inf
                     nursery.start_soon(self._ask, entry.address, seen, True)
@@ -261,7 +269,7 @@ class InstanceWatch:
         async with trio.open_nursery() as nursery:
             for address in addresses:
                 login = Login(config=config, address=address)
-                nursery.start_soon(self._suspects.observe, login, self._ours())
+                nursery.start_soon(self._suspects.observe, login, self._relay_and_source_names())
 
     def _source_to_observe(self) -> list[str]:
         """Return the source's address if it is due for observation: after a new session, or after a
@@ -285,12 +293,12 @@ class InstanceWatch:
                 self._facts = {at: each for at, each in self._facts.items() if self.facts(at)}
                 if due := self._source_to_observe():
                     nursery.start_soon(self.observe, due)
-                entries = self._watched()
+                entries = self._watched_instances()
                 if not entries or (status := self._receiver.status()).status == "stopped":
                     if not self._comparing.locked():
                         self._seen.clear()
                     continue
-                self._seen = {each.address: self._seen_at(each) for each in entries}
+                self._seen = {each.address: self._last_login_at(each) for each in entries}
                 # If the source refuses the login, do not try the replicas. They have replicated the
                 # changed password, and also the limit of failed logins that locks the account.
                 is_denied = any(each.code in LOGIN_REFUSALS for each in status.problems)
@@ -305,20 +313,20 @@ class InstanceWatch:
                     ):
                         nursery.start_soon(self._ask, address, seen, has_facts)
 
-    def _watched(self) -> list[Instance]:
+    def _watched_instances(self) -> list[Instance]:
         return [
             each
             for each in self._receiver.records.instances()
             if each.role not in {SOURCE, SEEDING}
         ]
 
-    def _seen_at(self, entry: Instance) -> _Seen:
+    def _last_login_at(self, entry: Instance) -> _LastLogin:
         key = entry.identity, entry.role, entry.started, self._relay.state.source_config
         if entry.address not in self._seen or self._seen[entry.address].key != key:
-            self._seen[entry.address] = _Seen(key=key)
+            self._seen[entry.address] = _LastLogin(key=key)
         return self._seen[entry.address]
 
-    async def _ask(self, address: str, seen: _Seen, compares: bool) -> None:
+    async def _ask(self, address: str, seen: _LastLogin, compares: bool) -> None:
         login = Login(config=self._relay.state.source_config or SourceConfig(), address=address)
         seen.is_asked = True
         try:
@@ -331,7 +339,7 @@ class InstanceWatch:
             has_answered = seen.found is not None and bool(seen.found.version)
             if has_answered and trio.current_time() - seen.observed_at >= OBSERVE_SECONDS:
                 seen.observed_at = trio.current_time()
-                await self._suspects.observe(login, self._ours())
+                await self._suspects.observe(login, self._relay_and_source_names())
         finally:
             seen.is_asked = False
 
@@ -364,7 +372,7 @@ class InstanceWatch:
         return Judgement(verdict="unfit", code=Code.REFUSED, reason=reason)
 
 
-def _unapproved(address: str) -> Problem:
+def _unapproved_problem(address: str) -> Problem:
     return Problem(
         code="instance-unfit",
         subject=address,
@@ -375,13 +383,13 @@ def _unapproved(address: str) -> Problem:
     )
 
 
-def _lost(entry: Instance) -> Judgement:
+def _lost_source_judgement(entry: Instance) -> Judgement:
     """Judge a failed source as unreachable when the leader has not tried it since the failover."""
     reason = f"{entry.address} has not answered since it was lost"
     return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
 
 
-def _down(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
+def _down_problem(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
     word = shell_word(entry.address)
     state, action = "does not answer", f"start the database server at {entry.address}"
     if found.code == Code.REFUSED:
@@ -401,7 +409,7 @@ def _down(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
     )
 
 
-def _undecided(entry: Instance, identity: str) -> Iterator[Problem]:
+def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
     """Yield the problems of a server that guards do not repair, because an operator must decide.
 
     `identity` identifies the server that now answers at the entry's address, and is empty if

@@ -19,7 +19,7 @@ from kingbus.admin.channels import filtered_replicas
 from kingbus.admin.channels.approvals import CHANGE_APPROVALS
 from kingbus.admin.channels.failover import SourceFailover, next_candidate, with_addresses
 from kingbus.admin.channels.instance_watch import InstanceWatch
-from kingbus.admin.channels.promotion_record import under_way
+from kingbus.admin.channels.promotion_record import open_promotion_error
 from kingbus.admin.channels.stored_source import StoredSource
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall, LeaderRoute, Repeat
@@ -46,7 +46,7 @@ from kingbus.state.instances import (
     instances_of,
 )
 from kingbus.state.promotion import open_promotion
-from kingbus.state.suspects import REASON_CHARS_MAX, doubt_of, record_of
+from kingbus.state.suspects import REASON_CHARS_MAX, record_of, suspicion_of
 from kingbus.texts import for_channel, plain
 
 INSTANCES: Final = "/instances"
@@ -141,7 +141,7 @@ class Instances:
                 reason = plain(request.inherits, REASON_CHARS_MAX)
                 suspects.mark(choice, request.identity, reason, request.address)
 
-        self._check_kept()
+        self._check_instances_supported()
         for each in self._records.instances():
             if (each.address, each.role, request.role) == (request.address, SEEDING, REPLICA):
                 # A cloned server keeps its identity, but no longer has the history that differed.
@@ -228,10 +228,12 @@ class Instances:
         def change(choice: SourceChoice) -> None:
             promotion = open_promotion(choice)
             if until and promotion is not None and promotion.by_guard:
-                raise under_way(promotion)  # Stopping a promotion halfway would leave no primary.
+                raise open_promotion_error(
+                    promotion
+                )  # Stopping a promotion halfway would leave no primary.
             choice.maintenance_until = until
 
-        self._check_kept()
+        self._check_instances_supported()
         await self._records.amend(change)
         return schema.time_text(until) or ""
 
@@ -251,20 +253,22 @@ class Instances:
         if not request.to:
             await self.watch.observe(each.address for each in found if each.is_promotable)
             entries = {each.address: each for each in self._records.instances()}
-            found = ranked(self._for_operator(entries.get(each.address), each) for each in found)
+            found = ranked(
+                self._judge_manual_promotion(entries.get(each.address), each) for each in found
+            )
         choice = self._records.choice(stored)
         following = next_candidate(addresses, choice.address)
         advised = [with_advice(each, self._stored.channel_name()) for each in found]
         rows = await trio.to_thread.run_sync(
             lambda: [
                 views.candidate(each, stored=stored.addresses, following=following).model_dump()
-                | {"suspect": _refusing_mark(choice, each)}
+                | {"suspect": _blocking_suspect_reason(choice, each)}
                 for each in advised
             ]
         )
         return with_replicas(rows, request.replicas, self._stored.channel_name())
 
-    def _for_operator(self, entry: Instance | None, compared: Judgement) -> Judgement:
+    def _judge_manual_promotion(self, entry: Instance | None, compared: Judgement) -> Judgement:
         """Judge a server for a manual promotion.
 
         An operator does not need the record's `may_promote` permission. A guard's report is not
@@ -326,7 +330,7 @@ class Instances:
             await filtered_replicas.add(self._records, config, request.server_uuid, request.user)
         return ""
 
-    def _check_kept(self) -> None:
+    def _check_instances_supported(self) -> None:
         if not self._records.keeps_instances:
             raise UnavailableError(
                 "the relay has not pulled from a source yet, or a member is too old for this",
@@ -334,9 +338,9 @@ class Instances:
             )
 
 
-def _refusing_mark(choice: SourceChoice, found: Judgement) -> str | None:
+def _blocking_suspect_reason(choice: SourceChoice, found: Judgement) -> str | None:
     """Return why a candidate is suspect, if a manual promotion would refuse it for that reason."""
-    reason = doubt_of(choice, found.server_uuid.lower())
+    reason = suspicion_of(choice, found.server_uuid.lower())
     return None if reason in {"", suspects.LEFT_OUT} else reason
 
 

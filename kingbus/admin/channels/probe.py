@@ -14,7 +14,7 @@ from kingbus.errors import KingbusError
 from kingbus.servers.errors import SourceBusyError, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.wire.driver import LoginProgress
 from kingbus.source.choice.inquiry import Login
-from kingbus.source.monitor.restarts import Doubt, Process, Restarts
+from kingbus.source.monitor.restarts import RestartDetector, ServerProcess, UnverifiedReason
 from kingbus.source.receiver import Receiver
 from kingbus.state.promotion import SWITCHED
 
@@ -24,7 +24,7 @@ more.
 """
 SPARE_SECONDS: Final = 0.25
 """If the spare connection has not answered within this time, the probe also tries a new login."""
-WITNESS_SECONDS: Final = 60.0
+FROZEN_MEMORY_SECONDS: Final = 60.0
 """How long later probes remember that a session had fallen silent."""
 _NO_SUCH_ACCOUNT: Final = frozenset((1045, 1130, 1698))
 
@@ -38,7 +38,7 @@ Answer: TypeAlias = Literal[
     "none",
     "unknown",
     "locked-out",
-    Doubt,
+    UnverifiedReason,
 ]
 """The result of one member's probe of the source.
 
@@ -57,7 +57,7 @@ class Probe:
     """
 
     def __init__(
-        self, receiver: Receiver, restarts: Restarts, login: Login, previous: "Probe | None"
+        self, receiver: Receiver, restarts: RestartDetector, login: Login, previous: "Probe | None"
     ) -> None:
         self.login = login
         self.progress = LoginProgress()
@@ -70,11 +70,11 @@ class Probe:
         self._receiver = receiver
         self._restarts = restarts
         self._refusal = 0
-        self._process: Process | None = None
+        self._process: ServerProcess | None = None
         self._was_frozen = (
             previous is not None
             and previous.answer == "frozen"
-            and self.began_at < previous.ended_at + WITNESS_SECONDS
+            and self.began_at < previous.ended_at + FROZEN_MEMORY_SECONDS
         )
 
     async def run(self) -> None:

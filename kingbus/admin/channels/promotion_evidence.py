@@ -79,7 +79,7 @@ class PromotionEvidence:
         self._note_sign_of_life()
         choice = self._relay.state.choice
         if choice is not None and choice.promotion.id:
-            self._of(choice.promotion)
+            self._evidence_for(choice.promotion)
         return self._promotions
 
     def note_begin(self, record: Promotion, reach: Reach | None, *, is_lost: bool) -> None:
@@ -87,7 +87,7 @@ class PromotionEvidence:
         source.
         """
         self._note_sign_of_life()
-        found = self._of(record)
+        found = self._evidence_for(record)
         if found.is_witnessed or record.state != BEGUN:
             return
         found.is_witnessed = True
@@ -105,7 +105,7 @@ class PromotionEvidence:
 
         A fence is recorded just before the server is actually made read-only.
         """
-        self._of(record)
+        self._evidence_for(record)
         for found in self._promotions:
             if found.record.id != request.id:
                 continue
@@ -120,7 +120,7 @@ class PromotionEvidence:
         """Keep a guard's reasons, which may arrive before or after its promotion has begun."""
         self._explanations.append((time.time(), request))
 
-    def _of(self, record: Promotion) -> Evidence:
+    def _evidence_for(self, record: Promotion) -> Evidence:
         """Return the evidence of a promotion, updated with its present record."""
         now = time.time()
         found = next((each for each in self._promotions if each.record.id == record.id), None)

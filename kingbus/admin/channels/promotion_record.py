@@ -16,7 +16,7 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     SourceConfig,
 )
-from kingbus.source.choice.fitness import Flaw, on_record
+from kingbus.source.choice.fitness import Flaw, recorded_obstacles
 from kingbus.source.monitor.safety import guard_obstacle
 from kingbus.state.contents import copy_of
 from kingbus.state.instances import Instance, in_maintenance, instances_of
@@ -30,14 +30,14 @@ from kingbus.state.promotion import (
     may_follow,
     open_promotion,
 )
-from kingbus.state.suspects import doubt_of, record_of
+from kingbus.state.suspects import record_of, suspicion_of
 from kingbus.texts import shell_word
 
 MAINTENANCE: Final = "maintenance is on (`kingbus source maintenance off`)"
 FENCED_MAX: Final = 8
 
 
-def under_way(record: Promotion) -> ConflictError:
+def open_promotion_error(record: Promotion) -> ConflictError:
     """Build the error for a request that conflicts with an open promotion."""
     finish = f"kingbus source failover --to {shell_word(record.candidate)} --promote USER"
     call_off = "kingbus source call-off --as USER"
@@ -85,7 +85,7 @@ def begin(
             return
         is_free = is_own if present.state == BEGUN else present.state == SWITCHED and is_lost
         if not is_free:
-            raise under_way(present)
+            raise open_promotion_error(present)
     if choice.address != request.replaces:
         raise ConflictError(
             f"the relay has changed to {choice.address} meanwhile",
@@ -157,10 +157,12 @@ def _check_entry(choice: SourceChoice, request: schema.BeginPromotion) -> None:
     address = request.candidate
     identity = record_of(choice, "", address).identity
     entries = [each for each in instances_of(choice, None) if each.address == address]
-    unrecorded = Instance(address=address, identity=identity, suspect=doubt_of(choice, identity))
+    unrecorded = Instance(
+        address=address, identity=identity, suspect=suspicion_of(choice, identity)
+    )
     refused = {Flaw.INCOMPLETE, Flaw.SUSPECT} | ({Flaw.RESTORED} if request.by_guard else set())
     for entry in (*entries, unrecorded):
-        for flaw, reason, hint in on_record(entry):
+        for flaw, reason, hint in recorded_obstacles(entry):
             if flaw in refused:
                 raise ConflictError(reason, hint=hint)
 

@@ -38,7 +38,7 @@ members of 0.3.0 still answer 503.
 """
 
 
-def check_kept(records: SourceRecords) -> None:
+def check_promotions_supported(records: SourceRecords) -> None:
     """Raise UnavailableError unless the log can record a promotion."""
     if not records.keeps_promotions:
         raise UnavailableError(
@@ -82,7 +82,7 @@ class Promotions:
         reply=replies.PromotionData,
     )
     async def begin(self, request: schema.BeginPromotion) -> dict[str, Any]:
-        check_kept(self._receiver.records)
+        check_promotions_supported(self._receiver.records)
         reach = None
         if promotion_record.needs_reach(self._relay.state.choice, request):
             reach = await self._reach.now(seconds=REACH_SECONDS)
@@ -120,12 +120,12 @@ class Promotions:
         reply=replies.PromotionData,
     )
     async def advance(self, request: schema.AdvancePromotion) -> dict[str, Any]:
-        check_kept(self._receiver.records)
+        check_promotions_supported(self._receiver.records)
         stored = await self._receiver.records.amend(
             lambda choice: promotion_record.advance(choice, request, now=time.time())
         )
         if request.state == DONE:
-            self._receiver.note_opened(stored.address)
+            self._receiver.note_made_writable(stored.address)
         self.evidence.note_step(stored.promotion, request)
         return views.promotion(stored.promotion).model_dump()
 
@@ -192,11 +192,13 @@ class Promotions:
         reach = await self._reach.now(seconds=PRIMARY_SECONDS)
         await self._node.wait_applied(await self._node.read_index())
         choice = self._receiver.records.choice(self._relay.state.source_config or config)
-        closed = _closed(choice, reach) if choice.address == asked else "has just been chosen"
+        closed = (
+            _why_not_writable(choice, reach) if choice.address == asked else "has just been chosen"
+        )
         return {"address": choice.address, "closed": closed}
 
 
-def _closed(choice: SourceChoice, reach: Reach) -> str:
+def _why_not_writable(choice: SourceChoice, reach: Reach) -> str:
     record = choice.promotion
     if record.state == SWITCHED:
         return "is still being promoted"

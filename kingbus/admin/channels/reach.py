@@ -21,14 +21,14 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import HEARTBEAT_SECONDS
 from kingbus.source.choice.inquiry import Login
-from kingbus.source.monitor.restarts import Doubt, Restarts
+from kingbus.source.monitor.restarts import RestartDetector, UnverifiedReason
 from kingbus.source.receiver import Receiver
 from kingbus.state.instances import stays_closed
 from kingbus.transport.transport import Transport
 
 CALL_METHOD: Final = "reach"
 SILENT_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
-DOUBT_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
+LEADER_CHECK_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
 """After the source has been silent for this long, the leader checks whether another member has a
 better connection to the source.
 """
@@ -55,13 +55,13 @@ The pauses are long because each login that hangs uses up one of the source's co
 LOST_COMMITS: Final = "does not have all transactions that the relay has received"
 SUSPECT: Final = "has restarted read-only, and is suspect"
 _LOGGED_IN: Final = frozenset({"writable", "read-only"})
-_LACKS: Final[Mapping[Answer, str]] = {
+_LOSS_REASONS: Final[Mapping[Answer, str]] = {
     "lacking": LOST_COMMITS,
     "unfit-stranger": "does not answer: another server is at its address",
     "locked-out": "does not accept the relay's login since its restart",
 }
-_GONE: Final = frozenset({"none", "frozen", *_LACKS})
-_UNVERIFIED: Final = frozenset(get_args(Doubt))
+_GONE: Final = frozenset({"none", "frozen", *_LOSS_REASONS})
+_UNVERIFIED: Final = frozenset(get_args(UnverifiedReason))
 _REFUSALS: Final = frozenset({"refuses", "locked-out"})
 _ALIVE: Final = _LOGGED_IN | {"busy", "refuses", "restarted", "stranger"}
 _FOR_OLD_LEADERS: Final[Mapping[Answer, Answer]] = {
@@ -123,7 +123,7 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reac
         # One member's frozen session also counts for the members that have no session.
         gone, silent = gone + silent, []
     if 2 * len(gone) > voters:
-        return Reach(state="lost", lacks=_LACKS.get(answers[leader], ""))
+        return Reach(state="lost", lacks=_LOSS_REASONS.get(answers[leader], ""))
     if 2 * len(alive) > voters or (is_complete and (alive or silent)):
         return replace(reached, reached_by=alive)
     return UNKNOWN
@@ -147,7 +147,9 @@ class SourceReach:
         self._node = node
         self._relay = relay
         self._receiver = receiver
-        self._restarts = Restarts(relay=relay, records=receiver.records, inquiry=receiver.inquiry)
+        self._restarts = RestartDetector(
+            relay=relay, records=receiver.records, inquiry=receiver.inquiry
+        )
         self._ask_member = ask_member
         self._wanted = trio.Event()
         self._found = Broadcast()
@@ -165,7 +167,7 @@ class SourceReach:
         probes.
         """
         with trio.move_on_after(seconds):
-            while (found := self._known()) is None:
+            while (found := self._cached_reach()) is None:
                 self._wanted.set()
                 await self._found.wait()
             return found
@@ -204,7 +206,7 @@ class SourceReach:
             return False
         is_late = self.has_semi_sync and now > self._without_dump[1] + START_SECONDS
         return bool(term) and (
-            is_late or link.unanswered > 0 or link.silent_seconds >= DOUBT_SECONDS
+            is_late or link.unanswered > 0 or link.silent_seconds >= LEADER_CHECK_SECONDS
         )
 
     async def access(self, seconds: float) -> Access:
@@ -235,7 +237,7 @@ class SourceReach:
             # dump is either about to begin, or is waiting while the source writes a large
             # transaction.
             is_waiting = link.is_running and is_greeted
-            if is_waiting or link.silent_seconds < DOUBT_SECONDS:
+            if is_waiting or link.silent_seconds < LEADER_CHECK_SECONDS:
                 return Access.LOGIN
         return Access.GREETING if is_greeted and (leads or not recent) else Access.NONE
 
@@ -250,20 +252,20 @@ class SourceReach:
 
     def _has_dump(self) -> bool:
         link = self._receiver.link()
-        return link.is_running and link.silent_seconds < DOUBT_SECONDS
+        return link.is_running and link.silent_seconds < LEADER_CHECK_SECONDS
 
     def _has_lost_commits(self) -> bool:
         choice = self._relay.state.choice
         return choice is not None and self._restarts.has_lost(choice.server_uuid)
 
-    def _known(self) -> Reach | None:
+    def _cached_reach(self) -> Reach | None:
         if self.is_heard():
             self._last, is_read_only = None, self._receiver.link().read_only
             if is_read_only and stays_closed(self._relay.state.choice):
                 return Reach(state="lost", is_read_only=True, lacks=SUSPECT)
             return Reach(state="heard", is_read_only=is_read_only)
         if self.has_semi_sync and self._has_lost_commits():
-            return Reach(state="lost", lacks=_LACKS["lacking"])
+            return Reach(state="lost", lacks=_LOSS_REASONS["lacking"])
         if self._last is None:
             return None
         address, until, found = self._last

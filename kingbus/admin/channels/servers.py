@@ -22,7 +22,7 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.users.capture import check_unshadowed
-from kingbus.admin.users.changes import NamedUsers
+from kingbus.admin.users.changes import UserOperations
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
@@ -66,7 +66,7 @@ class ServerOperations:
         node: RaftDriver,
         relays: Relays,
         channel: Callable[[str], Channel],
-        users: NamedUsers,
+        users: UserOperations,
     ) -> None:
         self._node = node
         self._relays = relays

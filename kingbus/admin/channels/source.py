@@ -43,7 +43,12 @@ from kingbus.recovery.left_out import unpacked
 from kingbus.relay.relays import Relays
 from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.servers.server_info import GTID, POSITION
-from kingbus.servers.session_plan import other_mode, stored_timeout, unfit_config, unfit_flavor
+from kingbus.servers.session_plan import (
+    config_problem,
+    mode_change_problem,
+    stored_timeout,
+    unfit_flavor,
+)
 from kingbus.source.monitor.group_role import stored_follow
 from kingbus.source.receiver import Receiver
 from kingbus.source.status import ReceiverStatus
@@ -218,9 +223,9 @@ class SourceOperations:
                 hint=switch_off(self._receiver.status().address),
             )
         config.semi_sync = is_on
-        if problem := unfit_config(config):
+        if problem := config_problem(config):
             raise BadRequestError(problem)
-        if (config := self._restricted(config)) != self._channel_log.state.source_config:
+        if (config := self._with_trial_limits(config)) != self._channel_log.state.source_config:
             await self.stored.propose(Command(source_config=config))
 
     async def _store(self, requested: Callable[[SourceConfig | None], schema.StartSource]) -> str:
@@ -274,7 +279,7 @@ class SourceOperations:
                 raise ConflictError("the receiver is started")
             if stored is not None and stored.addresses:
                 kept = SourceConfig(server_id=stored.server_id, server_uuid=stored.server_uuid)
-                await self.stored.propose(Command(source_config=self._restricted(kept)))
+                await self.stored.propose(Command(source_config=self._with_trial_limits(kept)))
                 _log.info("source forgotten")
         return ""
 
@@ -407,7 +412,7 @@ class SourceOperations:
             async with self.stored.lock:
                 if self.is_unset:
                     await self.stored.propose(
-                        Command(source_config=self._restricted(SourceConfig()))
+                        Command(source_config=self._with_trial_limits(SourceConfig()))
                     )
 
     async def record_flavor(self) -> None:
@@ -428,7 +433,7 @@ class SourceOperations:
         is_open = stored is not None and bool(stored.addresses) and not stored.flavor
         return is_open and state.flavor == MARIADB
 
-    def _restricted(self, config: SourceConfig) -> SourceConfig:
+    def _with_trial_limits(self, config: SourceConfig) -> SourceConfig:
         """Return a copy of the configuration for storing. In a trial restore, the copy is marked as
         a trial and semi-sync is off, so that the trial cannot stand in for the original cluster at
         the source.
@@ -466,7 +471,7 @@ class SourceOperations:
         if stored is None:
             return False
         other = copy_of(stored)
-        mine = self._restricted(config)
+        mine = self._with_trial_limits(config)
         other.flavor = other.flavor or self._channel_log.state.flavor
         mine.flavor = mine.flavor or other.flavor
         for each in (other, mine):
@@ -493,7 +498,7 @@ class SourceOperations:
         if not user:
             raise BadRequestError("mysql_user is required", hint=_FIRST_HINT)
         check_receiver(self._relays.state.users.values(), self._channel, user)
-        mode = request.mode or stored.mode or self._mode_begun()
+        mode = request.mode or stored.mode or self._relay_mode()
         start_from = request.start_from
         if not start_from and mode == (stored.mode or GTID):
             # The stored start is kept only in the same mode, because each mode writes it
@@ -518,16 +523,16 @@ class SourceOperations:
         )
         if request.tls is not None:
             config.tls.CopyFrom(TlsOptions(**request.tls.model_dump()))
-        problem = unfit_config(config) or unfit_flavor(self._channel_log.state.flavor, config)
+        problem = config_problem(config) or unfit_flavor(self._channel_log.state.flavor, config)
         if problem:
             raise BadRequestError(problem)
-        problem = other_mode(self._channel_log.state, config)
+        problem = mode_change_problem(self._channel_log.state, config)
         if problem:
             raise ConflictError(problem)
         password = request.mysql_password
         return config, self.stored.password() if password is None else password
 
-    def _mode_begun(self) -> str:
+    def _relay_mode(self) -> str:
         """Return the mode in which the relay's log was begun, which remains after a source is
         forgotten.
         """
@@ -547,7 +552,7 @@ class SourceOperations:
             raise SourceRefusedError(str(error), hint=error.hint) from error
 
     async def _propose_source(self, config: SourceConfig, password: str) -> None:
-        command = Command(source_config=self._restricted(config))
+        command = Command(source_config=self._with_trial_limits(config))
         await self.stored.seal(command.source_config, password)
         await self.stored.propose(command)
         _log.info(

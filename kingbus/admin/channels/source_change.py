@@ -23,7 +23,7 @@ def changed_source(stored: SourceConfig | None, change: schema.ChangeSource) -> 
 
     Raises BadRequestError.
     """
-    with _explained():
+    with _as_bad_request():
         return _changed(stored, change)
 
 
@@ -46,7 +46,7 @@ def merged_source(
     }
     if not change.addresses:
         kept["mysql_addrs"] = list(before.addresses)
-    with _explained():
+    with _as_bad_request():
         return _source(before, **(kept | given), tls=_merged_tls(before, change.tls))
 
 
@@ -75,7 +75,7 @@ def _merged_tls(before: SourceConfig, change: schema.ChangedTls | None) -> schem
 
 
 @contextmanager
-def _explained() -> Iterator[None]:
+def _as_bad_request() -> Iterator[None]:
     try:
         yield
     except ValidationError as error:

@@ -23,7 +23,7 @@ from kingbus.source.choice.candidates import ASK_SECONDS_MAX, SourceCheckError
 from kingbus.source.choice.decision import Context, can_give_up, missing_at
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.history import HistoryDiffersError, is_stray, lost_in
-from kingbus.source.choice.inquiry import Examined, Login
+from kingbus.source.choice.inquiry import ExaminationResult, Login
 from kingbus.source.choice.proof import fingerprints_of
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.receiver import Receiver
@@ -115,7 +115,7 @@ class SourceGaps:
                 f"the relay never had {gtids}: it was accepted as a gap of the next source",
                 hint="change to that server: kingbus source failover --to HOST:PORT",
             )
-        examined, info = await self._lacker(stored, password, gtids)
+        examined, info = await self._find_server_lacking(stored, password, gtids)
         choice = amended(records.choice(stored))
         # The server has these GTIDs only as empty transactions.
         if info.gtid_executed.contains(gtids):
@@ -135,9 +135,9 @@ class SourceGaps:
         _log.warning("transactions were given up", gtids=str(gtids), source=info.address)
         await self._retry(stored)
 
-    async def _lacker(
+    async def _find_server_lacking(
         self, stored: SourceConfig, password: str, gtids: GtidSet
-    ) -> tuple[Examined, SourceInfo]:
+    ) -> tuple[ExaminationResult, SourceInfo]:
         """Find the server that lacks exactly this GTID set and is otherwise fit. Raises
         ConflictError.
         """
@@ -193,7 +193,7 @@ class SourceGaps:
             return differs
         return next((each for each in differing.records() if lost_in(each) == gtids), None)
 
-    async def _keep_theirs(
+    async def _accept_source_history(
         self, differs: HistoryDiffers, stored: SourceConfig, password: str, gtids: GtidSet
     ) -> None:
         """Continue with a source that has lost `gtids`, which must be exactly the reported set.
@@ -247,9 +247,9 @@ class SourceGaps:
             raise ConflictError("accepting a gap is not available yet for a source without GTIDs")
         differs = self._reported_difference(gtids, running=running)
         if differs is not None:
-            await self._keep_theirs(differs, stored, password, gtids)
+            await self._accept_source_history(differs, stored, password, gtids)
             return
-        info = await self._purger(stored, password, gtids)
+        info = await self._find_server_with_gap(stored, password, gtids)
         state = self._relay.state
         if state.is_empty:
             raise ConflictError(
@@ -282,25 +282,29 @@ class SourceGaps:
         state, needed = self._relay.state, self._receiver.inquiry.needed()
         return sets_of(info).purged_gap(state.executed, state.before_start, needed)
 
-    async def _purger(self, stored: SourceConfig, password: str, gtids: GtidSet) -> SourceInfo:
+    async def _find_server_with_gap(
+        self, stored: SourceConfig, password: str, gtids: GtidSet
+    ) -> SourceInfo:
         """Return the server that has purged exactly this GTID set, or else the current source.
 
         A candidate that no operator has named is considered only if the source cannot be queried.
         """
         candidates = self._receiver.candidates
         named = [] if candidates.refused is None else [candidates.refused]
-        if (info := await self._with_gap(named, gtids)) is not None:
+        if (info := await self._first_server_with_gap(named, gtids)) is not None:
             return info
         try:
             return await candidates.ask_info(stored, password)
         except SourceCheckError as error:
             source = self._receiver.records.choice(stored).address
             others = [each for each in self._logins(stored, password) if each.address != source]
-            if (info := await self._with_gap(others, gtids)) is not None:
+            if (info := await self._first_server_with_gap(others, gtids)) is not None:
                 return info
             raise SourceRefusedError(str(error), hint=error.hint) from error
 
-    async def _with_gap(self, logins: list[Login], gtids: GtidSet) -> SourceInfo | None:
+    async def _first_server_with_gap(
+        self, logins: list[Login], gtids: GtidSet
+    ) -> SourceInfo | None:
         """Return one of these servers that has purged exactly this GTID set, or None."""
         state, found = self._relay.state, list[SourceInfo]()
 
@@ -321,7 +325,7 @@ class SourceGaps:
         return found[0] if found else None
 
 
-def _missing(examined: Examined) -> GtidSet:
+def _missing(examined: ExaminationResult) -> GtidSet:
     """Return the transactions that disqualify a server as the source, because they are missing or
     empty there.
     """

@@ -31,8 +31,8 @@ from kingbus.state.suspects import (
     REASON_CHARS_MAX,
     Sighting,
     Verification,
-    doubt_of,
     record_of,
+    suspicion_of,
 )
 from kingbus.texts import plain, reseeded_command, shell_word, verify_command
 
@@ -69,22 +69,22 @@ class Suspects:
                 signs = await connection.read(partial(read_signs, address=login.address))
                 links = [each for each in signs.links if leads_to(each, ours)]
                 sighting = replace(signs, links=links).sighting()
-                if (wanted := self._wanted(sighting)).wants_binlog:
+                if (wanted := self._sighting_reply(sighting)).wants_binlog:
                     add = partial(with_binlog, sighting=sighting, since=wanted.shutdown_since)
                     sighting = await connection.read(add)
             await self._note(sighting)
 
-    def _wanted(self, sighting: Sighting) -> replies.SightingData:
+    def _sighting_reply(self, sighting: Sighting) -> replies.SightingData:
         """Build the reply to a server report, which says what else the leader needs from the
         server's binary log.
         """
         choice = self._choice()
         record = record_of(choice, sighting.identity)
-        since = record.binlog if suspects.needs_shutdown(record, sighting) else None
+        since = record.binlog if suspects.needs_shutdown_check(record, sighting) else None
         is_noted = record.binlog and record.started == sighting.started
         is_wanted = since is not None or bool(sighting.lax_flushing and not is_noted)
         return replies.SightingData(
-            suspect=doubt_of(choice, sighting.identity),
+            suspect=suspicion_of(choice, sighting.identity),
             suspect_number=record.suspect_number,
             is_stored=self._records.keeps_suspects,
             wants_binlog=self._records.keeps_suspects and is_wanted,
@@ -110,7 +110,7 @@ class Suspects:
     async def note_sighting(self, request: schema.ServerSighting) -> dict[str, Any]:
         sighting = Sighting(**request.model_dump(exclude={"channel"}))
         await self._note(sighting)
-        return self._wanted(sighting).model_dump()
+        return self._sighting_reply(sighting).model_dump()
 
     @LeaderRoute(
         "PUT",
@@ -121,7 +121,7 @@ class Suspects:
         description="Returns a sentence that says what was recorded.",
     )
     async def note_verification(self, request: schema.RecordVerification) -> str:
-        self._check_kept()
+        self._check_suspects_supported()
         fields = request.model_dump(exclude={"channel"})
         fields["difference"] = plain(request.difference, REASON_CHARS_MAX)
         said: list[str] = []
@@ -144,7 +144,7 @@ class Suspects:
         identity = request.server_uuid.lower()
         async with self._stored.lock:
             choice = self._choice()
-            if not (doubt_of(choice, identity) or filtered_as(choice, identity)):
+            if not (suspicion_of(choice, identity) or filtered_as(choice, identity)):
                 raise NotFoundError(
                     f"{identity} is not on record as suspect, or as a replica with --tables",
                     hint="kingbus instance list",
@@ -156,7 +156,7 @@ class Suspects:
                 await filtered_replicas.remove(self._records, config, identity)
         return ""
 
-    def _check_kept(self) -> None:
+    def _check_suspects_supported(self) -> None:
         if not self._records.keeps_suspects:
             raise ConflictError(
                 "the relay has not pulled from a source yet, or a member is too old to record this",

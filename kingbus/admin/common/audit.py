@@ -46,11 +46,11 @@ result is known.
 COMPARISON: Final = "GET /binlog/syncer/candidates"
 _ROUTINE_FIELDS: Final = frozenset({"to", "accept_loss", "send_password", "channel"})
 WAITING_MAX: Final = 1000
-AT_ONCE: Final = 50
+LINES_PER_CALL: Final = 50
 STORE_SECONDS_MAX: Final = 2.0
 """How long a reply waits for its audit line to be replicated."""
 RETRY_SECONDS: Final = 5.0
-SAME_MAX: Final = 10
+REPEATS_PER_MINUTE_MAX: Final = 10
 """The most identical lines, or refusals of one caller, that are replicated per minute. Further
 lines are only written to the node's own log.
 """
@@ -158,7 +158,7 @@ class Audit:
         _log.info(text, who=who, address=address, action=action, body=details, reason=refusal)
         who = plain(who, _TEXT_CHARACTERS_MAX)
         is_refused = bool(refusal) and is_limited
-        if not replicate or self._is_too_much(who, action, details, is_refused=is_refused):
+        if not replicate or self._exceeds_limits(who, action, details, is_refused=is_refused):
             return
         # The node and the time identify a line, so each line needs a time of its own.
         self._last = max(self._last + 1, int(self._clock() * 1e6))
@@ -202,12 +202,12 @@ class Audit:
             return
         with trio.move_on_after(STORE_SECONDS_MAX):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._end_with_node, nursery.cancel_scope)
+                nursery.start_soon(self._cancel_on_shutdown, nursery.cancel_scope)
                 async with self._storing:
                     await self._store_waiting()
                 nursery.cancel_scope.cancel()
 
-    async def _end_with_node(self, storing: trio.CancelScope) -> None:
+    async def _cancel_on_shutdown(self, storing: trio.CancelScope) -> None:
         """Cancel `storing` when the node stops, so that a client that removes this node still gets
         its reply.
         """
@@ -216,7 +216,7 @@ class Audit:
 
     async def _store_waiting(self) -> None:
         while self._waiting:
-            some = list(islice(self._waiting, AT_ONCE))
+            some = list(islice(self._waiting, LINES_PER_CALL))
             try:
                 await self._forward("POST", NOTE, AuditLines(lines=some))
             except KingbusError as error:
@@ -235,7 +235,7 @@ class Audit:
             if self._waiting:
                 await self.store()
 
-    def _is_too_much(self, who: str, action: str, details: str, *, is_refused: bool) -> bool:
+    def _exceeds_limits(self, who: str, action: str, details: str, *, is_refused: bool) -> bool:
         now = self._clock()
         if not 0 <= now - self._minute < _MINUTE:
             self._minute = now
@@ -243,7 +243,9 @@ class Audit:
         # Count refusals per caller only, because a caller could vary the action to evade the limit.
         kind = (who,) if is_refused else (who, action, details)
         self._same[kind] += 1
-        return self._same[kind] > SAME_MAX or (is_refused and self._has_enough_refusals(who))
+        return self._same[kind] > REPEATS_PER_MINUTE_MAX or (
+            is_refused and self._has_enough_refusals(who)
+        )
 
     def _has_enough_refusals(self, who: str) -> bool:
         """Return whether the last day's refusals, in total or from `who`, have filled their share
@@ -296,7 +298,7 @@ def without_secrets(body: bytes, users: Collection[str] = ()) -> str:
     """
     try:
         found = json.loads(body) if body.strip() else None
-        text = json.dumps(_shown(portable(found), users), ensure_ascii=True)
+        text = json.dumps(_redact_value(portable(found), users), ensure_ascii=True)
     except (ValueError, RecursionError):  # A body that cannot be parsed is refused anyway.
         return ""
     if found is None or found == {}:
@@ -313,7 +315,7 @@ def without_passwords(text: str, longest: int) -> str:
     return _PASSWORD.sub(r"\1:***@", text if end is None else text[: end.start()])
 
 
-def _shown(value: Any, users: Collection[str], key: str = "") -> Any:
+def _redact_value(value: Any, users: Collection[str], key: str = "") -> Any:
     # Flags are not masked. In a query string `send_password` is text, but the audit log must still
     # show whether the password was to be sent.
     is_flag = isinstance(value, bool) or key == "send_password"
@@ -321,9 +323,11 @@ def _shown(value: Any, users: Collection[str], key: str = "") -> Any:
         return "***"
     match value:
         case dict():
-            return {str(name): _shown(each, users, str(name)) for name, each in value.items()}
+            return {
+                str(name): _redact_value(each, users, str(name)) for name, each in value.items()
+            }
         case list():
-            return [_shown(each, users, key) for each in value]
+            return [_redact_value(each, users, key) for each in value]
         case str():
             value = masked(value) if key in users else value
             text = without_passwords(value, _TEXT_CHARACTERS_MAX)

@@ -33,7 +33,7 @@ takes a few milliseconds.
 """
 
 _NONE_WANTED: Final = b""
-_Taken: TypeAlias = tuple[FileRow, bytes | None, bytes, bool | None]
+_PendingFile: TypeAlias = tuple[FileRow, bytes | None, bytes, bool | None]
 """A file to format: its row, its cached GTID text or None, its encoded GTID set if no text is
 cached, and whether the file is archived.
 """
@@ -61,7 +61,7 @@ class FileLists:
         texts = self._held.setdefault(state, {})
         for ordinal in [each for each in list(texts) if state.file(each) is None]:
             del texts[ordinal]
-        taken: list[_Taken] = []
+        taken: list[_PendingFile] = []
         set_bytes = 0
         for held in list(state.files):
             known = texts.get(held.ordinal) if gtids else _NONE_WANTED
@@ -106,13 +106,13 @@ class FileLists:
     def _text(self, key: tuple[str, str], make: Callable[[], GtidSet]) -> str:
         known = self._archived.get(key)
         if known is not None:
-            return _unpacked(known)
+            return _decompress_text(known)
         text = str(make())
-        self._archived[key] = _packed(text)
+        self._archived[key] = _compress_text(text)
         return text
 
 
-def _files(texts: dict[int, bytes], taken: Iterable[_Taken]) -> Sequence[replies.FileData]:
+def _files(texts: dict[int, bytes], taken: Iterable[_PendingFile]) -> Sequence[replies.FileData]:
     """Format a batch of files, and add the GTID texts of closed files to the cache `texts`."""
     found = []
     for row, known, encoded, archived in taken:
@@ -120,16 +120,16 @@ def _files(texts: dict[int, bytes], taken: Iterable[_Taken]) -> Sequence[replies
         if known is None:
             text = str(GtidSet.decode(encoded))
             if row.closed:
-                texts[row.ordinal] = _packed(text)
+                texts[row.ordinal] = _compress_text(text)
         elif known is not _NONE_WANTED:
-            text = _unpacked(known)
+            text = _decompress_text(known)
         found.append(views.file_data(row, previous_gtids=text, archived=archived))
     return found
 
 
-def _packed(text: str) -> bytes:
+def _compress_text(text: str) -> bytes:
     return compress(text.encode(), 1)
 
 
-def _unpacked(text: bytes) -> str:
+def _decompress_text(text: bytes) -> str:
     return decompress(text).decode()

@@ -49,7 +49,7 @@ class EntryLog(Protocol):
     def check_ends(self, lo: int, hi: int) -> None: ...
 
 
-class StorageQuestions:
+class StorageOperations:
     """The admin operations that inspect this node's Raft log.
 
     `digest_at` returns the relay state's hash once the given index is applied, or None if the node
@@ -90,9 +90,9 @@ class StorageQuestions:
         """
         self._check(from_index, through_index, self._applied())
         async with self._one:
-            return await self._runner(self._hashed, from_index, through_index)
+            return await self._runner(self._hash_entries, from_index, through_index)
 
-    def _hashed(self, first: int, through: int) -> replies.HashData:
+    def _hash_entries(self, first: int, through: int) -> replies.HashData:
         total, index, whole, problem = 0, first, sha256(), None
         try:
             while index <= through and total < HASH_BYTES_MAX:

@@ -99,7 +99,7 @@ class Access:
         """Whether this node's own configuration requires neither token nor account."""
         return self.token is None if self.is_open is None else self.is_open
 
-    def refuse_page(self, headers: dict[bytes, bytes], *, is_front_page: bool = False) -> str:
+    def browser_refusal(self, headers: dict[bytes, bytes], *, is_front_page: bool = False) -> str:
         """Return why a request from a web page is refused, or an empty string if it is allowed.
 
         Anybody may link to the front page, because it contains no data and loading it has no
@@ -116,7 +116,7 @@ class Access:
     def holder(self, token: bytes) -> Caller | None:
         """Return the caller that this token stands for, or None for an unknown token."""
         for known, caller in ((self.token, ADMIN_TOKEN), (self.read_token, READ_TOKEN)):
-            if known is not None and _same(token, known):
+            if known is not None and _matches_token(token, known):
                 return caller
         return None
 
@@ -170,7 +170,7 @@ def _host_in(url: bytes) -> str:
     return url.decode("latin-1").partition("://")[2].partition("/")[0].lower()
 
 
-def _same(given: bytes, token: Secret) -> bool:
+def _matches_token(given: bytes, token: Secret) -> bool:
     return secrets.compare_digest(given.strip(), token.reveal().encode())
 
 
@@ -229,7 +229,7 @@ class Guard:
             await send(message)
 
         try:
-            await self._guarded(scope, receive, note_start)
+            await self._check_and_serve(scope, receive, note_start)
         except AdminError as refusal:
             await _answer(
                 note_start,
@@ -243,11 +243,11 @@ class Guard:
             if not started:
                 await _answer(note_start, 500, "internal error; see the log")
 
-    async def _guarded(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _check_and_serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         headers = {bytes(name).lower(): bytes(value) for name, value in scope["headers"]}
         asked = _as_get(scope)
         is_front_page = (asked["method"], asked["path"]) == ("GET", "/")
-        reason = self._access.refuse_page(headers, is_front_page=is_front_page)
+        reason = self._access.browser_refusal(headers, is_front_page=is_front_page)
         if reason and route_path(scope["path"]) not in HEALTH_PATHS:
             raise ForbiddenError(reason)
         rule = self._rules.find(asked["method"], asked["path"])
@@ -299,7 +299,7 @@ class Guard:
         if self._audit and self._audit.is_routine(who=caller.name, action=action, details=details):
             # The line is still written to the node's own log.
             note = partial(note, replicate=False)
-        for message in await _audited(rule, perform, note):
+        for message in await _perform_with_audit(rule, perform, note):
             await send(message)
 
     async def _recheck(
@@ -340,7 +340,7 @@ class Guard:
             )
 
 
-async def _audited(
+async def _perform_with_audit(
     rule: Rule, perform: Callable[[Send], Awaitable[None]], note: Callable[..., Awaitable[None]]
 ) -> list[Message]:
     """Perform a request and add it to the audit log. The reply is buffered and returned

@@ -17,21 +17,21 @@ def success(data: object) -> JSONResponse:
         return JSONResponse({"message": "success", "data": portable(_plain(data, "python"))})
 
 
-async def success_of_much(data: object) -> JSONResponse:
+async def large_success(data: object) -> JSONResponse:
     """Build a successful reply like `success`, but encode it in a thread because the data may be
     large.
     """
     return await trio.to_thread.run_sync(success, data)
 
 
-async def success_of_many(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:
+async def list_success(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:
     """Build a successful reply from a list that may be long, encoding each batch in a thread."""
-    written = [await trio.to_thread.run_sync(_written, piece) async for piece in pieces]
+    written = [await trio.to_thread.run_sync(_encode_items, piece) async for piece in pieces]
     data = b",".join(written)
     return Response(b'{"message":"success","data":[%b]}' % data, media_type="application/json")
 
 
-def _written(piece: Sequence[BaseModel]) -> bytes:
+def _encode_items(piece: Sequence[BaseModel]) -> bytes:
     """Encode the models as the elements of a JSON list, without the brackets."""
     return b",".join(each.model_dump_json(by_alias=True).encode() for each in piece)
 

@@ -37,7 +37,7 @@ _ACCESS_FAILURES: Final = {401: "no token, or a wrong one", 403: "not allowed"}
 _BODY_FAILURES: Final = {400: "malformed", 413: "the body is too large"}
 
 
-async def _as_they_are() -> bytes:
+async def _default_exposition() -> bytes:
     return metrics.exposition()
 
 
@@ -46,7 +46,7 @@ def create_app(
     *,
     version: str,
     access: Access | None = None,
-    exposition: Callable[[], Awaitable[bytes]] = _as_they_are,
+    exposition: Callable[[], Awaitable[bytes]] = _default_exposition,
 ) -> App:
     """Build the ASGI application of the admin API. `exposition` returns the current metrics."""
     page = Page(operations, version=version)

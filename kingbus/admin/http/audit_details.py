@@ -62,11 +62,11 @@ def _addresses(body: bytes, fields: Sequence[str]) -> dict[str, list[str]]:
     for name in fields:
         value = given.get(name)
         values = value[:ADDRESSES_MAX] if isinstance(value, list) else [value]
-        if texts := [_shown(each) for each in values if isinstance(each, str)]:
+        if texts := [_redact_address(each) for each in values if isinstance(each, str)]:
             named[name] = texts
     return named
 
 
-def _shown(address: str) -> str:
+def _redact_address(address: str) -> str:
     longest = _ADDRESS_CHARACTERS_MAX
     return plain(without_passwords(address.strip(), longest), longest)

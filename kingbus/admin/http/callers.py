@@ -20,7 +20,7 @@ from kingbus.admin.service.anonymity import OF_CLUSTER_HINT
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import Authentication
-from kingbus.security.requirement import Secured
+from kingbus.security.requirement import ConnectionTls
 from kingbus.security.secrets import Secret
 
 _NO_ADMINISTRATOR_HINT: Final = (
@@ -40,9 +40,9 @@ class Logins(Protocol):
     async def require_recent(self) -> None: ...
     def knows(self, name: str) -> bool: ...
     async def check(
-        self, name: str, password: str, *, host: str, client: Secured
+        self, name: str, password: str, *, host: str, client: ConnectionTls
     ) -> Caller | None: ...
-    def certified(self, client: Secured, *, host: str) -> Caller | None: ...
+    def certified(self, client: ConnectionTls, *, host: str) -> Caller | None: ...
     def have_administrator(self) -> bool: ...
 
 
@@ -68,7 +68,7 @@ class Callers:
         self._tokens = TokenCheck()
 
     async def identify(
-        self, headers: Mapping[bytes, bytes], *, host: str, client: Secured, rule: Rule | None
+        self, headers: Mapping[bytes, bytes], *, host: str, client: ConnectionTls, rule: Rule | None
     ) -> Caller:
         """Authenticate the sender of a request that comes from `host` for the route that `rule`
         describes.
@@ -90,7 +90,9 @@ class Callers:
                 raise
         return await self.identify_locally(authorization, host=host, client=client)
 
-    async def identify_locally(self, authorization: bytes, *, host: str, client: Secured) -> Caller:
+    async def identify_locally(
+        self, authorization: bytes, *, host: str, client: ConnectionTls
+    ) -> Caller:
         """Identify the sender, using only the accounts that this node has applied.
 
         If no authentication is required, anonymous callers may do everything, but a caller who logs
@@ -103,7 +105,7 @@ class Callers:
             certified = self._logins.certified(client, host=host)
             if certified is not None:
                 return certified
-        inherited = await self._inherited()
+        inherited = await self._cluster_authentication()
         is_open = self._access.needs_nobody and not inherited.required
         name, password = _name_and_password(scheme, given)
         is_account = name and self._logins and (not is_open or self._logins.knows(name))
@@ -132,7 +134,7 @@ class Callers:
             raise UnauthorizedError("the token is wrong", hint=hint)
         raise UnauthorizedError("this needs a bearer token, or a name and a password", hint=hint)
 
-    async def _inherited(self) -> Authentication:
+    async def _cluster_authentication(self) -> Authentication:
         """Return the cluster's authentication settings, or empty settings if this node has an
         `auth` section.
         """

@@ -33,12 +33,12 @@ IDLE_SECONDS_MAX = 75.0
 """How long a connection may be idle between two requests."""
 SEND_SECONDS_MAX = 60.0
 """The timeout for sending one part of a reply to the client."""
-PART_SECONDS_MAX = 2.0
+CLOSE_SECONDS_MAX = 2.0
 """The timeout for closing TLS and the connection."""
 PIECE_BYTES = 64 << 10
 
 
-class _GoneError(Exception):
+class _ClientGoneError(Exception):
     """The client has closed the connection, or no longer waits for a reply."""
 
 
@@ -67,8 +67,8 @@ class HttpConnection:
         self._slot = slot
         self._is_stopping = is_stopping
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEADER_BYTES_MAX)
-        self._client = _end(stream.socket.getpeername())
-        self._server = _end(stream.socket.getsockname())
+        self._client = _host_and_port(stream.socket.getpeername())
+        self._server = _host_and_port(stream.socket.getsockname())
         self._secured = secured_by(secure)
         self._revoked = revoked
         self._is_head = False
@@ -87,12 +87,12 @@ class HttpConnection:
                 self._http.start_next_cycle()
                 seconds = IDLE_SECONDS_MAX
         except h11.RemoteProtocolError as error:
-            with contextlib.suppress(_GoneError):
+            with contextlib.suppress(_ClientGoneError):
                 await self._refuse(error.error_status_hint, f"malformed request: {error}"[:200])
-        except _GoneError:
+        except _ClientGoneError:
             return
         if self._http.our_state is not h11.IDLE:
-            with trio.move_on_after(PART_SECONDS_MAX):
+            with trio.move_on_after(CLOSE_SECONDS_MAX):
                 await self._part()
 
     def hang_up(self) -> None:
@@ -121,7 +121,7 @@ class HttpConnection:
             try:
                 self._http.receive_data(bytes(await self._stream.receive_some(PIECE_BYTES)))
             except trio.BrokenResourceError:
-                raise _GoneError from None
+                raise _ClientGoneError from None
         return event
 
     async def _send(self, event: h11.Event) -> None:
@@ -132,7 +132,7 @@ class HttpConnection:
                 with trio.fail_after(SEND_SECONDS_MAX):
                     data = data[await self._send_some(data) :]
             except (trio.BrokenResourceError, trio.TooSlowError):
-                raise _GoneError from None
+                raise _ClientGoneError from None
             finally:
                 self._slot.mark_active()
 
@@ -195,12 +195,12 @@ class HttpConnection:
         """
         event: object = None
         if self._failure is None and self._http.their_state is not h11.SEND_BODY:
-            await self._until_over()
+            await self._wait_for_request_end()
         elif self._failure is None:
             self._slot.mark_idle()
             try:
                 event = await self._event()
-            except (_GoneError, h11.RemoteProtocolError) as error:
+            except (_ClientGoneError, h11.RemoteProtocolError) as error:
                 self._failure = error
                 self._over.set()
             self._slot.mark_active()
@@ -210,13 +210,13 @@ class HttpConnection:
             return {"type": "http.request", "body": b"", "more_body": False}
         return {"type": "http.disconnect"}
 
-    async def _until_over(self) -> None:
+    async def _wait_for_request_end(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._notice_end)
+            nursery.start_soon(self._detect_disconnect)
             await self._over.wait()
             nursery.cancel_scope.cancel()
 
-    async def _notice_end(self) -> None:
+    async def _detect_disconnect(self) -> None:
         """Detect that the client disconnects while its reply is being produced."""
         try:
             data = bytes(await self._stream.receive_some(PIECE_BYTES))
@@ -226,7 +226,7 @@ class HttpConnection:
             # The data belongs to the next request, which has to wait.
             self._http.receive_data(data)
         else:
-            self._failure = self._failure or _GoneError()
+            self._failure = self._failure or _ClientGoneError()
             self._over.set()
 
     async def _send_reply(self, message: Message) -> None:
@@ -234,7 +234,7 @@ class HttpConnection:
         if self._failure is None:
             try:
                 await self._reply(message)
-            except _GoneError as error:
+            except _ClientGoneError as error:
                 self._failure = error
         if self._failure is not None or self._http.our_state is not h11.SEND_BODY:
             self._over.set()
@@ -293,5 +293,5 @@ class HttpConnection:
         await self._reply({"type": "http.response.body", "body": body})
 
 
-def _end(address: tuple[Any, ...]) -> tuple[str, int]:
+def _host_and_port(address: tuple[Any, ...]) -> tuple[str, int]:
     return str(address[0]), int(address[1])

@@ -16,7 +16,7 @@ from kingbus.admin.api.replies import Reply
 from kingbus.admin.channels.approvals import approving, servers_named_in
 from kingbus.admin.common.operation import Call, LeaderRoute, Query, Raw, Route, invoke
 from kingbus.admin.http.access import CALLER
-from kingbus.admin.http.answers import success, success_of_many, success_of_much
+from kingbus.admin.http.answers import large_success, list_success, success
 from kingbus.admin.http.long_reply import while_client_waits
 
 _FAILURES: Final = {
@@ -154,9 +154,9 @@ async def _response(data: Any, *, is_large: bool) -> Response:
         case Raw():
             return Response(data.content, media_type=data.media_type, headers=data.headers)
         case AsyncIterator():
-            return await success_of_many(data)
+            return await list_success(data)
         case _:
-            return await success_of_much(data) if is_large else success(data)
+            return await large_success(data) if is_large else success(data)
 
 
 def _signature(route: Route) -> Signature:

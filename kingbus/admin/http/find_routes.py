@@ -33,7 +33,7 @@ from kingbus.search.commit_times import MICROSECONDS
 from kingbus.search.limits import Code, limits_as_json, not_received
 from kingbus.search.question import FOUND_MAX, Question, answer
 from kingbus.search.whole_log import whole_log
-from kingbus.state.gaps import before_files
+from kingbus.state.gaps import purged_before_first_file
 
 SEARCHES_MAX: Final = 2
 """The most searches that one node runs at once. Each keeps a processor busy, and replicas have
@@ -106,10 +106,10 @@ class Searches:
         }
         self._operations.channel(channel)  # This raises NotFoundError for an unknown channel.
         question = Question(given, limit=limit, min_rows=min_rows)
-        return _Answer(self._operations, channel, question, self._running)
+        return _SearchReply(self._operations, channel, question, self._running)
 
 
-class _Answer(LongReply):
+class _SearchReply(LongReply):
     """A streamed reply that runs the search while it is being sent."""
 
     def __init__(
@@ -124,7 +124,7 @@ class _Answer(LongReply):
         self._channel = channel
         self._question = question
 
-    async def _behind(self) -> str:
+    async def _lag_warning(self) -> str:
         """Return why this node may lack some of the requested transactions, or an empty string."""
         until = self._question.moment or self._question.criteria.until
         with trio.move_on_after(LEADER_SECONDS_MAX), suppress(KingbusError):
@@ -147,14 +147,20 @@ class _Answer(LongReply):
                 found.relay, found.archive, retry_for_seconds=0, answer_seconds=ARCHIVE_SECONDS_MAX
             )
         except StoreError as error:
-            if isinstance(error, ArchiveKeyError) and await self._reaches_before(found.relay):
+            if isinstance(error, ArchiveKeyError) and await self._may_match_purged_files(
+                found.relay
+            ):
                 raise
             return found.relay, f"only the log was searched, not the archive: {error}"
-        if found.archive and found.archive.catalogue.locked and await self._reaches_before(log):
+        if (
+            found.archive
+            and found.archive.catalogue.locked
+            and await self._may_match_purged_files(log)
+        ):
             found.archive.catalogue.require_keys()
         return log, ""
 
-    async def _reaches_before(self, log: Readable) -> bool:
+    async def _may_match_purged_files(self, log: Readable) -> bool:
         """Return whether files that have been purged from the log may contain matching
         transactions.
         """
@@ -165,7 +171,7 @@ class _Answer(LongReply):
         if since is not None and since >= (files[0].first_time + 1) * MICROSECONDS:
             return False
         return criteria.gtids is None or await log.in_thread(
-            partial(criteria.gtids.overlaps, before_files(log.state))
+            partial(criteria.gtids.overlaps, purged_before_first_file(log.state))
         )
 
     async def write(self, send: Send) -> None:
@@ -182,7 +188,7 @@ class _Answer(LongReply):
             await send({"type": "http.response.body", "body": body, "more_body": not is_last})
 
         try:
-            behind = await self._behind()
+            behind = await self._lag_warning()
             log, warning = await self._searched_log()
             gtids = self._question.criteria.gtids
             if gtids is not None and not await log.in_thread(

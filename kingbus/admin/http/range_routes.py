@@ -73,7 +73,7 @@ class Ranges:
         if not ends or ends != sorted(ends):
             raise BadRequestError("ranges must be START-END,… with rising positions")
         pairs = list(zip(ends[::2], ends[1::2], strict=True))
-        return _Answer(self._operations, channel, file, partial(_ranges, pairs), self._running)
+        return _RangeReply(self._operations, channel, file, partial(_ranges, pairs), self._running)
 
     @Route(
         "GET",
@@ -97,7 +97,7 @@ class Ranges:
         except ValueError as error:
             raise BadRequestError(f"tables {error}") from error
         read = partial(_since, position, list(wanted.candidates))
-        return _Answer(self._operations, channel, file, read, self._running)
+        return _RangeReply(self._operations, channel, file, read, self._running)
 
 
 async def _ranges(
@@ -123,7 +123,7 @@ async def _send_data(send: _SendLine, data: bytes) -> None:
         await send({"data": base64.b64encode(data[at : at + _LINE_BYTES]).decode()})
 
 
-class _Answer(LongReply):
+class _RangeReply(LongReply):
     """A streamed reply that reads the log while it is being sent."""
 
     def __init__(

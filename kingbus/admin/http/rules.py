@@ -16,7 +16,7 @@ READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 PRIMARY_PATH: Final = "/primary/{address}"
 """The only path with a parameter."""
 
-Place: TypeAlias = Literal["query", "body", "none", "all"]
+ChannelLocation: TypeAlias = Literal["query", "body", "none", "all"]
 """Where a request names its channel. "none" means that the request concerns no channel, and "all"
 that it cannot be limited to one channel.
 """
@@ -30,7 +30,7 @@ class Rule:
     path: str
     role: Role
     changes: bool
-    channel: Place
+    channel: ChannelLocation
     dials: tuple[str, ...] | None = None
     of_no_table: bool = False
 
@@ -76,7 +76,7 @@ def _rule_of(route: Route) -> Rule:
     )
 
 
-def _place_of_channel(route: Route) -> Place:
+def _place_of_channel(route: Route) -> ChannelLocation:
     if route.of_no_channel:
         return "none"
     if any(each.name == "channel" for each in route.query):

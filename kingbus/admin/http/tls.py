@@ -19,7 +19,7 @@ from kingbus import metrics
 from kingbus.log import get_logger
 from kingbus.net.connection_limits import LOG_SECONDS, part
 from kingbus.security import requirement
-from kingbus.security.requirement import PLAIN, Secured
+from kingbus.security.requirement import PLAIN, ConnectionTls
 from kingbus.security.revocations import Revocations
 
 _log = get_logger("http")
@@ -82,7 +82,7 @@ class _Transport(trio.abc.Stream):
 SecureStream = trio.SSLStream[trio.abc.Stream]
 
 
-def secured_by(stream: SecureStream | None) -> Secured:
+def secured_by(stream: SecureStream | None) -> ConnectionTls:
     """Return the client's TLS version, cipher and certificate, or `PLAIN` for a connection without
     TLS.
     """
@@ -120,7 +120,7 @@ async def secured(stream: trio.SocketStream, tls: PortTls, port: str) -> SecureS
         else:
             reason = "the client does not use TLS"
             if first.isalpha():
-                await _explain(stream)
+                await _reject_plain_http(stream)
     metrics.TLS_REFUSED.labels(port).inc()
     raise trio.BrokenResourceError(reason)
 
@@ -138,7 +138,7 @@ async def _shake_hands(secure: SecureStream) -> None:
         raise
 
 
-async def _explain(stream: trio.SocketStream) -> None:
+async def _reject_plain_http(stream: trio.SocketStream) -> None:
     body = json.dumps({"message": "this port uses HTTPS: write https:// instead of http://"})
     await stream.send_all(
         b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: application/json\r\n"

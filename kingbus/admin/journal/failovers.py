@@ -37,7 +37,7 @@ _REJOINED: Final = "rejoined"
 _LAST_STATES: Final = frozenset({_REJOINED, "removed"})
 
 
-class FailoverStory:
+class PromotionJournal:
     """Finds the lines that the journal lacks about the promotions of one channel."""
 
     def __init__(self, channel: str, journal: Sequence[JournalLine], now: float) -> None:
@@ -46,7 +46,7 @@ class FailoverStory:
         self._journal = journal
 
     @cached_property
-    def _told(self) -> Mapping[str, JournalLine]:
+    def _last_lines(self) -> Mapping[str, JournalLine]:
         """The last journal line about each subject."""
         return {line.subject: line for line in self._journal if line.kind == SOURCE}
 
@@ -126,10 +126,10 @@ class FailoverStory:
         """
         recorded = {each.address: each for each in entries}
         followed = [each.address for each in recorded.values() if each.role == FORMER_SOURCE]
-        for subject, line in self._told.items():
+        for subject, line in self._last_lines.items():
             address = subject.removeprefix("former-source ").partition(" ")[0]
             if (
-                subject == self._named(f"former-source {address}")
+                subject == self._with_channel(f"former-source {address}")
                 and line.state not in _LAST_STATES
             ):
                 followed.append(address)
@@ -152,7 +152,7 @@ class FailoverStory:
         """Return whether the journal has a line about the old source that is newer than this
         promotion's line.
         """
-        line = self._told.get(self._named(f"former-source {last.replaces}"))
+        line = self._last_lines.get(self._with_channel(f"former-source {last.replaces}"))
         promoted = self._line(last, "")
         return line is not None and promoted is not None and line.time > promoted.time
 
@@ -172,7 +172,7 @@ class FailoverStory:
             line.state == CALLED_OFF
             and line.time > since
             and line.subject.partition(f"/{CALLED_OFF}")[2].strip() == self._channel
-            for line in self._told.values()
+            for line in self._last_lines.values()
         )
         if attempts >= ATTEMPTS_MAX and record.state not in {SWITCHED, DONE}:
             return False
@@ -213,7 +213,7 @@ class FailoverStory:
         )
 
     def _line(self, record: Promotion, step: str) -> JournalLine | None:
-        return self._told.get(self._named(_subject(record, step)))
+        return self._last_lines.get(self._with_channel(_subject(record, step)))
 
     def _step(self, record: Promotion, step: str, state: str, text: str) -> Observation:
         return self._observation(_subject(record, step), state, text)
@@ -221,10 +221,10 @@ class FailoverStory:
     def _observation(self, subject: str, state: str, text: str) -> Observation:
         text = f"channel {self._channel}: {text}" if self._channel else text
         return Observation(
-            kind=SOURCE, subject=self._named(subject), state=state, text=text, usual=False
+            kind=SOURCE, subject=self._with_channel(subject), state=state, text=text, usual=False
         )
 
-    def _named(self, subject: str) -> str:
+    def _with_channel(self, subject: str) -> str:
         return f"{subject} {self._channel}".rstrip()
 
 

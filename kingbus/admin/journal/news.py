@@ -74,7 +74,7 @@ class Observation:
 
 
 @dataclass(frozen=True, slots=True)
-class _Reported:
+class _LastReport:
     """What was last reported about a subject, and when its latest lines were written."""
 
     observation: Observation
@@ -88,14 +88,14 @@ class _Reported:
         return sum(0 <= now - time < 60 for time in self.times) < LINES_A_MINUTE
 
 
-class News:
+class ChangeTracker:
     """Tracks which states one leader has reported in the journal, and finds the changes.
 
     `lines` is the content of the journal when the leader starts.
     """
 
     def __init__(self, lines: Iterable[JournalLine]) -> None:
-        self._reported: dict[Key, _Reported] = {}
+        self._reported: dict[Key, _LastReport] = {}
         self._kinds_seen: set[str] = set()
         for line in lines:
             code = line.code
@@ -121,12 +121,12 @@ class News:
         is_first = kind not in self._kinds_seen
         self._kinds_seen.add(kind)
         found = []
-        for observation in (*observations, *self._ended(kind, observations, now, silent)):
+        for observation in (*observations, *self._ended_subjects(kind, observations, now, silent)):
             last = self._reported.get(observation.key)
             if not observation.state:
                 continue
             if last is None and (kind == PURGE or (is_first and observation.usual)):
-                self._reported[observation.key] = _Reported(observation)
+                self._reported[observation.key] = _LastReport(observation)
             elif last is None or (last.observation.state != observation.state and last.is_due(now)):
                 is_new = kind == MEMBER and (last is None or last.observation.state == _REMOVED)
                 joined = f"{observation.subject} has joined the cluster"
@@ -145,9 +145,9 @@ class News:
     def _note(self, observation: Observation, time: float) -> None:
         last = self._reported.get(observation.key)
         times = (*(last.times if last is not None else ()), time)
-        self._reported[observation.key] = _Reported(observation, times[-LINES_A_MINUTE:])
+        self._reported[observation.key] = _LastReport(observation, times[-LINES_A_MINUTE:])
 
-    def _ended(
+    def _ended_subjects(
         self, kind: str, observations: Sequence[Observation], now: float, silent: Container[str]
     ) -> Iterator[Observation]:
         """Yield observations for warnings that no longer apply, and for members that were
@@ -177,7 +177,7 @@ def lines_of(
     microseconds.
     """
     lines = []
-    for observation in _together(observations):
+    for observation in _combine_replicas(observations):
         after = max(after + 1, int(now * 1e6))
         lines.append(
             JournalLine(
@@ -192,7 +192,7 @@ def lines_of(
     return lines
 
 
-def _together(observations: Iterable[Observation]) -> Iterator[Observation]:
+def _combine_replicas(observations: Iterable[Observation]) -> Iterator[Observation]:
     """Combine the observations of many replicas that connect or disconnect at once."""
     alike: defaultdict[str, list[Observation]] = defaultdict(list)
     for observation in observations:

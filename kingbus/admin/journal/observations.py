@@ -18,7 +18,7 @@ from kingbus.admin.journal.news import (
 )
 from kingbus.api_types import ArchiveData
 from kingbus.health import replica_states
-from kingbus.health.checks.finding import Finding, together
+from kingbus.health.checks.finding import Finding, group_findings
 from kingbus.health.summary import ReplicaNames
 from kingbus.membership.cluster import Cluster
 from kingbus.node.status import NodeStatus
@@ -90,7 +90,7 @@ def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Itera
         found, text = "error", f"{receiver.address}: {reason}".removeprefix(": ")
     else:
         found, text = "", ""
-    text = _of(channel) + text
+    text = _channel_prefix(channel) + text
     code = {"stopped": "source-stopped", "error": receiver.error_code}.get(found, "")
     yield Observation(
         kind=SOURCE, subject=channel, state=found, text=text, usual=found != "error", code=code
@@ -108,7 +108,7 @@ def lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
         kind=SOURCE,
         subject=f"semi-sync {channel}".rstrip(),
         state=f"{last.total} unacknowledged, {last.address}" if last else "",
-        text=f"{_of(channel)}{last}" if last else "",
+        text=f"{_channel_prefix(channel)}{last}" if last else "",
         usual=False,
         code="semi-sync-timed-out",
     )
@@ -118,11 +118,11 @@ def purged(channel: str, state: RelayState) -> Iterator[Observation]:
     """Yield the name of a channel's oldest binlog file, which changes with each purge."""
     if state.files:
         first = state.files[0].served_name
-        text = f"{_of(channel)}binlog files before {first} were purged"
+        text = f"{_channel_prefix(channel)}binlog files before {first} were purged"
         yield Observation(kind=PURGE, subject=channel, state=first, text=text)
 
 
-def _of(channel: str) -> str:
+def _channel_prefix(channel: str) -> str:
     return f"channel {channel}: " if channel else ""
 
 
@@ -161,7 +161,7 @@ def problems(findings: Sequence[Finding]) -> list[Observation]:
     Replicas with the same problem share one line.
     """
     found: dict[Key, Observation] = {}
-    for each in together(each for each in findings if each.plural):
+    for each in group_findings(each for each in findings if each.plural):
         if each.code not in _OF_OTHER_KINDS:
             observation = replace(_of_problem(each), subject="replicas")
             found.setdefault(observation.key, observation)

@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from kingbus.security.secrets import Secret
 
 POLL_SECONDS: Final = 1.0
-AGAIN_SECONDS: Final = 60.0
+RESEND_SECONDS: Final = 60.0
 ANSWER_SECONDS_MAX: Final = 10.0
 RETRY_SECONDS_MAX: Final = 60.0
-AT_ONCE: Final = 100
+EVENTS_PER_POST: Final = 100
 
 _log = get_logger("journal")
 
@@ -87,18 +87,20 @@ class Webhook:
         ) as client:
             while True:
                 term = await self._leadership.wait_ready()
-                await self._send_while(client, term)
+                await self._send_during_term(client, term)
                 # Clear the problem, because a node that no longer leads cannot find out when it
                 # ends.
                 self._problem = ""
 
-    async def _send_while(self, client: "httpx.AsyncClient", term: int) -> None:
-        sent = int((self._clock() - AGAIN_SECONDS) * 1e6)
+    async def _send_during_term(self, client: "httpx.AsyncClient", term: int) -> None:
+        sent = int((self._clock() - RESEND_SECONDS) * 1e6)
         backoff = Backoff(2 * POLL_SECONDS, RETRY_SECONDS_MAX)
         while self._leadership.term == term:
             held = self._state().journal
-            waiting = [line for line in held if line.time > sent][:AT_ONCE]
-            if waiting and await self._post(client, lines(waiting, after=sent, limit=AT_ONCE)):
+            waiting = [line for line in held if line.time > sent][:EVENTS_PER_POST]
+            if waiting and await self._post(
+                client, lines(waiting, after=sent, limit=EVENTS_PER_POST)
+            ):
                 sent = waiting[-1].time
                 backoff.reset()
                 continue

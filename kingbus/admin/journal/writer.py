@@ -9,7 +9,7 @@ import trio
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.journal import observations
-from kingbus.admin.journal.failovers import FailoverStory
+from kingbus.admin.journal.failovers import PromotionJournal
 from kingbus.admin.journal.news import (
     LEADER,
     MEMBER,
@@ -17,7 +17,7 @@ from kingbus.admin.journal.news import (
     REPLICA,
     SOURCE,
     WARNING,
-    News,
+    ChangeTracker,
     Observation,
     lines_of,
 )
@@ -77,7 +77,7 @@ class Journal:
         leadership = self._node.leadership
         while True:
             term = await leadership.wait_ready()
-            news = News(self._relays.state.journal)
+            news = ChangeTracker(self._relays.state.journal)
             next_replicas = trio.current_time()
             next_warnings = next_replicas + SETTLE_SECONDS
             while leadership.term == term:
@@ -100,7 +100,7 @@ class Journal:
         members = (member.id for member in self._node.cluster)
         return self._relays.state.lowest_version(members)
 
-    def _of_cluster(self, news: News) -> Iterator[Observation]:
+    def _of_cluster(self, news: ChangeTracker) -> Iterator[Observation]:
         cluster, status, now = self._node.cluster, self._node.status(), self._clock()
         channels = self._channels().items()
         yield from news.of(LEADER, list(observations.leader(cluster, status)), now)
@@ -121,7 +121,7 @@ class Journal:
         source, state = channel.source, channel.relay.state
         receiver, evidence = source.receiver_status(), source.promotions.evidence
         pulling = list(observations.source(name, state, receiver))
-        story = FailoverStory(name, self._relays.state.journal, now)
+        story = PromotionJournal(name, self._relays.state.journal, now)
         promotions = evidence.latest()
         yield from story.of_promotions(promotions, pulling, receiver.address)
         yield observations.lapse(name, receiver)
@@ -132,21 +132,21 @@ class Journal:
             presence = source.guards.former_sources()
             yield from story.old_sources(state.choice.promotion, entries, presence)
 
-    async def _of_replicas(self, news: News) -> list[Observation]:
+    async def _of_replicas(self, news: ChangeTracker) -> list[Observation]:
         seen = self._seen()
         needs_archive = any(replica.is_cut_off for replica in seen)
         archive = await self._examiner.archive() if needs_archive else None
         names = {each.relay.state.channel: name for name, each in self._channels().items()}
         return news.of(REPLICA, list(observations.replicas(seen, names, archive)), self._clock())
 
-    async def _warnings(self, news: News) -> list[Observation]:
+    async def _warnings(self, news: ChangeTracker) -> list[Observation]:
         examination = await self._examiner.examine()
         status = examination.report["cluster_status"]
         silent = {each["name"] for each in status["members"] if each["problem"]} if status else ()
         found = observations.problems(examination.findings)
         return news.of(WARNING, found, self._clock(), silent=silent)
 
-    async def _store(self, news: News, found: Sequence[Observation]) -> bool:
+    async def _store(self, news: ChangeTracker, found: Sequence[Observation]) -> bool:
         """Replicate the journal lines. Return False if that fails, in which case the next check
         tries again.
         """

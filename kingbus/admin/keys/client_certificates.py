@@ -101,7 +101,7 @@ def note_change(announced: ClusterKey) -> None:
     announced.issued.extend(left)
 
 
-def ended_by_next_change(announced: ClusterKey) -> list[str]:
+def invalid_after_next_rotation(announced: ClusterKey) -> list[str]:
     """Return the names whose certificates are valid now, but that the next rotation would
     invalidate.
     """
@@ -117,7 +117,7 @@ def client_certificates(announced: ClusterKey | None) -> list[replies.ClientCert
     now = time.time()
     expires = {each.name: each.expires for each in announced.issued if each.expires > now}
     revoked = {each.name: each.time for each in announced.revoked}
-    outdated = ended_by_next_change(announced)
+    outdated = invalid_after_next_rotation(announced)
     return [
         replies.ClientCertificateData(
             name=name,

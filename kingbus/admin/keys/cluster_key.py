@@ -23,7 +23,7 @@ from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.authority import Former, Lineage, Trust
+from kingbus.security.authority import FormerAuthority, Lineage, Trust
 from kingbus.security.secrets import ClusterSecret, KeyNotKeptError, SecretError, WrongKeyError
 from kingbus.state.contents import copy_of
 from kingbus.state.relay_state import RelayState
@@ -102,7 +102,7 @@ class KeyDistribution:
         if trust is None or announced is None:
             return Lineage(trust=Trust(secret=self.expected)) if self.expected else None
         former = (
-            Former(
+            FormerAuthority(
                 certificate=each.certificate,
                 successor=each.successor,
                 ends_clients=each.ends_clients,
@@ -160,7 +160,7 @@ class KeyDistribution:
                 await self._take(self._secret.taken(announced), announced)
         except SecretError as error:
             if self._configured is not None and isinstance(error, WrongKeyError):
-                raise self._explained(error) from error
+                raise self._wrong_key_error(error) from error
             if self._configured is not None or announced is None:
                 raise
             # The other members have the announced key, so request it from them instead of stopping.
@@ -189,7 +189,7 @@ class KeyDistribution:
         present = await self.wait()
         if self._configured is None:
             made = ClusterSecret.generate()
-            both = present.joined_by(made)
+            both = present.with_other_key(made)
             await self._runner(both.store, self._path)
             self._secret = both
             return made
@@ -204,7 +204,7 @@ class KeyDistribution:
         announced = self._state().cluster_key
         if announced is None:
             if self._node.leadership.is_ready:
-                await self._make()
+                await self._create_and_announce()
             return
         if self._verified is announced or self._is_former(announced):
             return
@@ -213,7 +213,7 @@ class KeyDistribution:
             try:
                 secret = secret.taken(announced)
             except WrongKeyError:
-                secret = await self._other(announced)
+                secret = await self._handle_unknown_key(announced)
         if secret is None:
             secret = await self._ask(announced)
         if secret is not None:
@@ -236,7 +236,7 @@ class KeyDistribution:
             return False
         return node.applied < self._committed_at_start
 
-    async def _other(self, announced: ClusterKey) -> ClusterSecret | None:
+    async def _handle_unknown_key(self, announced: ClusterKey) -> ClusterSecret | None:
         """Handle an announced key that this node does not have.
 
         With `cluster-key-file`, reread the file in case the key was added since, and raise
@@ -249,7 +249,7 @@ class KeyDistribution:
         try:
             return (await self._read()).taken(announced)
         except WrongKeyError as error:
-            raise self._explained(error) from error
+            raise self._wrong_key_error(error) from error
 
     async def _take(self, secret: ClusterSecret, announced: ClusterKey) -> None:
         if self._configured is None and (
@@ -264,10 +264,10 @@ class KeyDistribution:
     async def _read(self) -> ClusterSecret:
         return await self._runner(ClusterSecret.load, self._configured or self._path)
 
-    def _explained(self, error: SecretError) -> WrongKeyError:
+    def _wrong_key_error(self, error: SecretError) -> WrongKeyError:
         return WrongKeyError(f"cluster-key-file {self._configured}: {error}")
 
-    async def _make(self) -> None:
+    async def _create_and_announce(self) -> None:
         if self._secret is None:
             secret = ClusterSecret.generate()
             # Store the key before announcing it, because everything encrypted with it must stay

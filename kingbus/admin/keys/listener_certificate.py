@@ -16,7 +16,7 @@ from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerCertificate
-from kingbus.replicas.server.certificate import MadeCertificate
+from kingbus.replicas.server.certificate import GeneratedCertificate
 from kingbus.security.secrets import WrongKeyError
 from kingbus.state.command import version_needed
 from kingbus.state.relay_state import RelayState
@@ -29,7 +29,7 @@ VERSION_NEEDED = version_needed(Command(server_certificate=ServerCertificate()))
 class Listeners(Protocol):
     """The interface to all of this node's listeners for clients."""
 
-    async def show(self, made: MadeCertificate) -> None:
+    async def show(self, made: GeneratedCertificate) -> None:
         """Use this certificate from the next connection on."""
 
 
@@ -59,14 +59,14 @@ class ListenerCertificate:
         self._announce = announce
         self._listeners = listeners
         self._runner = runner
-        self._shown: MadeCertificate | None = None
+        self._shown: GeneratedCertificate | None = None
         self._taken: ServerCertificate | None = None
 
     async def load(self) -> None:
         """Use the log's certificate, or create one. Call this before clients can connect."""
         await self._take()
         if self._shown is None:
-            await self._use(await self._runner(MadeCertificate.make, _now()))
+            await self._use(await self._runner(GeneratedCertificate.make, _now()))
 
     async def step(self) -> None:
         """Store, re-encrypt or renew the log's certificate if necessary. This does not block for
@@ -95,7 +95,7 @@ class ListenerCertificate:
         if stored is None or stored is self._taken or secret is None:
             return
         try:
-            made = MadeCertificate.opened(stored, secret)
+            made = GeneratedCertificate.opened(stored, secret)
         except WrongKeyError as error:
             _log.error("this node cannot use the cluster's certificate", reason=str(error))
         else:
@@ -103,7 +103,7 @@ class ListenerCertificate:
                 await self._use(made)
         self._taken = stored
 
-    async def _use(self, made: MadeCertificate) -> None:
+    async def _use(self, made: GeneratedCertificate) -> None:
         await self._listeners.show(made)
         self._shown = made
 

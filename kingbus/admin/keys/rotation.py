@@ -30,7 +30,7 @@ from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.client_certificates import (
     CHANGES_MAX,
     client_certificates,
-    ended_by_next_change,
+    invalid_after_next_rotation,
     issue,
     note_change,
     note_issued,
@@ -140,7 +140,7 @@ class Rotation:
         return replies.ClusterKeyData(
             key_id=key.key_id or None,
             former_key_id=key.former_id or None,
-            waits_for=self._not_using(key.key_id) if key.former_id else [],
+            waits_for=self._members_not_using(key.key_id) if key.former_id else [],
         )
 
     async def _present_key(self) -> ClusterKey | None:
@@ -214,8 +214,8 @@ class Rotation:
     def _changed(self, announced: ClusterKey) -> dict[str, Any]:
         return replies.RotatedKeyData(
             key_id=announced.key_id,
-            waits_for=self._not_using(announced.key_id),
-            clients=ended_by_next_change(announced),
+            waits_for=self._members_not_using(announced.key_id),
+            clients=invalid_after_next_rotation(announced),
         ).model_dump()
 
     async def _with_generation(self, request: schema.RotateAuthority) -> schema.RotateAuthority:
@@ -247,14 +247,14 @@ class Rotation:
             secret, announced = await self.keys.wait(), copy_of(self._settled())
             present = max(announced.generation, 1)
             if request.generation and present != request.generation:
-                return _begun(announced)
+                return _rotated_authority_reply(announced)
             _check_clients(announced, request)
             announced.generation = present + 1
             former, coming = (Authority.of(secret, each) for each in (present, present + 1))
             _note_former(announced, former, coming)
             await self._propose(announced)
             _log.info("issuing new certificates for the members", generation=announced.generation)
-            return _begun(announced)
+            return _rotated_authority_reply(announced)
 
     @property
     def revoked(self) -> Revocations:
@@ -346,7 +346,7 @@ class Rotation:
         certificate = self._relays.state.server_certificate
         if certificate is not None and certificate.key.key_id != secret.key_id:
             return  # `ListenerCertificate` will re-encrypt the certificate soon.
-        if self._not_using(announced.key_id):
+        if self._members_not_using(announced.key_id):
             return
         # Unused join tokens name the former authority, and somebody with the former key could
         # impersonate this cluster.
@@ -366,7 +366,9 @@ class Rotation:
                 # Whoever has the former key can issue certificates that stand for passwords. So the
                 # former authority's client certificates stay valid only if a client would otherwise
                 # be locked out.
-                settled.former_authorities[0].ends_clients = not ended_by_next_change(settled)
+                settled.former_authorities[0].ends_clients = not invalid_after_next_rotation(
+                    settled
+                )
             await self._propose(settled)
         _log.info("every member has the new cluster key", key_id=announced.key_id)
 
@@ -382,7 +384,7 @@ class Rotation:
         announced = self._relays.state.cluster_key
         if announced is None or not announced.former_id:
             return
-        if lacking := self._not_using(announced.key_id):
+        if lacking := self._members_not_using(announced.key_id):
             yield Problem(
                 code=OTHER,
                 text=f"{', '.join(lacking)}: no new cluster key yet; "
@@ -404,14 +406,14 @@ class Rotation:
         """
         announced = self._announced()
         if announced.former_id:
-            lacking = ", ".join(self._not_using(announced.key_id)) or "the leader"
+            lacking = ", ".join(self._members_not_using(announced.key_id)) or "the leader"
             raise ConflictError(
                 f"the last change of the cluster key is not complete: it waits for {lacking}",
                 hint="start these members, or remove them",
             )
         return announced
 
-    def _not_using(self, key_id: str) -> list[str]:
+    def _members_not_using(self, key_id: str) -> list[str]:
         """Return the names of the members that have not changed to this key.
 
         A member announces the key that it uses first. Having the key in `cluster-key-file` is not
@@ -452,9 +454,9 @@ def _note_former(announced: ClusterKey, former: Authority, present: Authority) -
     note_change(announced)
 
 
-def _begun(announced: ClusterKey) -> dict[str, Any]:
+def _rotated_authority_reply(announced: ClusterKey) -> dict[str, Any]:
     return replies.RotatedAuthorityData(
-        generation=max(announced.generation, 1), clients=ended_by_next_change(announced)
+        generation=max(announced.generation, 1), clients=invalid_after_next_rotation(announced)
     ).model_dump()
 
 
@@ -464,15 +466,15 @@ def _check_clients(
     """Raise ConflictError if the rotation would invalidate client certificates, unless it is
     forced.
     """
-    ended = ended_by_next_change(announced)
+    ended = invalid_after_next_rotation(announced)
     if ended and not request.force:
         raise ConflictError(
-            f"this would end the certificates of clients: {_shown(ended)}",
+            f"this would end the certificates of clients: {_format_names(ended)}",
             hint="--force ends them; to issue new ones first: kingbus ca issue NAME",
         )
 
 
-def _shown(names: Sequence[str]) -> str:
+def _format_names(names: Sequence[str]) -> str:
     more = len(names) - NAMED_MAX
     return ", ".join(names[:NAMED_MAX]) + and_more(more)
 

@@ -21,7 +21,7 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.admin.members.renewal import Renewal, revoke_used_tokens
+from kingbus.admin.members.renewal import MemberReplacement, revoke_used_tokens
 from kingbus.log import get_logger
 from kingbus.membership.errors import NotALearnerError
 from kingbus.membership.member import Member, normalize_url
@@ -78,7 +78,7 @@ class MemberOperations:
         drain: Callable[[int], Awaitable[None]],
         forward: Forward,
         audit: Audit,
-        renewal: Renewal,
+        renewal: MemberReplacement,
         source_problems: Callable[[], Iterable[Problem]],
     ) -> None:
         self._source_problems = source_problems

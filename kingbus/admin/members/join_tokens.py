@@ -2,9 +2,9 @@
 
 The node first asks the admin API for the cluster's certificate authority and the members' peer URLs
 (`introduce`). These are not secret, and the node verifies them with the token's fingerprint. The
-node then calls a member over TLS with the token's secret, and `Reception` answers that call. The
-leader checks the token, connects back to the node, records who uses the token, and adds the member
-(`admit`). The answer contains the cluster key.
+node then calls a member over TLS with the token's secret, and `JoinCallHandler` answers that call.
+The leader checks the token, connects back to the node, records who uses the token, and adds the
+member (`admit`). The answer contains the cluster key.
 """
 
 import contextlib
@@ -212,7 +212,7 @@ class JoinTokens:
         Repeating this for the same node is not an error. The token is marked as used before the
         node is added, so that one token never adds two nodes.
         """
-        token = self._usable(request)
+        token = self._require_usable_token(request)
         learner = token.learner or request.member.learner
         member = request.member.model_copy(update={"learner": learner, "promote": not learner})
         is_added = await self._members.check_new(member)
@@ -226,7 +226,7 @@ class JoinTokens:
             if self._relays.state.join_tokens.get(token.id) != used:
                 # Another node was faster, or the token was revoked. This call raises the matching
                 # error.
-                self._usable(request)
+                self._require_usable_token(request)
             _log.info("join token used", id=token.id, member=member.name)
         return await self._members.add_checked(member, is_added=is_added)
 
@@ -249,7 +249,7 @@ class JoinTokens:
             )
         return token
 
-    def _usable(self, request: schema.AdmitMember) -> JoinToken:
+    def _require_usable_token(self, request: schema.AdmitMember) -> JoinToken:
         """Return the request's token if it lets this node join now. Raises NotFoundError or
         GoneError.
         """
@@ -280,7 +280,7 @@ class JoinTokens:
         await propose(self._node, self._relays.state, Command(join_token=token))
 
 
-class Reception:
+class JoinCallHandler:
     """Answers the calls of nodes that join with a token. `forward` has the leader perform an
     operation.
     """

@@ -30,7 +30,7 @@ from kingbus.transport.transport import Transport
 _log = get_logger("admin")
 
 
-class Renewal:
+class MemberReplacement:
     """Replaces a member with an empty node of the same name. `states` returns the states of all
     channels.
     """
@@ -89,7 +89,7 @@ class Renewal:
                 await self._pass_on_listeners(former_id, old)
             if set(urls) <= set(old.peer_urls):
                 urls = old.peer_urls
-                if await self._is_on_its_way(old):
+                if await self._is_pending_replacement(old):
                     return
             elif (owner := cluster.at(urls[0])) is not None:
                 raise DuplicateMemberError(f"peer URL {urls[0]} belongs to {owner.name}")
@@ -108,7 +108,7 @@ class Renewal:
         _log.info("member replaced", name=name, id=f"{member.id:x}")
         return member
 
-    async def _is_on_its_way(self, member: Member) -> bool:
+    async def _is_pending_replacement(self, member: Member) -> bool:
         """Return whether this member is a replacement from an earlier request that has yet to start
         or catch up.
         """

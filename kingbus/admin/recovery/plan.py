@@ -26,8 +26,13 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_time
 from kingbus.recovery.by_hand import by_hand
 from kingbus.recovery.dependence import Dependence
-from kingbus.recovery.dependents import Dependents, Later, find_chain, find_dependents
-from kingbus.recovery.left_out import from_request, is_many, named, pieces, unpacked
+from kingbus.recovery.dependents import (
+    Dependents,
+    DependentTransaction,
+    find_chain,
+    find_dependents,
+)
+from kingbus.recovery.left_out import from_request, is_many, named, split_unless_many, unpacked
 from kingbus.recovery.plan import (
     LEFT_OUT_MAX,
     lacking,
@@ -35,7 +40,7 @@ from kingbus.recovery.plan import (
     plan_recovery,
     text_of,
 )
-from kingbus.recovery.plan_start import contained_at
+from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.ended_log import EndedState
 from kingbus.relay.served_rows import Readable, ServedState
 from kingbus.search.commit_times import MICROSECONDS
@@ -44,7 +49,7 @@ from kingbus.search.question import SELECTED_MAX
 from kingbus.search.whole_log import whole_log
 from kingbus.servers.dialect import Dialect
 from kingbus.state.choice import decoded, written_by
-from kingbus.state.gaps import before_files
+from kingbus.state.gaps import purged_before_first_file
 from kingbus.state.relay_state import RelayState
 from kingbus.statements.statement import DDL
 
@@ -208,7 +213,7 @@ async def plan(
     archive, state = channel.archive, channel.relay.state
     served = archive if archive is not None and archive.status().serving else None
     log = await whole_log(channel.relay, served)
-    left_out = _many("without", request.without)
+    left_out = _parse_gtid_list("without", request.without)
     found = await _end(log, request, received_until)
     backup = await _backup(log, request)
     # A dump does not send given-up transactions, so they are part of the end only if the backup has
@@ -221,8 +226,8 @@ async def plan(
         served.catalogue.require_keys()
     stops = [(before.subtract(given_up), gtid) for before, gtid in await _stops(log, left_out)]
     names = [named(gtid) for _, gtid in stops]
-    omitted = left_out.union(_many("left_out", request.left_out))
-    later, only, filtered = Dependents(), _only(channel, request), None
+    omitted = left_out.union(_parse_gtid_list("left_out", request.left_out))
+    later, only, filtered = Dependents(), _table_filter(channel, request), None
     if request.search:
         later = await find_dependents(log, omitted, end, listed_max=request.listed, only=only)
         if only is not None:
@@ -250,7 +255,7 @@ async def plan(
         missing=str(made.missing),
         given_up=str(given_up),
         left_out_earlier=str(earlier),
-        left_out_in_backup=str(_in_backup(state, log.state, backup).subtract(omitted)),
+        left_out_in_backup=str(_left_out_in_backup(state, log.state, backup).subtract(omitted)),
         left_out_at={
             each.server_uuid: str(decoded(each.left_out))
             for each in (choice.restored if choice is not None else ())
@@ -284,11 +289,15 @@ async def plan(
             StopData(
                 gtid=name,
                 before=text_of(before),
-                later=[_later(each) for each in later.listed if name in each.finding.causes],
+                later=[
+                    _dependent_data(each) for each in later.listed if name in each.finding.causes
+                ],
             )
             for (before, _), name in zip(stops, names, strict=True)
         ],
-        later=[_later(each) for each in later.listed if each.finding.causes.isdisjoint(names)],
+        later=[
+            _dependent_data(each) for each in later.listed if each.finding.causes.isdisjoint(names)
+        ],
         addresses=list(addresses),
         statements=statements,
         flavor=state.flavor,
@@ -300,7 +309,7 @@ async def plan(
     )
 
 
-def _only(channel: Channel, request: PlanRecovery) -> TablePatterns | None:
+def _table_filter(channel: Channel, request: PlanRecovery) -> TablePatterns | None:
     if request.only is None:
         return None
     folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
@@ -309,16 +318,18 @@ def _only(channel: Channel, request: PlanRecovery) -> TablePatterns | None:
 
 async def _end(log: Readable, request: PlanRecovery, received_until: float | None) -> FoundEnd:
     if request.before is not None:
-        return FoundEnd(end=await find_end(log, before=_one("before", request.before)))
+        return FoundEnd(
+            end=await find_end(log, before=_parse_single_gtid("before", request.before))
+        )
     if request.after is not None:
-        return FoundEnd(end=await find_end(log, after=_one("after", request.after)))
+        return FoundEnd(end=await find_end(log, after=_parse_single_gtid("after", request.after)))
     assert request.until is not None, "validated"
     return await find_moment(log, parse_time(request.until), received_until=received_until)
 
 
 async def _backup(log: Readable, request: PlanRecovery) -> GtidSet:
     if request.backup_gtids is None:
-        return await contained_at(log, request.backup_file, request.backup_position)
+        return await gtids_before_position(log, request.backup_file, request.backup_position)
     try:
         return unpacked(request.backup_gtids)
     except MalformedGtidSetError as error:
@@ -331,7 +342,7 @@ async def _stops(log: Readable, left_out: GtidSet) -> list[tuple[GtidSet, GtidSe
     """
     if is_many(left_out):
         return []
-    found = [(*await _before(log, gtid), gtid) for gtid in pieces(left_out)]
+    found = [(*await _before(log, gtid), gtid) for gtid in split_unless_many(left_out)]
     found.sort(key=itemgetter(0))
     return [(before, gtids) for _, before, gtids in found]
 
@@ -343,11 +354,11 @@ async def _before(log: Readable, gtid: GtidSet) -> tuple[tuple[int, int], GtidSe
     try:
         end = await find_end(log, before=gtid)
     except NothingBeforeError:
-        return (0, 0), before_files(log.state)
+        return (0, 0), purged_before_first_file(log.state)
     return (end.ordinal, end.position), end.executed
 
 
-def _later(found: Later) -> LaterData:
+def _dependent_data(found: DependentTransaction) -> LaterData:
     return LaterData(
         gtid=found.gtid,
         time=time_text(found.time / MICROSECONDS),
@@ -357,7 +368,7 @@ def _later(found: Later) -> LaterData:
     )
 
 
-def _in_backup(state: RelayState, whole: ServedState, backup: GtidSet) -> GtidSet:
+def _left_out_in_backup(state: RelayState, whole: ServedState, backup: GtidSet) -> GtidSet:
     """Return the transactions that a later source left out, but that this backup may still contain.
 
     The backup may contain them unless it has a transaction of the server that left them out. That
@@ -394,7 +405,7 @@ def _file_time(log: Readable, request: PlanRecovery) -> str | None:
     return None
 
 
-def _many(field: str, texts: list[str]) -> GtidSet:
+def _parse_gtid_list(field: str, texts: list[str]) -> GtidSet:
     try:
         found = from_request(texts)
     except MalformedGtidSetError as error:
@@ -404,7 +415,7 @@ def _many(field: str, texts: list[str]) -> GtidSet:
     return found
 
 
-def _one(field: str, text: str) -> GtidSet:
+def _parse_single_gtid(field: str, text: str) -> GtidSet:
     try:
         return one_transaction(text)
     except MalformedGtidSetError as error:

@@ -38,7 +38,7 @@ from kingbus.node.errors import NotLeaderError, ProposalLostError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.relay.relays import Relays
-from kingbus.state.authentication import of_cluster
+from kingbus.state.authentication import cluster_authentication
 from kingbus.state.command import version_of_part
 from kingbus.texts import for_channel
 from kingbus.transport.errors import PeerUnreachableError
@@ -162,7 +162,7 @@ class Forwarding:
             if not self._node.leadership.is_ready:
                 return False, None
             if is_anonymous():
-                self._check_open()
+                self._check_anonymous_allowed()
             try:
                 data = await self._perform(method, path, body)
             except (NotLeaderError, ProposalDroppedError):
@@ -221,12 +221,12 @@ class Forwarding:
             await self._wait_applied(answer["applied_index"], is_read=method == "GET")
         return True, answer["body"]["data"]
 
-    def _check_open(self) -> None:
+    def _check_anonymous_allowed(self) -> None:
         """Refuse a request without credentials, on the leader, if the cluster requires
         credentials.
         """
         present = {member.id for member in self._node.cluster}
-        if of_cluster(self._relays.state.members, present).required:
+        if cluster_authentication(self._relays.state.members, present).required:
             raise UnauthorizedError(
                 "this needs a bearer token, or a name and a password", hint=OF_CLUSTER_HINT
             )
@@ -282,7 +282,7 @@ class Forwarding:
             if not self._node.leadership.is_ready:
                 raise NotLeaderError(self._node.status().leader_id)
             if request.get("anonymous"):
-                self._check_open()
+                self._check_anonymous_allowed()
             data = await self._perform(request["method"], request["path"], request["body"])
             index = self._relays.applied_index
             if request["path"] == PURGE and not request.get("lists_files"):

@@ -29,12 +29,12 @@ from kingbus.admin.files.archive import ArchiveOperations
 from kingbus.admin.files.backups import Backups
 from kingbus.admin.files.binlog_files import BinlogFiles
 from kingbus.admin.files.purges import Purges
-from kingbus.admin.files.storage import StorageQuestions
+from kingbus.admin.files.storage import StorageOperations
 from kingbus.admin.journal.reader import JournalReader
 from kingbus.admin.keys.rotation import Rotation
 from kingbus.admin.members.changes import MemberOperations
 from kingbus.admin.members.join_tokens import JoinTokens
-from kingbus.admin.members.renewal import Renewal
+from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.admin.recovery.recoveries import Recoveries, RecoveryRecords
 from kingbus.admin.service.forwarding import Forwarding
 from kingbus.admin.status.backlogs import Backlogs
@@ -43,8 +43,8 @@ from kingbus.admin.status.examiner import AskPorts, Examiner
 from kingbus.admin.status.history import History
 from kingbus.admin.status.node_health import NodeHealth
 from kingbus.admin.status.node_status import NodeOperations
-from kingbus.admin.users.capture_checks import slips
-from kingbus.admin.users.changes import NamedUsers, UserRecords
+from kingbus.admin.users.capture_checks import option_warnings
+from kingbus.admin.users.changes import UserOperations, UserRecords
 from kingbus.admin.users.logins import Logins
 from kingbus.admin.users.source_logins import SourceLogins
 from kingbus.node.raft_driver import RaftDriver
@@ -77,7 +77,7 @@ class NodeServices:
     """Reads the password files again; returns a sentence for each password that is not used."""
     ask_ports: AskPorts = lambda _members: {}
     """Checks through their admin ports whether unreachable members are running."""
-    storage: StorageQuestions | None = None
+    storage: StorageOperations | None = None
     archive_checks: "ArchiveChecks | None" = None
     backups_changed: Callable[[], Awaitable[str]] | None = None
     """Copies the registered backups to the archive, or returns a warning."""
@@ -147,7 +147,7 @@ class Operations:
                 for each in channels().values()
                 for problem in each.source.receiver_status().problems
             ],
-            renewal=Renewal(
+            renewal=MemberReplacement(
                 node=node,
                 relays=relays,
                 transport=transport,
@@ -157,10 +157,10 @@ class Operations:
         self.servers = ServerRecords(node=node, relays=relays, forward=forward)
         user_records = UserRecords(node=node, relays=relays, keys=keys)
         rotation.resealers.append(user_records.reseal)
-        self.users = NamedUsers(
+        self.users = UserOperations(
             node=node,
             states=lambda: {name: each.relay.state for name, each in channels().items()},
-            slips=self._slips,
+            slips=self._user_option_warnings,
             forward=forward,
             keys=keys,
             store_server=self.servers.store,
@@ -280,7 +280,7 @@ class Operations:
                 self.recoveries,
                 RecoveryRecords(node=node, relays=relays),
             ),
-            *operations_of(StorageQuestions, self._storage),
+            *operations_of(StorageOperations, self._storage),
         ]
         self.forwarding.register(self._all)
 
@@ -300,12 +300,14 @@ class Operations:
         channel = self._channels().get(name)
         return None if channel is None else channel.listener.source_access
 
-    async def _slips(self, user: User, name: str) -> list[str]:
+    async def _user_option_warnings(self, user: User, name: str) -> list[str]:
         channel = self.channel(name)
         folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
-        return await slips(user, channel.relay, channel.listener.source_access, ignore_case=folds)
+        return await option_warnings(
+            user, channel.relay, channel.listener.source_access, ignore_case=folds
+        )
 
-    def _storage(self, _channel: str) -> StorageQuestions:
+    def _storage(self, _channel: str) -> StorageOperations:
         if self._services.storage is None:
             raise ConflictError("the log of this node is not open")
         return self._services.storage

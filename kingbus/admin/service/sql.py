@@ -30,9 +30,9 @@ from kingbus.admin.channels.source import (
 from kingbus.admin.channels.source_change import changed_source
 from kingbus.admin.files.purges import PURGE
 from kingbus.admin.service.operations import Operations
-from kingbus.admin.users.changes import send_order
+from kingbus.admin.users.changes import send_user_change
 from kingbus.admin.users.plan import (
-    listeners_own,
+    listener_user_names,
     users_at,
     verifiers_of,
     with_passwords,
@@ -55,7 +55,7 @@ from kingbus.mysql.errors import (
 from kingbus.node.machine import Runner
 from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.replicas.server.served_properties import ReceiverStatus
-from kingbus.sql.admin_statements import AccountPassword, UserAction, UserOrder
+from kingbus.sql.admin_statements import AccountPassword, UserAction, UserStatement
 from kingbus.sql.administration import Administrator, Note, SourceChange
 from kingbus.state.accounts import ANY_HOST, account_key, key_of
 from kingbus.state.filtered_replicas import filtered_as
@@ -263,37 +263,44 @@ class SqlAdministration:
         """List the users that may log in at this node."""
         return users_at(self._cluster_users(), self._own_users(), self._state().channel)
 
-    async def change_users(self, order: UserOrder) -> Sequence[str]:
+    async def change_users(self, order: UserStatement) -> Sequence[str]:
         """Execute CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE."""
         if order.action in {"drop", "password"} and (own := self._own(order)):
             if order.action == "drop":
-                await self._change_own(order, partial(without_users, names=own))
+                await self._change_listener_users(order, partial(without_users, names=own))
             else:
-                those = await self._body(replace(order, users=_among(order, own)))
+                those = await self._body(replace(order, users=_users_with_keys(order, own)))
                 request = ChangeUsers.model_validate(those)
-                await self._change_own(order, partial(with_passwords, order=request))
+                await self._change_listener_users(order, partial(with_passwords, order=request))
             # The cluster may also have a user of that name, which was created before the listener's
             # user.
-            others = {key for key in _keys(order) if key not in own - self._seen(order.within)}
-            order = replace(order, users=_among(order, others))
+            others = {
+                key
+                for key in _keys(order)
+                if key not in own - self._cluster_user_keys(order.within)
+            }
+            order = replace(order, users=_users_with_keys(order, others))
             if not order.users:
                 return []
         body = await self._body(order)
         try:
-            left_out: Sequence[str] = await send_order(self._operations().forward, body)
+            left_out: Sequence[str] = await send_user_change(self._operations().forward, body)
         except KingbusError as error:
             raise _user_error(order, error) from error
         self._users_applied()
         return left_out
 
-    async def _body(self, order: UserOrder) -> dict[str, Any]:
+    async def _body(self, order: UserStatement) -> dict[str, Any]:
         """Convert a user statement to the body of `schema.ChangeUsers`, replacing passwords with
         verifiers.
         """
         body: dict[str, Any] = {
             "action": order.action,
             "users": [
-                {**_named(user), **(await self._verifiers(user) if _sets(order, user) else {})}
+                {
+                    **_named(user),
+                    **(await self._verifiers(user) if _sets_password(order, user) else {}),
+                }
                 for user in order.users
             ],
             "rights": sorted(order.rights),
@@ -306,7 +313,7 @@ class SqlAdministration:
             body["within"] = order.within
         return body
 
-    def _seen(self, within: int) -> set[str]:
+    def _cluster_user_keys(self, within: int) -> set[str]:
         """Return the keys of the cluster's users that are bound to channel `within`, or of all
         users for 0.
         """
@@ -319,7 +326,7 @@ class SqlAdministration:
         servers = self._state().servers.items()
         return {number: server for number, server in servers if member_id_text(number) in members}
 
-    def _own(self, order: UserOrder) -> set[str]:
+    def _own(self, order: UserStatement) -> set[str]:
         """Return the keys of the statement's users that belong to a listener.
 
         Raises MySQLError if the statement also names an unknown user, because such a statement
@@ -328,14 +335,16 @@ class SqlAdministration:
         if order.within not in {0, self._state().channel}:
             return set()
         keys = _keys(order)
-        own = listeners_own(self._servers()) & keys
-        if own and not (order.lenient or keys <= own | self._seen(order.within)):
+        own = listener_user_names(self._servers()) & keys
+        if own and not (order.lenient or keys <= own | self._cluster_user_keys(order.within)):
             accounts = ",".join(map(str, order.users))
             raise user_operation_failed(_OPERATIONS[order.action], accounts)
         return own
 
-    async def _change_own(
-        self, order: UserOrder, change: Callable[[Mapping[int, ServerConfig]], list[ServerConfig]]
+    async def _change_listener_users(
+        self,
+        order: UserStatement,
+        change: Callable[[Mapping[int, ServerConfig]], list[ServerConfig]],
     ) -> None:
         try:
             for config in change(self._servers()):
@@ -354,9 +363,15 @@ class SqlAdministration:
             # Hash one password at a time. Each takes 50 ms of a core, in the threads that dumps
             # also read with, and anybody may change their own password on many connections at once.
             async with self._hashing:
-                made = await self._present(stored, user, native=native) if user.retain else None
+                made = (
+                    await self._user_having_password(stored, user, native=native)
+                    if user.retain
+                    else None
+                )
                 if made is None:
-                    made = await self._runner(_made, user.user, user.password or "", native)
+                    made = await self._runner(
+                        _user_with_password, user.user, user.password or "", native
+                    )
         except VerifierError as error:
             raise unfit_password() from error
         return verifiers_of(made)
@@ -370,7 +385,7 @@ class SqlAdministration:
         found = (self._cluster_users().get(key), *own)
         return [each for each in found if each is not None and key_of(each) == key]
 
-    async def _present(
+    async def _user_having_password(
         self, stored: Iterable[User], user: AccountPassword, *, native: bool
     ) -> User | None:
         """Return the stored user that already has this password, or None.
@@ -386,11 +401,11 @@ class SqlAdministration:
         return None
 
 
-def _keys(order: UserOrder) -> set[str]:
+def _keys(order: UserStatement) -> set[str]:
     return {account_key(user.user or "", user.host) for user in order.users}
 
 
-def _among(order: UserOrder, keys: Collection[str]) -> tuple[AccountPassword, ...]:
+def _users_with_keys(order: UserStatement, keys: Collection[str]) -> tuple[AccountPassword, ...]:
     return tuple(each for each in order.users if account_key(each.user or "", each.host) in keys)
 
 
@@ -403,16 +418,16 @@ def _named(user: AccountPassword) -> dict[str, str | bool]:
     return named | {name: True for name in ("retain", "discard") if getattr(user, name)}
 
 
-def _sets(order: UserOrder, user: AccountPassword) -> bool:
+def _sets_password(order: UserStatement, user: AccountPassword) -> bool:
     """Return whether the statement sets this user's password. CREATE USER always does."""
     return order.action == "create" or (order.action == "password" and user.password is not None)
 
 
-def _made(name: str, password: str, native: bool) -> User:
+def _user_with_password(name: str, password: str, native: bool) -> User:
     return new_user(name, password, (), native=native)
 
 
-def _user_error(order: UserOrder, error: KingbusError) -> MySQLError:
+def _user_error(order: UserStatement, error: KingbusError) -> MySQLError:
     accounts = ",".join(map(str, order.users))
     match status_of(error), order.action:
         case 404, "grant":

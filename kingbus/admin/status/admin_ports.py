@@ -16,7 +16,7 @@ SECONDS_MAX: Final = 1.0
 ANSWER_BYTES_MAX: Final = 4096
 
 
-def of_lost_members(members: Sequence[ClusterMemberData]) -> dict[str, AdminPort]:
+def probe_down_members(members: Sequence[ClusterMemberData]) -> dict[str, AdminPort]:
     """Return the state of each down member's admin port, by name. This blocks, and sends no
     credentials.
     """

@@ -80,14 +80,14 @@ class Backlogs:
                 )
                 if reply.status == 200:
                     return TypeAdapter(dict[int, Backlog]).validate_json(reply.body)
-        return await self._here(indexes)
+        return await self._look_up_locally(indexes)
 
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
         """Answer another member's request for backlogs from this node's log."""
-        found = await self._here(TypeAdapter(list[int]).validate_json(body))
+        found = await self._look_up_locally(TypeAdapter(list[int]).validate_json(body))
         return TypeAdapter(dict[int, Backlog]).dump_json(found or {})
 
-    async def _here(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
+    async def _look_up_locally(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
         lookup = _Lookup(indexes=indexes)
         with trio.move_on_after(READ_SECONDS_MAX):
             await self._ask.send(lookup)

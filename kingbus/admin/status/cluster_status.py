@@ -114,7 +114,7 @@ class ClusterStatus:
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
         """Answer another member's request for this member's status report."""
-        return await trio.to_thread.run_sync(_encoded, await self._own())
+        return await trio.to_thread.run_sync(_encode_report, await self._own())
 
     async def handle_end(self, caller: int, body: bytes) -> bytes:
         """Remember why a member exits, because it cannot be asked afterwards."""
@@ -122,7 +122,7 @@ class ClusterStatus:
         self._ends[caller] = trio.current_time(), reason
         return b""
 
-    def _end_of(self, member_id: int) -> str:
+    def _exit_reason(self, member_id: int) -> str:
         """Return the exit reason that an unreachable member has reported, or an empty string."""
         ended_at, reason = self._ends.get(member_id, (0.0, ""))
         peer = self._node.status().peers.get(member_id)
@@ -185,7 +185,7 @@ class ClusterStatus:
             for each in (answers.get(member.id),)
             if isinstance(each, MemberAnswer)
         }
-        status = await trio.to_thread.run_sync(_together, members, named, seen, time.time())
+        status = await trio.to_thread.run_sync(_combine_reports, members, named, seen, time.time())
         status.removed_members = len(self._node.cluster.removed)
         status.awaited_by = {
             name: address
@@ -251,7 +251,7 @@ class ClusterStatus:
                 member_id, CALL_METHOD, timeout=CALL_SECONDS_MAX, repeatable=True
             )
         except KingbusError as error:
-            return self._end_of(member_id) or str(error)
+            return self._exit_reason(member_id) or str(error)
         if reply.status == 404:
             text = "an earlier version runs there, which does not report its replicas"
             old = views.problems([Problem(code="version-old", text=text)])
@@ -296,7 +296,7 @@ class ClusterStatus:
                     listener=server.address if server is not None and server.started else None,
                     stopped_listener=server.address if server and not server.started else None,
                     listener_user=server.users[0].name if server and server.users else None,
-                    has_ended=report is None and bool(self._end_of(member.id)),
+                    has_ended=report is None and bool(self._exit_reason(member.id)),
                     awaits_promotion=member.learner and member.promote,
                     warnings=[
                         *([] if report is None else report.warnings),
@@ -355,7 +355,7 @@ def _attached(
     ]
 
 
-def _encoded(answer: MemberAnswer) -> bytes:
+def _encode_report(answer: MemberAnswer) -> bytes:
     """Encode the report as JSON, dropping replicas from the end of the list until the report
     fits.
     """
@@ -370,7 +370,7 @@ def _encoded(answer: MemberAnswer) -> bytes:
     return data
 
 
-def _together(
+def _combine_reports(
     members: list[replies.MemberStatusData],
     answers: Mapping[str, MemberAnswer],
     known: "Sequence[tuple[SeenReplica, str]]",

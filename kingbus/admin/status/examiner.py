@@ -22,10 +22,10 @@ from kingbus.api_types import (
     ServerStatusData,
 )
 from kingbus.errors import KingbusError
-from kingbus.health.checks.examination import examined
+from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.failed_requests import failed_requests
 from kingbus.health.checks.finding import Finding
-from kingbus.health.report import AdminPort, Report, SourceStatus, as_of
+from kingbus.health.report import AdminPort, Report, SourceStatus, updated_members
 from kingbus.health.verdict import Verdict, verdict_of
 from kingbus.texts import unreadable
 
@@ -135,7 +135,7 @@ class Examiner:
                 "node": cast("NodeStatusData", {"name": self._name}),
                 "server": cast("ServerStatusData", {}),
                 "channels": [],
-                "cluster": as_of(status, members),
+                "cluster": updated_members(status, members),
                 "cluster_status": status,
                 "archive": self._archive,
                 "source": sources[""],
@@ -144,7 +144,7 @@ class Examiner:
                 "admin_ports": ports,
             }
             try:
-                findings = examined(report, time.time())
+                findings = find_problems(report, time.time())
             except (LookupError, TypeError, ValueError) as error:
                 # A malformed answer from another member must not crash this node.
                 findings = list(failed_requests({**report, "failed": {STATUS: unreadable(error)}}))

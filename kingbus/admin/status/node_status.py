@@ -111,7 +111,7 @@ class NodeOperations:
         here, because a supervisor that restarts on `/health` must not restart the surviving
         minority.
         """
-        return await self._checked(_seconds(lag_seconds), needs_leader=False)
+        return await self._check_health(_seconds(lag_seconds), needs_leader=False)
 
     @Route(
         "GET",
@@ -129,14 +129,14 @@ class NodeOperations:
         Raises UnavailableError with the reason if replicas should use another node, and
         NotFoundError for an unknown channel.
         """
-        return await self._checked(_seconds(lag_seconds), needs_leader=True, channel=channel)
+        return await self._check_health(_seconds(lag_seconds), needs_leader=True, channel=channel)
 
     @property
     def is_ready(self) -> bool:
         """Whether `/ready` answers 200."""
-        return self._unready() is None
+        return self._why_not_ready() is None
 
-    def _unready(self, channel: str = "") -> KingbusError | None:
+    def _why_not_ready(self, channel: str = "") -> KingbusError | None:
         """Return the reason why replicas should use another node, or None if this node is ready."""
         of = self._channel(channel)
         status = self._node.status()
@@ -173,11 +173,11 @@ class NodeOperations:
             return UnavailableError("the listener for replicas is about to close")
         return None
 
-    async def _checked(
+    async def _check_health(
         self, lag_seconds_max: float | None, *, needs_leader: bool, channel: str = ""
     ) -> replies.HealthData:
         status = self._node.status()
-        if needs_leader and (reason := self._unready(channel)) is not None:
+        if needs_leader and (reason := self._why_not_ready(channel)) is not None:
             raise reason
         lag = None
         if lag_seconds_max is not None:

@@ -87,10 +87,10 @@ def check_unshadowed(users: Iterable[User], name: str) -> None:
     options.
     """
     if any(user.name == name and has_options(user) for user in users):
-        raise shadowed(name)
+        raise shadowed_user_error(name)
 
 
-def shadowed(name: str) -> ConflictError:
+def shadowed_user_error(name: str) -> ConflictError:
     """Build the error for a name that would belong both to a listener's user and to a user with
     options.
     """
@@ -116,7 +116,7 @@ def loopholes(user: replies.UserData, caller: Caller) -> Iterator[str]:
         )
 
 
-def resealed(users: Iterable[User], secret: ClusterSecret) -> Iterator[User]:
+def reencrypt_passwords(users: Iterable[User], secret: ClusterSecret) -> Iterator[User]:
     """Yield copies of the users whose source password uses another key, re-encrypted with this
     key.
     """

@@ -39,7 +39,7 @@ _NO_SUCH_TABLE: Final = 1146
 _Names = list[tuple[str, str]]
 
 
-async def slips(
+async def option_warnings(
     user: User, log: ChannelLog, access: SourceAccess | None, *, ignore_case: bool
 ) -> list[str]:
     """Return warnings about likely mistakes in the user's options, and about what could not be
@@ -52,22 +52,24 @@ async def slips(
     warnings = []
     if account := stored_user(user).queries:
         try:
-            return await _slips_at_source(access, account, patterns)
+            return await _warnings_from_source(access, account, patterns)
         except KingbusError as error:
             warnings.append(f"--queries-as does not work at present: {error.explain()}")
     if patterns:
         where = "in a short search of the log: check the spelling, unless it is idle or yet to come"
-        warnings += _misses(patterns, await _names_in_log(log, patterns), where)
+        warnings += _unmatched_warnings(patterns, await _names_in_log(log, patterns), where)
     return warnings + unchecked
 
 
-def _misses(patterns: TablePatterns, names: Sequence[tuple[str, str]], where: str) -> Iterator[str]:
+def _unmatched_warnings(
+    patterns: TablePatterns, names: Sequence[tuple[str, str]], where: str
+) -> Iterator[str]:
     yield from sorted({patterns.case_error(*name) for name in names} - {""})[:_CASE_ERRORS_MAX]
     if unmatched := patterns.unmatched(names) + patterns.unmatched_exclusions(names):
         yield f"--tables {plain(','.join(unmatched), 1000)} matches no table {where}"
 
 
-async def _slips_at_source(
+async def _warnings_from_source(
     access: SourceAccess, account: SourceAccount, patterns: TablePatterns | None
 ) -> list[str]:
     """Log in at the source, and return warnings about the table patterns, if there are any."""
@@ -78,7 +80,10 @@ async def _slips_at_source(
                 return []
             names, keys = await _names_at_source(link, patterns)
             where = f"that {plain(account.user)} can see at the source: check spelling and grants"
-            warnings = [*_misses(patterns, names, where), *cascades.among(keys, patterns)]
+            warnings = [
+                *_unmatched_warnings(patterns, names, where),
+                *cascades.among(keys, patterns),
+            ]
             if patterns.unmatched(names) or not await _reads_all(link, patterns):
                 warnings.append(cascades.unchecked(patterns))
             return warnings

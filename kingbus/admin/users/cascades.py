@@ -30,7 +30,7 @@ def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
         yield (
             f"foreign keys may cascade to {children} from other tables, and the log lacks the "
             f"rows that a cascade changes: for a replica, add {parents} to --tables"
-            f"{_lifting(patterns)}"
+            f"{_exclusion_advice(patterns)}"
         )
 
 
@@ -42,7 +42,7 @@ def unchecked(patterns: TablePatterns) -> str:
     return (
         "could not check for foreign keys that cascade from other tables, whose changes a replica "  # noqa: S608
         "would miss. Run this at the source as an administrator, and add the tables that it lists "
-        f"to --tables{_lifting(patterns)}: SELECT DISTINCT {', '.join(parent)}"
+        f"to --tables{_exclusion_advice(patterns)}: SELECT DISTINCT {', '.join(parent)}"
         " FROM information_schema.referential_constraints"
         " WHERE CONCAT(update_rule, delete_rule) REGEXP 'CASCADE|SET'"
         f" AND ({_is_listed(patterns, 'constraint_schema', 'table_name')})"
@@ -50,7 +50,7 @@ def unchecked(patterns: TablePatterns) -> str:
     )
 
 
-def _lifting(patterns: TablePatterns) -> str:
+def _exclusion_advice(patterns: TablePatterns) -> str:
     """Complete the advice to add tables, which does not help while a pattern excludes them."""
     return ", and remove any exclusion that matches them" if patterns.exclusions else ""
 

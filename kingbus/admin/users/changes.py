@@ -41,7 +41,7 @@ from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.users import capture
 from kingbus.admin.users.plan import (
-    listeners_own,
+    listener_user_names,
     order_of,
     plan_users,
     with_passwords,
@@ -71,7 +71,7 @@ REPLICATION SOURCE TO.
 _log = get_logger("admin")
 
 
-async def send_order(forward: Forward, order: dict[str, Any]) -> list[str]:
+async def send_user_change(forward: Forward, order: dict[str, Any]) -> list[str]:
     """Have the leader perform a `ChangeUsers`, and return the users that were skipped.
 
     An older leader refuses fields that it does not know, so after a refusal the request is sent
@@ -104,10 +104,12 @@ async def _send_in_steps(forward: Forward, order: dict[str, Any]) -> list[str]:
     GRANT comes first, so that the user never lacks both the old and the new role.
     """
     rights, first = order["only_rights"], _without(order, "only_rights")
-    left_out = await send_order(forward, first)
+    left_out = await send_user_change(forward, first)
     users = [_without(user, "sha2", "native", "sha2_digest", "discard") for user in order["users"]]
     for action, named in (("grant", rights), ("revoke", sorted(ALL_RIGHTS - set(rights)))):
-        await send_order(forward, {**first, "action": action, "users": users, "rights": named})
+        await send_user_change(
+            forward, {**first, "action": action, "users": users, "rights": named}
+        )
     return left_out
 
 
@@ -177,7 +179,9 @@ class UserRecords:
         """Re-encrypt the passwords of the users' source accounts with the current cluster key."""
         async with self.lock:
             state, secret = self._relays.state, self._keys.secret
-            users = list(capture.resealed(state.users.values(), secret)) if secret else []
+            users = (
+                list(capture.reencrypt_passwords(state.users.values(), secret)) if secret else []
+            )
             if users:
                 await propose(self._node, state, Command(user_changes=UserChanges(users=users)))
 
@@ -211,7 +215,7 @@ class _Account:
     is_own: bool
 
 
-class NamedUsers:
+class UserOperations:
     """The routes for users, which run on the node that received the request.
 
     `states` returns the state of each channel by name. `slips` tests a user's options in a channel,
@@ -269,7 +273,7 @@ class NamedUsers:
         right = right_of(Role[request.role.upper()])
         # Store the unsalted digests only for the replication role, because only replicas depend on
         # the logins that need them.
-        user = await _made(request.name, password, native=right == REPLICATION)
+        user = await _user_with_password(request.name, password, native=right == REPLICATION)
         user.MergeFrom(User(host=host, rights=[right], channel=number))
         await self._send(order_of(user, is_new=True).model_copy(update=captured))
         reply = self._reply(request.name, host, "" if request.password else password)
@@ -315,10 +319,12 @@ class NamedUsers:
             # With a new role, store the password as for a new account. Otherwise keep the format of
             # the old password.
             native = account.is_own or (REPLICATION in rights if rights else is_native(stored))
-            user = await _made(account.name, password, native=native)
+            user = await _user_with_password(account.name, password, native=native)
         user.MergeFrom(User(host=account.host, channel=self._number(request.channel)))
         if account.is_own and password:
-            await self._store_own(partial(with_passwords, order=order_of(user, is_new=False)))
+            await self._store_listener_users(
+                partial(with_passwords, order=order_of(user, is_new=False))
+            )
         if stored is not None:
             user.rights.extend(rights)
             await self._send(order_of(user, is_new=False).model_copy(update=captured))
@@ -332,7 +338,7 @@ class NamedUsers:
         """Drop a user; returns the remaining users."""
         account = self._find(request, "kingbus user drop", {})
         if account.is_own:
-            await self._store_own(partial(without_users, names={account.name}))
+            await self._store_listener_users(partial(without_users, names={account.name}))
         if account.stored is not None:
             user = schema.ChangedUser(name=account.name, host=account.host)
             within = self._number(request.channel)
@@ -358,8 +364,8 @@ class NamedUsers:
             sealed = (await self._keys.wait()).seal(request.queries_password, QUERIES_PASSWORD)
             account = SourceAccount(user=user, password=sealed, id=secrets.token_bytes(8))
             fields["queries"] = capture.packed_account(account)
-        if fields and any(name in listeners_own(each) for each in self._listeners()):
-            raise capture.shadowed(name)
+        if fields and any(name in listener_user_names(each) for each in self._listeners()):
+            raise capture.shadowed_user_error(name)
         return fields
 
     async def _warnings(self, user: replies.UserData, call: Call) -> list[str]:
@@ -368,7 +374,7 @@ class NamedUsers:
         return [*found, *capture.loopholes(user, call.caller)]
 
     async def _send(self, order: schema.ChangeUsers) -> None:
-        await send_order(self._forward, order.model_dump(exclude_defaults=True))
+        await send_user_change(self._forward, order.model_dump(exclude_defaults=True))
 
     def administers(self, name: str) -> bool:
         """Return whether a user with this name has the role admin, on this node or on another."""
@@ -423,7 +429,8 @@ class NamedUsers:
             name=name,
             host=host,
             stored=None if stored is None or stored.HasField("end") else stored,
-            is_own=not number and any(key in listeners_own(each) for each in self._listeners()),
+            is_own=not number
+            and any(key in listener_user_names(each) for each in self._listeners()),
         )
 
     def _listeners(self) -> Iterator[Mapping[int, ServerConfig]]:
@@ -432,7 +439,7 @@ class NamedUsers:
         for state in self._states().values():
             yield {number: each for number, each in state.servers.items() if number in members}
 
-    async def _store_own(
+    async def _store_listener_users(
         self, change: Callable[[Mapping[int, ServerConfig]], Iterable[ServerConfig]]
     ) -> None:
         changed = [config for servers in self._listeners() for config in change(servers)]
@@ -467,7 +474,7 @@ def _data(user: User, channel: str) -> replies.UserData:
     )
 
 
-async def _made(name: str, password: str, *, native: bool) -> User:
+async def _user_with_password(name: str, password: str, *, native: bool) -> User:
     """Hash a password in a thread and return the user for storing. Raises BadRequestError if it is
     unusable.
     """

@@ -15,7 +15,7 @@ from kingbus.admin.common.catch_up import LaggingError
 from kingbus.admin.users.plan import users_at
 from kingbus.mysql import auth
 from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.security.requirement import PLAIN, Secured
+from kingbus.security.requirement import PLAIN, ConnectionTls
 
 
 class Logins:
@@ -59,28 +59,28 @@ class Logins:
 
     def knows(self, name: str) -> bool:
         """Return whether there is an account with this name."""
-        self._follow()
+        self._refresh_users()
         return self._users.knows(name)
 
     def have_administrator(self) -> bool:
         """Return whether any account has the role admin."""
-        self._follow()
+        self._refresh_users()
         return self._users.have(ADMIN)
 
     async def check(
-        self, name: str, password: str, *, host: str, client: Secured = PLAIN
+        self, name: str, password: str, *, host: str, client: ConnectionTls = PLAIN
     ) -> Caller | None:
         """Check a name and a password, and return the caller.
 
         Returns None if the password is wrong, the account is not for this host, or its TLS
         requirement is not met.
         """
-        self._follow()
+        self._refresh_users()
         user, given = self._users.find(name, host), password.encode()
         account = self._users.account(name, user)
         if not 0 < len(given) <= auth.PASSWORD_BYTES_MAX:
             is_right = False
-        elif not (is_right := _is_fast(account, given)):
+        elif not (is_right := _matches_fast_digest(account, given)):
             # Do the slow check even if there is a digest, because the timing must not reveal which
             # names exist.
             async with self._hashing:
@@ -91,15 +91,15 @@ class Logins:
         self._users.remember(user, given)
         return self._caller(user)
 
-    def certified(self, client: Secured, *, host: str) -> Caller | None:
+    def certified(self, client: ConnectionTls, *, host: str) -> Caller | None:
         """Return the caller that a verified client certificate names, if that account needs no
         password too.
         """
         if not client.name:
             return None
-        self._follow()
+        self._refresh_users()
         user = self._users.find(client.name, host)
-        if user is None or not _is_enough(user) or not user.require.is_met(client):
+        if user is None or not _certificate_suffices(user) or not user.require.is_met(client):
             return None
         return self._caller(user)
 
@@ -108,9 +108,9 @@ class Logins:
 
         Replication-only accounts that require a certificate do not count.
         """
-        self._follow()
+        self._refresh_users()
         named = (user for name in names for user in self._users.named(name))
-        return any(_is_enough(user) or user.rights - {REPLICATION} for user in named)
+        return any(_certificate_suffices(user) or user.rights - {REPLICATION} for user in named)
 
     def _caller(self, user: ServerUser) -> Caller:
         return Caller(
@@ -127,7 +127,7 @@ class Logins:
         # An account whose channel was removed stays bound to that channel.
         return names.get(number, f"number {number}")
 
-    def _follow(self) -> None:
+    def _refresh_users(self) -> None:
         """Reload the users if the log's user table has changed. Each change replaces the table
         object.
         """
@@ -138,7 +138,7 @@ class Logins:
             self._seen = users, listener
 
 
-def _is_enough(user: ServerUser) -> bool:
+def _certificate_suffices(user: ServerUser) -> bool:
     """Return whether a certificate can replace the account's password.
 
     As in MySQL, an account that requires a certificate needs the password too.
@@ -146,7 +146,7 @@ def _is_enough(user: ServerUser) -> bool:
     return user.end is None and not user.require.needs_certificate
 
 
-def _is_fast(account: auth.Account, password: bytes) -> bool:
+def _matches_fast_digest(account: auth.Account, password: bytes) -> bool:
     """Return whether one of the account's digests for fast logins matches the password."""
     digest = auth.sha2_fast_digest(password)
     known = (each.fast_digest for each in account.with_retained)

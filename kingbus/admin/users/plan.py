@@ -43,18 +43,18 @@ def plan_users(state: RelayState, order: schema.ChangeUsers) -> PlannedChange:
     exist or belong to a listener, and BadRequestError for an unusable verifier or host.
     """
     if order.action == "create":
-        return _created(state, order, listeners_own(state.servers))
+        return _plan_creation(state, order, listener_user_names(state.servers))
     seen = {key: user for key, user in state.users.items() if order.within in {0, user.channel}}
     if not order.within:
         _check_unowned(state, order)
     missing = [user.key for user in order.users if user.key not in seen]
     if missing and not order.lenient:
-        raise NotFoundError(f"no user {', '.join(map(_shown, missing))}")
+        raise NotFoundError(f"no user {', '.join(map(_account_text, missing))}")
     present = [user for user in order.users if user.key in seen]
     if order.action == "drop":
         changes = UserChanges(dropped=[user.key for user in present])
         return PlannedChange(changes=changes if present else None, left_out=missing)
-    users = {user.key: _changed(seen[user.key], user, order) for user in present}
+    users = {user.key: _apply_change(seen[user.key], user, order) for user in present}
     same = [key for key, user in users.items() if user == seen[key]]
     changed = [user for key, user in users.items() if key not in same]
     if order.action == "revoke":
@@ -66,7 +66,7 @@ def _check_unowned(state: RelayState, order: schema.ChangeUsers) -> None:
     """Raise ConflictError if the request may not change a user that belongs to a listener or a
     recovery.
     """
-    owned = listeners_own(state.servers)
+    owned = listener_user_names(state.servers)
     for user in order.users:
         if user.key in owned and order.action != "password":
             raise ConflictError(
@@ -81,11 +81,13 @@ def _check_unowned(state: RelayState, order: schema.ChangeUsers) -> None:
             )
 
 
-def _shown(key: str) -> str:
+def _account_text(key: str) -> str:
     return key.replace("\0", "@")
 
 
-def _created(state: RelayState, order: schema.ChangeUsers, owned: Collection[str]) -> PlannedChange:
+def _plan_creation(
+    state: RelayState, order: schema.ChangeUsers, owned: Collection[str]
+) -> PlannedChange:
     requested = {user.key: _new(user, order) for user in order.users}
     # A stored user with the same random salt was created by an earlier attempt of the same request.
     done = [key for key, user in requested.items() if state.users.get(key) == user]
@@ -106,7 +108,7 @@ def _created(state: RelayState, order: schema.ChangeUsers, owned: Collection[str
             taken[0] in owned or not state.users[taken[0]].HasField("end")
         )
         raise ConflictError(
-            f"user {', '.join(map(_shown, taken))} exists already",
+            f"user {', '.join(map(_account_text, taken))} exists already",
             hint=f"for another password: kingbus user set {arguments}" if is_settable else "",
         )
     new = [user for key, user in requested.items() if key not in taken and key not in done]
@@ -118,13 +120,15 @@ def _created(state: RelayState, order: schema.ChangeUsers, owned: Collection[str
 def _new(given: schema.ChangedUser, order: schema.ChangeUsers) -> User:
     host = "" if given.host == ANY_HOST else given.host
     user = with_options(User(name=given.name, host=host, channel=order.within), order)
-    return _with_verifiers(_with_rights(_requiring(user, order), order.only_rights), given)
+    return _with_verifiers(
+        _with_rights(_with_tls_requirement(user, order), order.only_rights), given
+    )
 
 
-def _changed(stored: User, user: schema.ChangedUser, order: schema.ChangeUsers) -> User:
+def _apply_change(stored: User, user: schema.ChangedUser, order: schema.ChangeUsers) -> User:
     changed = copy_of(stored)
     if order.action == "password":
-        changed = _with_rights(_requiring(changed, order), order.only_rights)
+        changed = _with_rights(_with_tls_requirement(changed, order), order.only_rights)
         changed = with_options(changed, order)
         if user.discard:
             changed.ClearField("retained")
@@ -155,7 +159,7 @@ def _password_of(user: User) -> User:
     )
 
 
-def _requiring(user: User, order: schema.ChangeUsers) -> User:
+def _with_tls_requirement(user: User, order: schema.ChangeUsers) -> User:
     if order.require is not None:
         user.ClearField("require")
         if order.require.kind:
@@ -228,7 +232,7 @@ def with_passwords(
     return _with_users(
         servers,
         lambda users: [
-            _changed(user, given[key_of(user)], order) if key_of(user) in given else user
+            _apply_change(user, given[key_of(user)], order) if key_of(user) in given else user
             for user in users
         ],
     )
@@ -250,7 +254,7 @@ def _with_users(
     return changed
 
 
-def listeners_own(servers: Mapping[int, ServerConfig]) -> set[str]:
+def listener_user_names(servers: Mapping[int, ServerConfig]) -> set[str]:
     """Return the names of the listeners' own users."""
     return {user.name for server in servers.values() for user in server.users}
 

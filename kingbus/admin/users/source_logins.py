@@ -58,7 +58,7 @@ class SourceLogins:
             for _, user in sorted(state.users.items())
             if user.channel in names and (account := stored_user(user).queries)
         ]
-        results = await self._tried({login for _, login in users})
+        results = await self._try_logins({login for _, login in users})
         return [
             replies.SourceLoginData(
                 name=user.name,
@@ -71,7 +71,7 @@ class SourceLogins:
             for user, login in users
         ]
 
-    async def _tried(self, logins: set[_Login]) -> Mapping[_Login, tuple[str, str]]:
+    async def _try_logins(self, logins: set[_Login]) -> Mapping[_Login, tuple[str, str]]:
         results = {}
 
         async def attempt(login: _Login) -> None:

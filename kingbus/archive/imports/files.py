@@ -54,7 +54,7 @@ class ImportRefusedError(ArchiveError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Head:
+class FileHead:
     """The information in the first events of a binlog file."""
 
     header: EventHeader
@@ -77,7 +77,7 @@ class FoundFile:
 
     path: Path
     shown: str
-    head: Head | None = None
+    head: FileHead | None = None
     fault: ImportRefusedError | None = None
     is_truncated: bool = False
     """Whether reading has shown that the file's gzip stream ends early."""
@@ -87,7 +87,7 @@ class FoundFile:
         """The name that the server gave the file, derived from its name on disk; "" if that name
         has no file number.
         """
-        found = min(_NUMBER.finditer(self.path.name), key=_unlike_a_servers, default=None)
+        found = min(_NUMBER.finditer(self.path.name), key=_file_number_rank, default=None)
         return self.path.name[: found.end()] if found else ""
 
     def chunks(self, size: int = CHUNK_BYTES) -> Iterator[bytes]:
@@ -95,7 +95,7 @@ class FoundFile:
         send them. Raises ImportRefusedError.
         """
         try:
-            for at, chunk in enumerate(_evenly(_decompressed(self, size), size)):
+            for at, chunk in enumerate(_in_equal_chunks(_decompressed(self, size), size)):
                 if not at and len(chunk) > _FLAGS_AT:
                     chunk[_FLAGS_AT] &= ~FLAG_IN_USE
                 yield bytes(chunk)
@@ -112,7 +112,7 @@ class FoundFile:
 
 
 @dataclass(slots=True, kw_only=True)
-class Found:
+class DirectoryContents:
     """The result of searching the import directory: its binlog files, and notes for the user."""
 
     files: list[FoundFile] = field(default_factory=list)
@@ -123,7 +123,7 @@ class Found:
     """The server UUID from each `auto.cnf` file, by folder."""
 
 
-def _unlike_a_servers(number: re.Match[str]) -> tuple[bool, bool, bool]:
+def _file_number_rank(number: re.Match[str]) -> tuple[bool, bool, bool]:
     """Return a sort key that is lowest for the number in a file name that is most likely the binlog
     sequence number.
 
@@ -141,18 +141,18 @@ def number_of(name: str) -> int:
     return int(name.rpartition(".")[2] or 0)
 
 
-def find_files(directory: Path, *, without: Path | None = None) -> Found:
+def find_files(directory: Path, *, without: Path | None = None) -> DirectoryContents:
     """Examine every file below a directory, except those in the folder `without`, and return the
     binlog files found.
     """
-    found, others, relay_logs = Found(), [], 0
+    found, others, relay_logs = DirectoryContents(), [], 0
     for path in _paths(directory, without, found.notes):
         file = FoundFile(path=path, shown=str(path.relative_to(directory)))
         magic = b""
         try:
             magic = next(file.chunks(FIRST_POSITION), b"")
             if magic in {FILE_MAGIC, ENCRYPTED_MAGIC}:
-                file.head = _head(file)
+                file.head = _read_head(file)
         except ImportRefusedError as error:
             file.fault = error
         if magic not in {FILE_MAGIC, ENCRYPTED_MAGIC}:
@@ -161,7 +161,7 @@ def find_files(directory: Path, *, without: Path | None = None) -> Found:
             relay_logs += 1
         else:
             found.files.append(file)
-    _sort_out(others, found)
+    _classify_other_files(others, found)
     if relay_logs:
         found.notes.append(f"left out {counted(relay_logs, 'relay log')}")
     return found
@@ -186,7 +186,7 @@ def _paths(directory: Path, without: Path | None, notes: list[str]) -> Iterator[
                 yield path
 
 
-def _sort_out(others: Iterable[FoundFile], found: Found) -> None:
+def _classify_other_files(others: Iterable[FoundFile], found: DirectoryContents) -> None:
     """Classify the files that were not recognized as binlog files.
 
     A file that has the name of a missing binlog file is recorded as that binlog file, with a fault.
@@ -250,7 +250,7 @@ def _decompressed(file: FoundFile, size: int) -> Iterator[bytes]:
             yield from iter(lambda: opened.read(size), b"")
 
 
-def _evenly(parts: Iterable[bytes], size: int) -> Iterator[bytearray]:
+def _in_equal_chunks(parts: Iterable[bytes], size: int) -> Iterator[bytearray]:
     held = bytearray()
     for part in parts:
         held += part
@@ -266,7 +266,7 @@ def longer_by(one: Iterable[bytes], other: Iterable[bytes]) -> int | None:
 
     The result is positive if `one` is longer, negative if `other` is, and 0 if they are equal.
     """
-    ones, others = _evenly(one, CHUNK_BYTES), _evenly(other, CHUNK_BYTES)
+    ones, others = _in_equal_chunks(one, CHUNK_BYTES), _in_equal_chunks(other, CHUNK_BYTES)
     while True:
         left, right = next(ones, bytearray()), next(others, bytearray())
         if not (left.startswith(right) or right.startswith(left)):
@@ -275,7 +275,7 @@ def longer_by(one: Iterable[bytes], other: Iterable[bytes]) -> int | None:
             return len(left) - len(right)
 
 
-def _head(file: FoundFile) -> Head:
+def _read_head(file: FoundFile) -> FileHead:
     chunks, data = file.chunks(4096), bytearray()
 
     def part(at: int, size: int) -> bytes:
@@ -300,7 +300,7 @@ def _head(file: FoundFile) -> Head:
         return header.type if header.log_pos == at + header.size else None
 
     if part(0, FIRST_POSITION) == ENCRYPTED_MAGIC:
-        raise _encrypted(file, "mysqlbinlog")
+        raise _encrypted_file_error(file, "mysqlbinlog")
     try:
         header, event = event_at(FIRST_POSITION)
         description = FormatDescription.decode(event)
@@ -316,7 +316,7 @@ def _head(file: FoundFile) -> Head:
             at += event_at(at)[0].size
             if type_at(at) is None:  # a decrypted copy from the server has the event too
                 is_mariadb = kind == EventType.START_ENCRYPTION
-                raise _encrypted(file, "mariadb-binlog" if is_mariadb else "mysqlbinlog")
+                raise _encrypted_file_error(file, "mariadb-binlog" if is_mariadb else "mysqlbinlog")
         listed, position = GtidSet(), None
         if type_at(at) == EventType.PREVIOUS_GTIDS:
             listed = decode_previous_gtids(event_at(at)[1], crc_bytes=crc_bytes)
@@ -325,10 +325,10 @@ def _head(file: FoundFile) -> Head:
             position = position_in_gtid_list(event_at(at)[1], crc_bytes=crc_bytes)
     except MalformedEventError as error:
         raise ImportRefusedError(f"{file.shown} is damaged: {error}", hint=ANOTHER_COPY) from error
-    return Head(header=header, description=description, listed=listed, position=position)
+    return FileHead(header=header, description=description, listed=listed, position=position)
 
 
-def _encrypted(file: FoundFile, program: str) -> ImportRefusedError:
+def _encrypted_file_error(file: FoundFile, program: str) -> ImportRefusedError:
     return ImportRefusedError(
         f"{file.shown} was encrypted by the server",
         hint=f"fetch the files into an empty directory with `{program} --read-from-remote-server "

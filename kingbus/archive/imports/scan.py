@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import DamagedError
 from kingbus.archive.file_stream import FilePackets, stream_of_file
-from kingbus.archive.imports.files import ANOTHER_COPY, FoundFile, Head, ImportRefusedError
+from kingbus.archive.imports.files import ANOTHER_COPY, FileHead, FoundFile, ImportRefusedError
 from kingbus.binlog.errors import MalformedEventError, SourceError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Rotate
@@ -34,7 +34,7 @@ class Scan:
     """
 
     file: FoundFile
-    head: Head
+    head: FileHead
     row: FileRow
     bytes_read: int = 0
     crcs: list[int] = field(default_factory=list)
@@ -107,7 +107,7 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
         # the stream raises an error only after returning all valid batches
         while batches := stream.take(idle=idle):
             for batch in batches:
-                _count(scan, batch)
+                _add_batch_to_scan(scan, batch)
 
     for chunk in file.chunks():
         scan.bytes_read += len(chunk)
@@ -125,7 +125,7 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
     return scan
 
 
-def _count(scan: Scan, batch: IngestedBatch) -> None:
+def _add_batch_to_scan(scan: Scan, batch: IngestedBatch) -> None:
     meta, row = batch.meta, scan.row
     if meta.gap_before:
         start = meta.start_position - meta.gap_before

@@ -13,9 +13,9 @@ from typing import Final
 
 from kingbus.archive.imports.files import (
     ANOTHER_COPY,
-    Found,
+    DirectoryContents,
+    FileHead,
     FoundFile,
-    Head,
     ImportRefusedError,
     base_of,
     longer_by,
@@ -38,7 +38,7 @@ It is generous because a ROTATE may carry the start time of the statement before
 """
 _NAME: Final = re.compile(r"[^/\\]{1,180}\.\d{1,18}")
 """The accepted file names. They are restricted because they become part of object keys."""
-_APART: Final = "put each server's files into a directory of their own"
+_SEPARATE_SERVERS_HINT: Final = "put each server's files into a directory of their own"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +52,7 @@ class Selection:
     accepts_time_jump: bool = False
 
 
-def chosen_files(found: Found, selection: Selection) -> list[FoundFile]:
+def chosen_files(found: DirectoryContents, selection: Selection) -> list[FoundFile]:
     """Return the files to import, oldest first and without duplicates. Blocks, and raises
     ImportRefusedError.
     """
@@ -65,8 +65,8 @@ def chosen_files(found: Found, selection: Selection) -> list[FoundFile]:
         files.sort(key=lambda file: number_of(file.name))
     else:
         files.sort(key=lambda file: (_age(file.head), number_of(file.name)))
-    begin = _places(files, selection.first)[0] if selection.first else 0
-    end = _places(files, selection.last)[-1] + 1 if selection.last else len(files)
+    begin = _indexes_of_file(files, selection.first)[0] if selection.first else 0
+    end = _indexes_of_file(files, selection.last)[-1] + 1 if selection.last else len(files)
     if begin >= end:
         raise ImportRefusedError(f"{selection.first} comes after {selection.last}")
     files = files[begin:end]
@@ -96,11 +96,11 @@ def _has_just_begun(file: FoundFile, before: FoundFile) -> bool:
     return len(next(file.chunks(size + 1), b"")) == size
 
 
-def _age(head: Head | None) -> tuple[bool, int, int]:
+def _age(head: FileHead | None) -> tuple[bool, int, int]:
     return (False, head.listed.count(), head.header.timestamp) if head else (True, 0, 0)
 
 
-def _places(files: Sequence[FoundFile], name: str) -> list[int]:
+def _indexes_of_file(files: Sequence[FoundFile], name: str) -> list[int]:
     places = [at for at, it in enumerate(files) if name in {it.shown, it.path.name, it.name}]
     if not places:
         raise ImportRefusedError(f"there is no binlog file {name}")
@@ -143,13 +143,13 @@ def checked_sequence(
             scans.append(scan_file(file))
         except ImportRefusedError as error:
             after = [each for each in files[at + 1 :] if each.fault is None]
-            error.hint = _ways(error.hint, files[:at], after)
+            error.hint = _hint_with_alternatives(error.hint, files[:at], after)
             raise
     if not all(file.name for file in files):
         # Sort again with the scan results, because files without transactions may have begun in the
         # same second.
         scans.sort(key=lambda it: (_age(it.head), bool(it.gtids), not it.following, it.following))
-    _name(scans)
+    _assign_server_names(scans)
     files = [scan.file for scan in scans]
     names: dict[str, Scan] = {}
     for scan in scans:
@@ -157,23 +157,25 @@ def checked_sequence(
             raise ImportRefusedError(
                 f"{other.file.shown} and {scan.file.shown} are different files named "
                 f"{scan.row.name}: they come from two servers, or the binary log was reset",
-                hint=_APART,
+                hint=_SEPARATE_SERVERS_HINT,
             )
     for at in range(len(scans) - 1, 0, -1):
         if broken := _break_between(scans[at - 1], scans[at], selection):
-            broken.hint = _ways(broken.hint, files[:at], files[at:])
+            broken.hint = _hint_with_alternatives(broken.hint, files[:at], files[at:])
             raise broken
     last = scans[-1]
     if (
         last.rest or (last.file.is_truncated and not last.has_end)
     ) and not selection.accepts_cut_off:
-        raise _cut_off(last)
+        raise _truncated_file_error(last)
     for scan in scans:
         scan.row.closed = scan.has_end or scan is not scans[-1]
     return scans
 
 
-def _ways(mend: str, before: Sequence[FoundFile], after: Sequence[FoundFile]) -> str:
+def _hint_with_alternatives(
+    mend: str, before: Sequence[FoundFile], after: Sequence[FoundFile]
+) -> str:
     ways = [mend]
     if after:
         ways.append(f"--first-file {shell_word(after[0].shown)} imports what comes after")
@@ -182,7 +184,7 @@ def _ways(mend: str, before: Sequence[FoundFile], after: Sequence[FoundFile]) ->
     return "; ".join(ways)
 
 
-def _name(scans: Sequence[Scan]) -> None:
+def _assign_server_names(scans: Sequence[Scan]) -> None:
     """Work out the name that each file had on the server.
 
     Backup tools rename files, so the names in ROTATE events take precedence over the names on disk.
@@ -211,7 +213,7 @@ def _name(scans: Sequence[Scan]) -> None:
         scan.row.name = scan.row.served_name = name
 
 
-def differences(executed: GtidSet, head: Head) -> tuple[GtidSet, GtidSet]:
+def differences(executed: GtidSet, head: FileHead) -> tuple[GtidSet, GtidSet]:
     """Return two GTID sets: the GTIDs that only the file's first events list, and those that only
     `executed` has.
     """
@@ -231,10 +233,10 @@ def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRef
     if unknown or len(flavors) > 1:
         return ImportRefusedError(
             f"{both} come from two servers, or the binary log was reset between them"
-            + (f": the second does not know of {_shown(unknown)}" if unknown else ""),
-            hint=_APART,
+            + (f": the second does not know of {_abbreviate_gtids(unknown)}" if unknown else ""),
+            hint=_SEPARATE_SERVERS_HINT,
         )
-    lost = f", with the transactions {_shown(missing)}" if missing else ""
+    lost = f", with the transactions {_abbreviate_gtids(missing)}" if missing else ""
     is_proven = not before.has_anonymous and bool(after.head.listed)
     is_restart = bool(after.head.description.created)
     expected = numbered(before.row.name, 1)
@@ -254,11 +256,12 @@ def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRef
         )
     if missing:
         return ImportRefusedError(
-            f"there is a gap between {both}: no file has the transactions {_shown(missing)}",
+            f"there is a gap between {both}: no file has the transactions "
+            f"{_abbreviate_gtids(missing)}",
             hint="the files come from two servers, or gtid_purged was set",
         )
     if before.rest and not (is_proven or selection.accepts_cut_off):
-        return _cut_off(before)
+        return _truncated_file_error(before)
     return None if is_proven or selection.accepts_time_jump else _time_jump(before, after)
 
 
@@ -282,7 +285,7 @@ def _time_jump(before: Scan, after: Scan) -> ImportRefusedError | None:
     )
 
 
-def _cut_off(scan: Scan) -> ImportRefusedError:
+def _truncated_file_error(scan: Scan) -> ImportRefusedError:
     why = f"the {scan.rest} bytes after position {scan.size} are not a whole transaction"
     if not scan.rest:
         why = f"its compressed data ends early, at position {scan.size}"
@@ -292,7 +295,7 @@ def _cut_off(scan: Scan) -> ImportRefusedError:
     )
 
 
-def _shown(gtids: GtidSet) -> str:
+def _abbreviate_gtids(gtids: GtidSet) -> str:
     text = str(gtids)
     return text if len(text) <= SHOWN_SETS_MAX else f"{text[:SHOWN_SETS_MAX]}..."
 

@@ -25,7 +25,7 @@ from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.imports.files import ImportRefusedError, longer_by
 from kingbus.archive.imports.scan import Scan
 from kingbus.archive.imports.sequence import differences
-from kingbus.archive.origin import Origin, numbered, packed
+from kingbus.archive.origin import Origin, numbered, pack_name_runs
 from kingbus.archive.pieces import OBJECT_BYTES_MAX, PART, Piece, Pieces, unwrap
 from kingbus.archive.store import Store
 from kingbus.archive.verify import faults_of
@@ -34,17 +34,17 @@ from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.versions import flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.servers.server_info import GTID, POSITION
-from kingbus.state.by_position import BY_POSITION, passed_on
+from kingbus.state.by_position import BY_POSITION, inherited_settings
 from kingbus.state.identity import identity_of
 from kingbus.texts import shell_word
 from kingbus.threads import Threads
 
 EPOCH: Final = 1
-ELSEWHERE: Final = "name an empty directory or S3 prefix with --to"
+OTHER_ARCHIVE_HINT: Final = "name an empty directory or S3 prefix with --to"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Imported:
+class ImportResult:
     """The result of an import: the executed GTID set after the last file, the source server, and
     the number of files added.
     """
@@ -65,16 +65,16 @@ class ImportWriter:
         catalogue = Catalogue(store)
         catalogue.take(catalogue.load())
         for fault in faults_of(catalogue):
-            raise self._refused(f"is damaged: {fault.file}: {fault.problem}")
+            raise self._refusal(f"is damaged: {fault.file}: {fault.problem}")
         self._held = catalogue.files()
         self._named = {file.row.served_name: file for file in self._held}
 
-    def _refused(self, why: str, hint: str = ELSEWHERE) -> ImportRefusedError:
+    def _refusal(self, why: str, hint: str = OTHER_ARCHIVE_HINT) -> ImportRefusedError:
         return ImportRefusedError(f"the archive {self._store.shown} {why}", hint=hint)
 
     def write(
         self, scans: Sequence[Scan], *, uuid: str, purged: GtidSet, begin: Callable[[str], None]
-    ) -> Imported:
+    ) -> ImportResult:
         """Add the files that the archive lacks, calling `begin` with each file's path.
 
         `uuid` is the server's UUID if it is known. `purged` has the GTIDs that the server executed
@@ -93,16 +93,16 @@ class ImportWriter:
             row.ordinal = row.first_index = row.last_index = at
             row.epoch, row.previous_gtids = EPOCH, executed.encode()
             held = self._named.get(row.name)
-            if held is None or not self._has_all(held, scan):
+            if held is None or not self._is_fully_archived(held, scan):
                 if not added:
-                    self._check_open_to(scan, held)
+                    self._check_may_add(scan, held)
                 pieces = (held.pieces if held else None) or Pieces(at, row.name)
                 file = ArchivedFile.in_pieces(row, pieces, executed, after, origin=origin)
                 (self._write_whole if row.closed else self._write_pieces)(scan, file, pieces)
                 added += 1
             executed = after
-            origin = replace(origin, names=packed([(row.name, EPOCH)], origin.names))
-        return Imported(executed=executed, source=source, added=added)
+            origin = replace(origin, names=pack_name_runs([(row.name, EPOCH)], origin.names))
+        return ImportResult(executed=executed, source=source, added=added)
 
     def _start(self, scans: Sequence[Scan], purged: GtidSet) -> tuple[int, GtidSet, Origin]:
         """Return the first file's ordinal, and the executed GTID set and the origin that precede
@@ -115,15 +115,15 @@ class ImportWriter:
             return 1, first.head.listed.union(purged), Origin(identity=1 + secrets.randbits(63))
         last = self._held[-1]
         if not last.after.contains(purged):
-            raise self._refused("was begun without this --gtid-purged")
+            raise self._refusal("was begun without this --gtid-purged")
         if (same := self._named.get(first.row.name)) is not None:
             return same.row.ordinal, same.before, same.origin
         for scan in scans:
             if (same := self._named.get(scan.row.name)) is not None:
-                self._has_all(same, scan)
-                raise self._refused(
+                self._is_fully_archived(same, scan)
+                raise self._refusal(
                     f"begins with {scan.row.name}, and older files cannot be put before it",
-                    f"{ELSEWHERE}, or add --first-file {shell_word(scan.file.shown)}",
+                    f"{OTHER_ARCHIVE_HINT}, or add --first-file {shell_word(scan.file.shown)}",
                 )
         missing, unknown = differences(last.after, first.head)
         source = last.origin.source
@@ -135,14 +135,14 @@ class ImportWriter:
             or numbered(last.row.name, 1) != first.row.name
             or (source is not None and source.source_id != first.head.header.server_id)
         ):
-            raise self._refused(
+            raise self._refusal(
                 f"ends with {last.row.served_name}, which {first.file.shown} does not continue",
-                f"add that server's files from {last.row.name} on, or {ELSEWHERE}",
+                f"add that server's files from {last.row.name} on, or {OTHER_ARCHIVE_HINT}",
             )
-        names = packed([(last.row.served_name, last.row.epoch)], last.origin.names)
+        names = pack_name_runs([(last.row.served_name, last.row.epoch)], last.origin.names)
         return last.row.ordinal + 1, last.after, replace(last.origin, names=names)
 
-    def _has_all(self, held: ArchivedFile, scan: Scan) -> bool:
+    def _is_fully_archived(self, held: ArchivedFile, scan: Scan) -> bool:
         """Return whether the archive has the whole scanned file, rather than only its beginning.
 
         Raises ImportRefusedError if the archive has a different file under the same name.
@@ -156,10 +156,10 @@ class ImportWriter:
         there = (held.chunk(self._store, number) for number in range(len(held.chunks)))
         more = longer_by(scan.chunks(), there)
         if more is None or (more > 0 and held.row.closed) or (more < 0 and scan.row.closed):
-            raise self._refused(f"has another file named {scan.row.name} than {scan.file.shown}")
+            raise self._refusal(f"has another file named {scan.row.name} than {scan.file.shown}")
         return more <= 0 and (held.row.closed or not scan.row.closed)
 
-    def _check_open_to(self, scan: Scan, held: ArchivedFile | None) -> None:
+    def _check_may_add(self, scan: Scan, held: ArchivedFile | None) -> None:
         """Raise ImportRefusedError if the file cannot be added to this archive.
 
         Files can be added only to an archive written solely by imports, because a cluster numbers
@@ -167,9 +167,9 @@ class ImportWriter:
         """
         sources = (file.origin.source for file in self._held)
         if list_keys(self._store) or any(it is None or it.source_address for it in sources):
-            raise self._refused(f"belongs to a cluster, so {scan.file.shown} cannot be added")
+            raise self._refusal(f"belongs to a cluster, so {scan.file.shown} cannot be added")
         if held is None and self._held and scan.row.ordinal <= self._held[-1].row.ordinal:
-            raise self._refused(f"has another file in the place of {scan.file.shown}")
+            raise self._refusal(f"has another file in the place of {scan.file.shown}")
 
     def _write_whole(self, scan: Scan, file: ArchivedFile, pieces: Pieces) -> None:
         chunks = scan.chunks()
@@ -246,7 +246,7 @@ def _source(
         uuid = identity_of("", server_id)
     elif not uuid and own:
         uuid = str(UUID(bytes=own.most_common(1)[0][0]))
-    mode, variables = known.mode if known else GTID, passed_on(known)
+    mode, variables = known.mode if known else GTID, inherited_settings(known)
     executed = before.copy()
     for scan in scans:
         if scan.has_anonymous:

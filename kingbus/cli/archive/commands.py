@@ -109,7 +109,7 @@ def keys(
     uses = key_uses(store)
     show_json(uses) if as_json else show_table(uses, _KEY_COLUMNS)
     if missing := [each["key"] for each in uses if each["state"] == "missing"]:
-        raise store.lack_of(missing[0])
+        raise store.missing_key_error(missing[0])
 
 
 @archive_group.command("import")

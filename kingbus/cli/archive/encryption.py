@@ -106,12 +106,12 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
     catalogue = Catalogue(store)
     catalogue.take(catalogue.load())
     files, objects = by_name(catalogue.files()), store.names(FILES)
-    contents = {name: (name, _file(store, file)) for name, file in files.items()}
+    contents = {name: (name, _verified_file_chunks(store, file)) for name, file in files.items()}
     for key in objects:
         stored_as = key.removeprefix(FILES)
         name = stored_as.removesuffix(SUFFIXES["zstd"])
         if name not in files or not files[name].row.closed:
-            contents[name] = stored_as, _object(store, key)
+            contents[name] = stored_as, _raw_object_chunks(store, key)
     locked = next(iter(catalogue.locked.values()), None)
     if unknown := [name for name in names if name not in contents]:
         raise locked or ArchiveError(f"{store.shown} has no file {unknown[0]}")
@@ -140,7 +140,7 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
         raise lacking
 
 
-def _file(store: Store, file: ArchivedFile) -> Iterator[bytes]:
+def _verified_file_chunks(store: Store, file: ArchivedFile) -> Iterator[bytes]:
     if store.size(file.key) is None:
         raise DamagedError(f"{file.key} is missing")
     checksum = hashlib.sha256()
@@ -152,7 +152,7 @@ def _file(store: Store, file: ArchivedFile) -> Iterator[bytes]:
         raise DamagedError(f"{file.key} does not have the SHA-256 of its entry")
 
 
-def _object(store: Store, key: str) -> Iterator[bytes]:
+def _raw_object_chunks(store: Store, key: str) -> Iterator[bytes]:
     """Yield the content of a stored file that has no catalogue entry. The content is not
     decompressed.
     """

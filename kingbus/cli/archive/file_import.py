@@ -16,7 +16,7 @@ from kingbus.admin.api.schema import time_text
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.imports.files import ImportRefusedError, find_files
 from kingbus.archive.imports.sequence import Selection, checked_sequence, chosen_files, remarks
-from kingbus.archive.imports.writer import ELSEWHERE, ImportWriter
+from kingbus.archive.imports.writer import OTHER_ARCHIVE_HINT, ImportWriter
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.cli.archive.verify import store_at
@@ -40,8 +40,8 @@ def imported(
 
     Nothing is written until all files have been checked. Blocks.
     """
-    uuid, before = _parsed(uuid, purged)
-    archive, store = _opened(to, file)
+    uuid, before = _parse_server_options(uuid, purged)
+    archive, store = _open_archive(to, file)
     folder = None if archive.is_s3 else Path(archive.to)
     if not os.path.isdir(directory):  # noqa: PTH112 - never raises
         raise UsageError(f"{directory} is not a directory")
@@ -61,11 +61,11 @@ def imported(
     last = scans[-1]
     uuid = uuid or found.uuids.get(last.file.path.parent, "")
     try:
-        with _claimed(folder), _progress("writing", len(files)) as begin:
+        with _locked_directory(folder), _progress("writing", len(files)) as begin:
             writer = ImportWriter(store, archive.compression)
             done = writer.write(scans, uuid=uuid, purged=before, begin=begin)
     except ConflictError as error:
-        raise ImportRefusedError(str(error), hint=ELSEWHERE) from error
+        raise ImportRefusedError(str(error), hint=OTHER_ARCHIVE_HINT) from error
     except KeyboardInterrupt:
         complain("interrupted: repeat the command to import the rest")
         raise
@@ -80,11 +80,11 @@ def imported(
         "last_position": last.size,
         "last_time": time_text(last.row.last_time),
         "executed_gtid_set": str(done.executed),
-        "notes": [*found.notes, *remarks(scans, found.indexed), *_about(done.source)],
+        "notes": [*found.notes, *remarks(scans, found.indexed), *_notes_about_source(done.source)],
     }
 
 
-def _parsed(uuid: str, purged: str) -> tuple[str, GtidSet]:
+def _parse_server_options(uuid: str, purged: str) -> tuple[str, GtidSet]:
     try:
         return uuid and str(UUID(uuid)), GtidSet.parse(purged)
     except MalformedGtidSetError as error:
@@ -93,7 +93,7 @@ def _parsed(uuid: str, purged: str) -> tuple[str, GtidSet]:
         raise UsageError(f"--server-uuid: {uuid} is not a uuid") from None
 
 
-def _opened(to: str, file: Path | None) -> tuple[ArchiveSection, Store]:
+def _open_archive(to: str, file: Path | None) -> tuple[ArchiveSection, Store]:
     if not to:
         raise UsageError("--to needs a directory or s3://BUCKET/PREFIX")
     bare = {"name": "import", "peer-url": "http://127.0.0.1:9590", "data-dir": os.devnull}
@@ -102,7 +102,7 @@ def _opened(to: str, file: Path | None) -> tuple[ArchiveSection, Store]:
     return config.archive, store_at(to, file) if file else open_store(options_of(config))
 
 
-def _about(source: ReceiverSession) -> Iterator[str]:
+def _notes_about_source(source: ReceiverSession) -> Iterator[str]:
     if source.mode != POSITION:
         return
     yield "the transactions have no GTIDs: the relay needs source.mode: position"
@@ -114,7 +114,7 @@ def _about(source: ReceiverSession) -> Iterator[str]:
 
 
 @contextmanager
-def _claimed(folder: Path | None) -> Iterator[None]:
+def _locked_directory(folder: Path | None) -> Iterator[None]:
     """Create and lock the archive's directory. The lock keeps out a second import, which would
     write to the same unfinished files.
     """

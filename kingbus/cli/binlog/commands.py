@@ -91,7 +91,7 @@ def purge(
         before = before and moment_of("--before", before, UTC).isoformat()
     until: PurgeBinlogs = {"to": to} if to else {"before": before}
     with client(admin, token_file) as api:
-        if _name_cut_off(api, channel, until) and not yes and is_on_terminal():
+        if _warn_of_cut_off_replicas(api, channel, until) and not yes and is_on_terminal():
             typer.confirm("Purge nevertheless?", abort=True, err=True)
         files = api.post_binlog_purge(until, gtids=as_json, channel=channel)
     if note := kept_note(to, [each["name"] for each in files]):
@@ -111,7 +111,7 @@ def kept_note(to: str, files: Sequence[str]) -> str:
     )
 
 
-def _name_cut_off(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool:
+def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool:
     """Warn about replicas that still need the files to be purged. Return whether there may be any
     such replica.
     """

@@ -49,7 +49,7 @@ def export(
 
     gtids = _gtid_set(gtid)
     check_key_file(key_file, data_dir)
-    with _opened(admin, token_file, data_dir, key_file, channel) as source:
+    with _open_file_source(admin, token_file, data_dir, key_file, channel) as source:
         files = export_writer.chosen(source, first=first, last=last, gtids=gtids)
         gaps = export_writer.gaps_among(source, files, gtids)
         with progress_bar(total=sum(file.size for file in files)) as update:
@@ -81,7 +81,7 @@ def _gtid_set(text: str) -> "GtidSet | None":
 
 
 @contextmanager
-def _opened(
+def _open_file_source(
     admin: str,
     token_file: Path | None,
     data_dir: Path | None,

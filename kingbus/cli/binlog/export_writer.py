@@ -35,7 +35,7 @@ class ExportError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HeldFile:
+class ExportableFile:
     """A binlog file that can be exported. `size` is the number of stored bytes, and `previous` is
     the GTID set before the file.
 
@@ -55,7 +55,7 @@ class FileSource(Protocol):
     KingbusError.
     """
 
-    def files(self) -> list[HeldFile]:
+    def files(self) -> list[ExportableFile]:
         """Return the available binlog files, oldest first."""
         ...
 
@@ -71,7 +71,7 @@ class FileSource(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Exported:
+class ExportResult:
     """The result for one file. `outcome` is `written`, `continued` or `unchanged`."""
 
     name: str
@@ -83,7 +83,7 @@ class Exported:
 
 def chosen(
     source: FileSource, *, first: str = "", last: str = "", gtids: GtidSet | None = None
-) -> list[HeldFile]:
+) -> list[ExportableFile]:
     """Return the files from `first` to `last` that contain a transaction of `gtids`; by default,
     all files.
 
@@ -112,8 +112,8 @@ def chosen(
 
 
 def gaps_among(
-    source: FileSource, files: Sequence[HeldFile], gtids: GtidSet | None
-) -> list[HeldFile]:
+    source: FileSource, files: Sequence[ExportableFile], gtids: GtidSet | None
+) -> list[ExportableFile]:
     """Return the files that follow an accepted gap, if the gap lies between the chosen files or
     contains requested GTIDs.
     """
@@ -131,11 +131,11 @@ def gaps_among(
 
 def export(
     source: FileSource,
-    files: Sequence[HeldFile],
+    files: Sequence[ExportableFile],
     directory: Path,
     *,
     progress: Callable[[str, int], object] = lambda _name, _bytes: None,
-) -> Iterator[Exported]:
+) -> Iterator[ExportResult]:
     """Export the files one after another, and yield each file's result.
 
     `progress` is called with the file's name and the number of bytes added. Raises ExportError and
@@ -158,7 +158,7 @@ class _Export:
     def __init__(
         self,
         source: FileSource,
-        file: HeldFile,
+        file: ExportableFile,
         directory: Path,
         progress: Callable[[str, int], object],
     ) -> None:
@@ -172,16 +172,16 @@ class _Export:
         self._partial = directory / f"{file.name}.partial"
         self._mark = directory / f"{file.name}.open"
 
-    def run(self) -> Exported:
-        present = self._present()
+    def run(self) -> ExportResult:
+        present = self._bytes_already_exported()
         self._progress(self._file.name, present)
         if self._final.exists():
             outcome = "unchanged"
         else:
             outcome = "continued" if present else "written"
             self._write(present)
-        self._note_open()
-        return Exported(
+        self._update_open_marker()
+        return ExportResult(
             name=self._file.name,
             size=self._file.size,
             outcome=outcome,
@@ -189,7 +189,7 @@ class _Export:
             complete=self._file.complete,
         )
 
-    def _present(self) -> int:
+    def _bytes_already_exported(self) -> int:
         """Return the number of correct bytes that an earlier export has left. An incomplete file is
         moved back to its `.partial` name.
         """
@@ -263,7 +263,7 @@ class _Export:
             at += len(data)
             self._progress(self._file.name, len(data))
 
-    def _note_open(self) -> None:
+    def _update_open_marker(self) -> None:
         """Create a marker file next to a file that may still grow."""
         if self._file.closed:
             self._mark.unlink(missing_ok=True)

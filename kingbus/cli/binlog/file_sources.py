@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Self, TypeVar, TypeVarTuple
 import trio
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.binlog.export_writer import ExportError, HeldFile
+from kingbus.cli.binlog.export_writer import ExportableFile, ExportError
 from kingbus.cli.common.output import complain
 
 if TYPE_CHECKING:
@@ -30,9 +30,9 @@ class NodeFiles:
         self._api = api
         self._channel = channel
 
-    def files(self) -> list[HeldFile]:
+    def files(self) -> list[ExportableFile]:
         return [
-            HeldFile(
+            ExportableFile(
                 name=row["name"],
                 size=row["size"] - sum(end - start for start, end in row["gaps"]),
                 closed=row["closed"],
@@ -135,14 +135,14 @@ class DirectoryFiles:
         """The channel's log. Only one `trio.run` may use it at a time."""
         return self._relay
 
-    def files(self) -> list[HeldFile]:
+    def files(self) -> list[ExportableFile]:
         from kingbus.admin.common.views import is_complete
         from kingbus.relay.file_content import content_bytes
         from kingbus.state.gaps import missing_before
 
         state = self._relay.state
         return [
-            HeldFile(
+            ExportableFile(
                 name=row.served_name,
                 size=content_bytes(row),
                 closed=row.closed,

@@ -33,7 +33,7 @@ def show(
         with client(admin, token_file) as api:
             found = api.get_authority()
     else:
-        found = _of_node(config)
+        found = _authority_of_local_node(config)
     if as_json:
         show_json(found)
         return
@@ -41,7 +41,7 @@ def show(
     say(*found["certificate"].rstrip().splitlines())
 
 
-def _of_node(file: Path) -> AuthorityData:
+def _authority_of_local_node(file: Path) -> AuthorityData:
     """Derive the data of `GET /authority` from the local node's cluster key, without a request.
     Raises SecretError.
     """

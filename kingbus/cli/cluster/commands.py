@@ -37,7 +37,7 @@ in a second or two.
 """
 
 
-class DifferError(KingbusError):
+class NodesDifferError(KingbusError):
     """A scrub has found that the nodes' logs or relay states differ."""
 
     hint = (
@@ -50,7 +50,7 @@ class NotComparedError(KingbusError):
     """A node did not answer, so it could not be compared."""
 
 
-class NotHeldError(NotComparedError):
+class IndexGoneError(NotComparedError):
     """A node no longer has the requested entries, or has passed the requested index."""
 
 
@@ -70,7 +70,7 @@ def scrub(
     with ExitStack() as stack:
         nodes = _nodes(stack, admin, token_file)
         pool = stack.enter_context(ThreadPoolExecutor(len(nodes)))
-        found = _compared(nodes, pool)
+        found = _compare_nodes(nodes, pool)
     if as_json:
         show_json(found)
     else:
@@ -78,7 +78,7 @@ def scrub(
             say(f"{file['name']}: {file['result']}")
         say(f"relay state: {found['state']}")
     if found["differ"]:
-        raise DifferError("; ".join(found["differ"]))
+        raise NodesDifferError("; ".join(found["differ"]))
 
 
 def _nodes(stack: ExitStack, admin: str, token_file: Path | None) -> list[Node]:
@@ -115,7 +115,7 @@ class _AllNodes:
                 answers[name] = future.result()
             except KingbusError as error:
                 gone = getattr(error, "status", 0) == _GONE
-                kind = NotHeldError if gone else NotComparedError
+                kind = IndexGoneError if gone else NotComparedError
                 raise kind(f"{name}: {error}", hint=error.hint) from error
         return answers
 
@@ -129,7 +129,7 @@ class _AllNodes:
         return self._ask_each(lambda api: api.get_storage_state(index=index))
 
 
-def _compared(nodes: Sequence[Node], pool: ThreadPoolExecutor) -> dict[str, Any]:
+def _compare_nodes(nodes: Sequence[Node], pool: ThreadPoolExecutor) -> dict[str, Any]:
     all_nodes = _AllNodes(nodes, pool)
     state, differ = _compare_state(all_nodes)
     views = all_nodes.statuses()
@@ -177,8 +177,8 @@ def _compare(all_nodes: _AllNodes, begin: int, end: int, update: Update) -> tupl
     while at <= end:
         try:
             answers = all_nodes.hashes(at, end)
-        except NotHeldError:
-            first = _first_held(all_nodes)
+        except IndexGoneError:
+            first = _first_common_index(all_nodes)
             if first <= at:
                 raise
             update(advance=min(first, end + 1) - at)
@@ -189,7 +189,7 @@ def _compare(all_nodes: _AllNodes, begin: int, end: int, update: Update) -> tupl
                 wrong[f"{name} is damaged: {answer['problem']}"] = None
         sound = {name: answer for name, answer in answers.items() if not answer["problem"]}
         sums = {name: f"{a['sha256']} {a['next_index']}" for name, a in sound.items()}
-        for name in _differing(sums):
+        for name in _outlier_nodes(sums):
             wrong[f"{name} differs between index {at} and {end}"] = None
         following = max((answer["next_index"] for answer in sound.values()), default=end + 1)
         update(advance=following - at)
@@ -197,12 +197,12 @@ def _compare(all_nodes: _AllNodes, begin: int, end: int, update: Update) -> tupl
     return begin, list(wrong)
 
 
-def _first_held(all_nodes: _AllNodes) -> int:
+def _first_common_index(all_nodes: _AllNodes) -> int:
     """Return the first log index that every node still stores."""
     return max(view["first_index"] for view in all_nodes.statuses().values())
 
 
-def _differing(values: dict[str, str]) -> list[str]:
+def _outlier_nodes(values: dict[str, str]) -> list[str]:
     """Return the names of the nodes whose value differs from the most common value; all names if
     there is a tie.
     """
@@ -229,10 +229,10 @@ def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
         except NotComparedError as error:
             # If a node had passed the index, look further ahead. If the index was never reached,
             # the load has ended, so stop looking ahead.
-            lead = min(2 * lead + 1, STATE_LEAD_MAX) if isinstance(error, NotHeldError) else 0
+            lead = min(2 * lead + 1, STATE_LEAD_MAX) if isinstance(error, IndexGoneError) else 0
             continue
         hashes = {name: answer["state_hash"] for name, answer in found.items()}
-        wrong = [f"relay state at index {index}: {name} differs" for name in _differing(hashes)]
+        wrong = [f"relay state at index {index}: {name} differs" for name in _outlier_nodes(hashes)]
         return ("; ".join(wrong) or f"equal at index {index}"), wrong
     raise NotComparedError(
         "the nodes could not be compared at one index: try again under less load"

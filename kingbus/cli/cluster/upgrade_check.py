@@ -79,7 +79,8 @@ def upgrade_check(
         say(verdict_of(rows))
         say("")
         show_table(
-            [row | {"lacks": _lacks(row), "stop_now": _answer(row)} for row in rows], _COLUMNS
+            [row | {"lacks": _format_lag(row), "stop_now": _stop_now_text(row)} for row in rows],
+            _COLUMNS,
         )
         if note := note_of(members):
             say("", note)
@@ -120,7 +121,7 @@ def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[
                 behind_seconds=status.get("behind_seconds") if status else None,
             )
         )
-    return found, _open_members(known, statuses)
+    return found, _mixed_auth_warnings(known, statuses)
 
 
 def _refused_login(admin: str, token_file: "Path | None") -> tuple[str, str] | None:
@@ -138,7 +139,7 @@ def _refused_login(admin: str, token_file: "Path | None") -> tuple[str, str] | N
     return None
 
 
-def _open_members(
+def _mixed_auth_warnings(
     known: Sequence[ClusterMemberData], statuses: Mapping[str, MemberStatusData]
 ) -> list[str]:
     """Return a warning if some members will require credentials after the upgrade while others will
@@ -226,7 +227,7 @@ def rows_of(members: Sequence[Member], *, can_reconnect: bool = True) -> list[di
     return rows
 
 
-def _lacks(row: Mapping[str, Any]) -> str | None:
+def _format_lag(row: Mapping[str, Any]) -> str | None:
     if not row["behind"]:
         return None if row["behind"] is None else "0"
     if not row["behind_bytes"]:
@@ -234,7 +235,7 @@ def _lacks(row: Mapping[str, Any]) -> str | None:
     return f"{format_size(row['behind_bytes'])}, {row['behind_seconds']} s"
 
 
-def _answer(row: Mapping[str, Any]) -> str:
+def _stop_now_text(row: Mapping[str, Any]) -> str:
     if not row["can_stop"]:
         return f"no: {row['reason']}"
     return "yes" if row["behind"] is not None else "it does not answer"

@@ -37,7 +37,7 @@ class AnyMember:
         """Switch to a member that answers, preferably one that has caught up. Return False if no
         member answers.
         """
-        found = [each for each in map(self._reached, self._members) if each is not None]
+        found = [each for each in map(self._probe_member, self._members) if each is not None]
         if not found:
             return False
         before = self.api.url
@@ -57,7 +57,7 @@ class AnyMember:
     def _client(self, url: str) -> "AdminClient":
         return client(url, self._token_file, via=self._admin, announcer=self._announcer)
 
-    def _reached(self, member: ClusterMemberData) -> tuple[str, bool] | None:
+    def _probe_member(self, member: ClusterMemberData) -> tuple[str, bool] | None:
         """Return a member's URL and whether the member has caught up with a leader; None if the
         member does not answer at that URL.
 
@@ -75,7 +75,7 @@ class AnyMember:
         return None
 
 
-class LateMember:
+class LazyMember:
     """An `AnyMember` that reads credentials and connects only when it is first used."""
 
     def __init__(self, stack: ExitStack, admin: str, token_file: Path | None) -> None:

@@ -11,7 +11,7 @@ from kingbus.cli.common.cluster_identity import Announcer, announcer_at
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import read_token
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AnyUrl
-from kingbus.cli.common.trust import is_named, trust_for
+from kingbus.cli.common.trust import has_ca_option, trust_for
 from kingbus.inputs.values import quoted
 from kingbus.texts import shell_word
 
@@ -54,7 +54,7 @@ def client(
         raise UsageError(f"{quoted(admin)} is not an admin URL: write http://HOST:PORT")
     token = read_token(token_file)
     known = logins.load() if not is_public else logins.Logins()
-    login = known.of(via or admin, counts_authority=not is_named())
+    login = known.of(via or admin, counts_authority=not has_ca_option())
     others = login.others(admin) if login is not None and isinstance(admin, AnyUrl) else ()
     if others and not hint:
         choices = " or ".join(f"--admin {shell_word(each)}" for each in others)
@@ -82,7 +82,7 @@ def client(
         tls = replace(tls, verifies=False)
     options: dict[str, Any] = {name: text for name, text in hints.items() if text}
     options |= {"token": token, "tls": tls}
-    is_own = tls is not None and login is not None and login.is_own and not is_named()
+    is_own = tls is not None and login is not None and login.is_own and not has_ca_option()
     if via and via.rstrip("/") != admin.rstrip("/"):
         announcer = announcer or _announcer_of(via, token_file)
         return MemberClient(
@@ -92,19 +92,19 @@ def client(
             is_proved_by_tls=is_own,
             **options,
         )
-    if login is None or via or not _means_login(admin, token_file, login):
+    if login is None or via or not _uses_stored_login(admin, token_file, login):
         return AdminClient(admin, **options)
     return MemberClient(
         admin,
         login=login,
         others=others if asks_others else (),
-        learns=not is_named(),  # --ca may trust nodes that the login does not
+        learns=not has_ca_option(),  # --ca may trust nodes that the login does not
         is_proved_by_tls=is_own,
         **options,
     )
 
 
-def _means_login(admin: str, token_file: Path | None, login: logins.Login) -> bool:
+def _uses_stored_login(admin: str, token_file: Path | None, login: logins.Login) -> bool:
     """Return whether the URL or the token comes from the stored login. Otherwise the node may
     belong to any cluster.
     """

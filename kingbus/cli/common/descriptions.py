@@ -13,7 +13,7 @@ from kingbus.texts import counted
 
 Data = Mapping[str, Any]
 
-_CHOSEN: Final = {
+_CHOICE_REASONS: Final = {
     "named": "it was configured",
     "failover": "`kingbus source failover` named it",
     "promoted": "it was promoted",
@@ -39,7 +39,7 @@ def source_fields(source: Data) -> dict[str, object]:
         "State": source["status"] or "unknown",
         "Error": source.get("error"),
         "Source": address or ("none is set" if source["status"] else None),
-        "Chosen because": _CHOSEN.get(chosen or "", chosen),
+        "Chosen because": _CHOICE_REASONS.get(chosen or "", chosen),
         "Other addresses": [each for each in source.get("mysql_addrs", ()) if each != address],
         "Former sources": retired,
         "Group member to follow": source.get("follows"),
@@ -50,18 +50,18 @@ def source_fields(source: Data) -> dict[str, object]:
         "Semi-sync": _semi_sync(source) if address else None,
         "Automatic failover": readiness(source["failover"]) if source.get("failover") else None,
         "Last promotion": promotion and f"{promotion['candidate']}: {promotion['state']}",
-        "Acknowledged up to": _place(source, "acknowledged_file", "acknowledged_position"),
+        "Acknowledged up to": _file_position(source, "acknowledged_file", "acknowledged_position"),
         "Behind the source": duration(source.get("seconds_behind_source")),
         "Received until": source.get("received_until"),
         "Last event received": source.get("last_received"),
         "Source's clock": _clock(source.get("clock_difference_seconds")),
-        "Source keeps binlogs": _kept(source.get("source_keeps_seconds")),
+        "Source keeps binlogs": _format_retention(source.get("source_keeps_seconds")),
         **_log_fields(source),
         "GTIDs given up": source.get("given_up_gtid_set"),
         "Relay's server id": source.get("syncer_id"),
         "Relay's UUID": source.get("syncer_uuid"),
     }
-    return _given(fields)
+    return _non_empty_fields(fields)
 
 
 def encryption(source: Data) -> str:
@@ -86,7 +86,7 @@ def listener_fields(listener: Data) -> dict[str, object]:
         "User": listener["user"],
         "Replicas": len(listener["slaves"]),
     }
-    return _given(fields | _log_fields(listener))
+    return _non_empty_fields(fields | _log_fields(listener))
 
 
 def archive_fields(archive: Data) -> dict[str, object]:
@@ -110,7 +110,7 @@ def archive_fields(archive: Data) -> dict[str, object]:
         "Error": archive["error"],
         "Failed attempts": archive.get("errors") or None,
     }
-    return _given(fields)
+    return _non_empty_fields(fields)
 
 
 def summary_fields(summary: Data) -> dict[str, object]:
@@ -124,7 +124,7 @@ def summary_fields(summary: Data) -> dict[str, object]:
 def _log_fields(data: Data) -> dict[str, object]:
     return {
         "Last GTID": data.get("current_gtid"),
-        "Log ends at": _place(data, "last_binlog_file", "last_file_position"),
+        "Log ends at": _file_position(data, "last_binlog_file", "last_file_position"),
         "Executed GTIDs": data.get("executed_gtid_set"),
         "Purged GTIDs": data.get("purged_gtid_set"),
     }
@@ -144,7 +144,7 @@ def _semi_sync(source: Data) -> str:
     }[source.get("commits_are_safe")]
 
 
-def _place(data: Data, file: str, position: str) -> str | None:
+def _file_position(data: Data, file: str, position: str) -> str | None:
     return f"{data[file]}:{data[position]}" if data.get(file) else None
 
 
@@ -154,9 +154,9 @@ def _clock(ahead: int | None) -> str | None:
     return f"{duration(abs(ahead))} {'ahead' if ahead > 0 else 'behind'}"
 
 
-def _kept(seconds: int | None) -> str | None:
+def _format_retention(seconds: int | None) -> str | None:
     return "not at all" if seconds == 0 else duration(seconds)
 
 
-def _given(fields: Mapping[str, object]) -> dict[str, object]:
+def _non_empty_fields(fields: Mapping[str, object]) -> dict[str, object]:
     return {label: value for label, value in fields.items() if value not in (None, "", [])}

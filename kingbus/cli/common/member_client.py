@@ -79,31 +79,33 @@ class MemberClient(AdminClient):
         self, method: str, path: str, body: object = None, *, seconds: float = REPLY_SECONDS_MAX
     ) -> Any:
         ask = super().ask
-        reply = self._of_any(
+        reply = self._send_to_any_member(
             lambda: ask(method, path, body, seconds=seconds), is_repeatable=method == "GET"
         )
         if (method, path) == ("GET", _MEMBERS):
-            self._learn(reply)
+            self._update_stored_login(reply)
         return reply
 
     def fetch(self, path: str, *, seconds: float = REPLY_SECONDS_MAX) -> bytes:
         fetch = super().fetch
-        return self._of_any(lambda: fetch(path, seconds=seconds), is_repeatable=True)
+        return self._send_to_any_member(lambda: fetch(path, seconds=seconds), is_repeatable=True)
 
     def ask_lines(
         self, path: str, take: Callable[[Any], object], *, seconds: float = REPLY_SECONDS_MAX
     ) -> Any:
         ask_lines = super().ask_lines
         # The request is not repeatable, because some lines may already have been printed.
-        return self._of_any(lambda: ask_lines(path, take, seconds=seconds), is_repeatable=False)
+        return self._send_to_any_member(
+            lambda: ask_lines(path, take, seconds=seconds), is_repeatable=False
+        )
 
-    def _of_any(self, request: Callable[[], _Reply], *, is_repeatable: bool) -> _Reply:
+    def _send_to_any_member(self, request: Callable[[], _Reply], *, is_repeatable: bool) -> _Reply:
         """Send a request to a member that answers. Retry on another member only if the request was
         not delivered or is safe to repeat.
         """
         if len(self._urls) == 1:
             if not self._is_greeted:
-                self._greet(REPLY_SECONDS_MAX)
+                self._verify_node(REPLY_SECONDS_MAX)
                 self._is_greeted = True
             return request()
         tries_left = len(self._urls)
@@ -134,7 +136,7 @@ class MemberClient(AdminClient):
         for url in sorted(self._urls, key=lambda each: each != before):
             self.move_to(url)
             try:
-                if self._greet(GREET_SECONDS_MAX):
+                if self._verify_node(GREET_SECONDS_MAX):
                     break
                 behind.append(url)
                 failures.append(f"{url} is catching up")
@@ -157,7 +159,7 @@ class MemberClient(AdminClient):
             complain(f"kingbus: {failures[0]}; going on with {self.url}")
         self._is_greeted = True
 
-    def _greet(self, seconds: float) -> bool:
+    def _verify_node(self, seconds: float) -> bool:
         """Verify the node's cluster and update the stored member list from the node. Return False
         if the node is catching up.
 
@@ -183,7 +185,7 @@ class MemberClient(AdminClient):
         if not self._learns or self._identity is None:
             return True
         try:
-            self._learn(super().ask("GET", _MEMBERS, seconds=seconds))
+            self._update_stored_login(super().ask("GET", _MEMBERS, seconds=seconds))
         except AdminApiError as error:
             # Ignore the error if the node is up and only refuses the account, or is the only
             # choice. The command's own request will report any problem.
@@ -191,7 +193,7 @@ class MemberClient(AdminClient):
                 raise
         return True
 
-    def _learn(self, members: "Sequence[ClusterMemberData]") -> None:
+    def _update_stored_login(self, members: "Sequence[ClusterMemberData]") -> None:
         if not self._learns or self._identity is None:
             return
         known = self._login.identity

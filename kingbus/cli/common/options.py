@@ -29,7 +29,9 @@ def is_chosen(admin: str) -> bool:
     return admin != DEFAULT_ADMIN_URL and not isinstance(admin, AnyUrl)
 
 
-def _of_login(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str:
+def _default_to_login_url(
+    context: typer.Context, parameter: typer.CallbackParam, value: str
+) -> str:
     """Return the value of --admin if it was given, and otherwise the URL of the latest `kingbus
     login`.
     """
@@ -44,13 +46,13 @@ def _of_login_if_readable(
     context: typer.Context, parameter: typer.CallbackParam, value: str
 ) -> str:
     try:
-        return _of_login(context, parameter, value)
+        return _default_to_login_url(context, parameter, value)
     except UsageError:
         return value  # `client` raises the error again when it is needed
 
 
 _admin = partial(typer.Option, "--admin", envvar=ADMIN_VARIABLE, help="Admin URL of any node.")
-Admin = Annotated[str, _admin(callback=_of_login)]
+Admin = Annotated[str, _admin(callback=_default_to_login_url)]
 LateAdmin = Annotated[str, _admin(callback=_of_login_if_readable)]
 """The --admin option for a command that also works without the relay. An unreadable logins file
 fails only when the relay is used.

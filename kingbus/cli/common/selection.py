@@ -108,13 +108,13 @@ def summary_lines(summary: Summary) -> Iterator[str]:
     times = " to ".join(dict.fromkeys(each or "unknown" for each in (summary.first, summary.last)))
     fields: Mapping[str, str] = {
         "committed": times,
-        "connections": _some(connections, summary.connection_count),
-        "tables": _some(tables, len(tables)),
+        "connections": _join_first_names(connections, summary.connection_count),
+        "tables": _join_first_names(tables, len(tables)),
         "rows": ", ".join(rows),
     }
     yield f"Selected: {counted(summary.transactions, 'transaction')}"
     yield from (f"  {name:<11}  {text or 'none'}" for name, text in fields.items())
 
 
-def _some(names: Sequence[str], count: int) -> str:
+def _join_first_names(names: Sequence[str], count: int) -> str:
     return ", ".join(names[:_NAMED_MAX]) + and_more(count - _NAMED_MAX)

@@ -20,7 +20,7 @@ _MODES: Final = ("preferred", "required", "verify-ca", "verify-identity")
 
 
 @dataclass(slots=True)
-class _Given:
+class _TargetTlsOptions:
     """The values of --target-tls and --target-tls-ca for the running command. Each command's parser
     sets both.
     """
@@ -29,7 +29,7 @@ class _Given:
     target_tls_ca: str | Path | None = None
 
 
-_given = _Given()
+_given = _TargetTlsOptions()
 _option = recording_option(_given)
 _template = typer.Typer(add_completion=False)
 

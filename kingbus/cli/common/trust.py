@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class _Given:
+class _HttpsOptions:
     """The values of --ca, --cert and --key for the running command."""
 
     ca: Path | None = None
@@ -42,7 +42,7 @@ def recording_option(record: object) -> Callable[..., Any]:
     return partial(typer.Option, callback=store, expose_value=False, readable=False)
 
 
-_given = _Given()
+_given = _HttpsOptions()
 _option = recording_option(_given)
 _template = typer.Typer(add_completion=False)
 
@@ -100,7 +100,7 @@ def all_commands(command: Any) -> Iterator[Any]:
         yield from all_commands(each)
 
 
-def is_named() -> bool:
+def has_ca_option() -> bool:
     """Return whether the running command was given a CA with --ca."""
     return _given.ca is not None
 

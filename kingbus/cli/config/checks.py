@@ -43,7 +43,7 @@ def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
         place = _nearest_existing(path) if path is not None else None
         if place is not None and not os.access(place, os.W_OK | os.X_OK):
             yield f"{key}: this user cannot write to {place}; the node's user must be able to"
-    room = _room(config.data_dir)
+    room = _available_bytes(config.data_dir)
     if room is not None and config.reserve_data_size > room:
         yield (
             f"reserve-data-size: {format_size(config.reserve_data_size)}, but the disk of data-dir "
@@ -95,7 +95,7 @@ def _holds_member(config: "Config") -> bool:
     return os.path.lexists(config.data_dir / IDENTITY_FILE)
 
 
-def _room(data_dir: Path) -> int | None:
+def _available_bytes(data_dir: Path) -> int | None:
     """Return the disk space available to the node: the free bytes plus those that data-dir already
     uses. Return None if that is unknown.
     """

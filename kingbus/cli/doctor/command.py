@@ -17,7 +17,7 @@ from kingbus.health.checks.finding import (
     OK,
     WARNING,
     Finding,
-    together,
+    group_findings,
     worst_first,
     worst_of,
 )
@@ -186,7 +186,7 @@ def _ask_replicas(
     that did not answer.
     """
     from kingbus.cli.doctor.replica_servers import ask_all
-    from kingbus.health.checks.appliers import applying, of_relay
+    from kingbus.health.checks.appliers import applying, rows_from_relay
 
     findings: list[Finding] = []
     not_asked = []
@@ -196,7 +196,7 @@ def _ask_replicas(
         if isinstance(answer, str):
             not_asked.append({"subject": name, "reason": answer})
         else:
-            findings += applying(name, of_relay(answer, report))
+            findings += applying(name, rows_from_relay(answer, report))
     return findings, not_asked
 
 
@@ -214,7 +214,7 @@ def _as_json(finding: Finding) -> dict[str, str | None]:
 def _show(findings: "Sequence[Finding]", *, is_alone: bool) -> None:
     if not findings:
         say("OK nothing found" + ("; a single member has no redundancy" if is_alone else ""))
-    for finding in together(findings):
+    for finding in group_findings(findings):
         say(f"{finding.severity.upper()} {finding.subject}: {finding.problem}")
         if finding.cause:
             say(f"  cause: {finding.cause}")

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.cli.common.any_member import LateMember
+from kingbus.cli.common.any_member import LazyMember
 from kingbus.cli.common.output import say
 from kingbus.health.report import Report
 from kingbus.health.status_rows import sources_of
@@ -46,7 +46,7 @@ def examine_restarts(report: Report, admin: str, token_file: Path | None, accoun
         if row.get("is_unexamined")
     ]
     with ExitStack() as stack:
-        member = LateMember(stack, admin, token_file)
+        member = LazyMember(stack, admin, token_file)
         for channel, address in restarted:
             examine_restart(member, channel, account, address)
     return bool(restarted)
@@ -62,7 +62,7 @@ def ask_readiness(
         return [unready("", "the node does not answer, so the servers are unknown")]
     found = []
     with ExitStack() as stack:
-        member = LateMember(stack, admin, token_file)
+        member = LazyMember(stack, admin, token_file)
         for name in [each["name"] for each in report["channels"] if each["source"]] or [""]:
             try:
                 found.append(check_channel(member, name, account, outage=outage))

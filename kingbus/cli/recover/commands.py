@@ -21,7 +21,7 @@ from kingbus.cli.recover.options import (
     BACKFILL_FILE,
     After,
     Before,
-    Omitted,
+    OmittedTransactions,
     Only,
     TargetPassword,
     TargetUrl,
@@ -133,7 +133,9 @@ def plan(
     missing.
     """
     del accept_dependent, discard_gtids, last_received  # these only affect `run`
-    omitted = Omitted(without, without_from, without_to, without_table, without_connection)
+    omitted = OmittedTransactions(
+        without, without_from, without_to, without_table, without_connection
+    )
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
     from kingbus.procedures.mistakes.history import History
@@ -145,13 +147,13 @@ def plan(
         check_start,
         end_fields,
         holes_of,
-        noted_at,
+        recorded_left_out,
         uuid_of,
     )
     from kingbus.procedures.restore.scope import checked_scope
-    from kingbus.procedures.restore.selection import of_added
+    from kingbus.procedures.restore.selection import added_tables_message
     from kingbus.procedures.restore.verification import wanted_by
-    from kingbus.procedures.restore.warnings import of_backup, of_end, of_holes
+    from kingbus.procedures.restore.warnings import backup_warnings, end_warnings, gtid_gap_warnings
     from kingbus.recovery.left_out import for_request, packed
     from kingbus.recovery.plan import lacking, text_of
 
@@ -178,7 +180,7 @@ def plan(
         client(admin, token_file) as api,
         opened_target(target, target_password_file) if target else nullcontext() as restored,
     ):
-        end, behind = (end, "") if end else _newest(api, channel)
+        end, behind = (end, "") if end else _end_of_log(api, channel)
         left_out = omitted.found(api, channel, end)
         body["without"] = for_request(left_out)
 
@@ -190,7 +192,7 @@ def plan(
         if status is not None and named is None and lacking(status.executed, left_out) != left_out:
             # The warnings of `recover run` tell the operator to run `plan`, so the server may
             # already have skipped some of these transactions.
-            noted = noted_at(status, plan_with({**body, "without": [], "search": False}))
+            noted = recorded_left_out(status, plan_with({**body, "without": [], "search": False}))
             had = noted.intersect(left_out).subtract(lacking(status.executed, left_out))
             body |= {"without": for_request(left_out.subtract(had)), "left_out": for_request(had)}
         found = plan_with(body)
@@ -217,15 +219,15 @@ def plan(
         if found["complete"]:
             history = History(api, channel)
             migrations = read_migrations(history, restored, found, left_out, wanted_by(scope))
-    warnings = [*filter(None, [behind]), *of_backup(named, found), *of_holes(holes)]
+    warnings = [*filter(None, [behind]), *backup_warnings(named, found), *gtid_gap_warnings(holes)]
     doubts = [doubt for _, doubt in (*migrations.doubts, *migrations.nulls)]
     doubts += (each.text for each in migrations.of_data if each.is_dependent)
     warnings += (f"{doubt}. `recover run` needs --accept-dependent" for doubt in doubts)
     warnings += (each.warning for each in migrations.of_data if not each.is_dependent)
     warnings += scope.warnings if scope else []
-    warnings += of_end({**found, "certain": True})
+    warnings += end_warnings({**found, "certain": True})
     if scope is not None and scope.added:
-        complain(f"kingbus: {of_added(scope.added)}")
+        complain(f"kingbus: {added_tables_message(scope.added)}")
     show_json(found) if as_json else _show(found, left_out)
     for warning in warnings:
         complain(f"kingbus: warning: {warning}")
@@ -270,7 +272,9 @@ def run(
     """
     if last_received and not until:
         raise UsageError("--last-received goes with --until")
-    omitted = Omitted(without, without_from, without_to, without_table, without_connection)
+    omitted = OmittedTransactions(
+        without, without_from, without_to, without_table, without_connection
+    )
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.cli.recover.progress import showing
     from kingbus.procedures.restore.planning import RecoveryOptions
@@ -293,7 +297,7 @@ def run(
         opened_target(target, target_password_file) as server,
         showing() as shown,
     ):
-        end, behind = (end, "") if end else _newest(api, channel)
+        end, behind = (end, "") if end else _end_of_log(api, channel)
         options = replace(options, end=end, left_out=omitted.found(api, channel, end))
         if until:
             moment = datetime.fromisoformat(end["until"] or "")
@@ -312,7 +316,7 @@ def run(
                 f"Until then {server.address} may continue to replicate, up to that end"
             )
             raise
-        copying = _copying(api, channel, server, recovery, options.only)
+        copying = _copy_back_lines(api, channel, server, recovery, options.only)
     if behind:
         behind += (
             ". Once it has caught up, repeat the command with this as the backup: "
@@ -349,7 +353,7 @@ def _refusal_as_json() -> Iterator[None]:
         raise
 
 
-def _copying(
+def _copy_back_lines(
     api: "AdminClient", channel: str, server: "Target", recovery: "Recovery", only: Sequence[str]
 ) -> list[str]:
     """Return the lines that explain how to copy the tables of --only back to the source, with any
@@ -453,18 +457,18 @@ recover_group.command("list")(recoveries.list_recoveries)
 recover_group.command()(recoveries.remove)
 
 
-def _newest(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
+def _end_of_log(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
     """Return the log's last transaction as the end point, for a recovery that only omits
     transactions.
 
     The second value is a warning if the source may have newer transactions, and otherwise "".
     """
     from kingbus.admin.api.client import AdminApiError
-    from kingbus.procedures.restore.warnings import of_receiver
+    from kingbus.procedures.restore.warnings import receiver_warning
 
     try:
         status = api.get_binlog_syncer_status(channel=channel)
-        newest, behind = status["current_gtid"], of_receiver(status)
+        newest, behind = status["current_gtid"], receiver_warning(status)
     except AdminApiError as error:
         newest, behind = "", f"what the relay has not received is missing, if anything: {error}"
     newest = newest or api.get_binlog_server_status(channel=channel)["current_gtid"]
@@ -535,7 +539,7 @@ def _show_left_out(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
 
 def _show(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     """Show the plan: the result first, then the statements to use instead of `recover run`."""
-    from kingbus.procedures.restore.checks import uncertain
+    from kingbus.procedures.restore.checks import uncertain_end_error
 
     archived = sum(file["archived"] for file in plan["files"])
     fields = {
@@ -554,7 +558,7 @@ def _show(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
         del fields["missing"]
     show_fields(fields)
     _show_left_out(plan, left_out)
-    error = uncertain(plan)
+    error = uncertain_end_error(plan)
     if error is not None:
         say("", f"Uncertain: {error}. To do: {error.hint}.")
     if plan["complete"]:

@@ -133,7 +133,7 @@ def left_out_by(without: list[str]) -> "GtidSet":
     return named_transactions(without, "--without")
 
 
-class Omitted:
+class OmittedTransactions:
     """The transactions that a recovery leaves out: those named by --without, plus those selected by
     the --without-* options.
     """

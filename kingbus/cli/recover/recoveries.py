@@ -14,7 +14,7 @@ from kingbus.cli.common.output import complain, say, show_json, show_table
 from kingbus.cli.recover.options import (
     After,
     Before,
-    Omitted,
+    OmittedTransactions,
     Only,
     TargetPassword,
     TargetUrl,
@@ -36,7 +36,7 @@ COLUMNS = {
     "position": "POS",
     "expires": "EXPIRES",
 }
-_UNCHECKED = (
+_UNCHECKED_WARNING = (
     "nothing was checked: a misspelled pattern, or a foreign key that cascades from a table "
     "outside --only, leaves wrong rows without any error"
 )
@@ -70,7 +70,9 @@ def begin(
     MySQL, the statements begin with an empty transaction for each transaction that is left out; to
     MariaDB, the relay sends these empty transactions itself.
     """
-    omitted = Omitted(without, without_from, without_to, without_table, without_connection)
+    omitted = OmittedTransactions(
+        without, without_from, without_to, without_table, without_connection
+    )
     end = chosen_end(before, after, until)
     if tables := chosen_tables(only):
         end["only"] = tables
@@ -83,7 +85,7 @@ def begin(
         )
     from kingbus.binlog.gtid import each_gtid
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.restore.checks import own_writes, uncertain
+    from kingbus.procedures.restore.checks import own_writes, uncertain_end_error
     from kingbus.procedures.restore.planning import (
         PLAN_SECONDS_MAX,
         check_start,
@@ -96,7 +98,7 @@ def begin(
     from kingbus.servers.dialect import HOST, Dialect
     from kingbus.texts import plain
 
-    warnings = [_UNCHECKED] if tables else []
+    warnings = [_UNCHECKED_WARNING] if tables else []
     with client(admin, token_file) as api:
 
         def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
@@ -125,7 +127,7 @@ def begin(
             if dialect.is_mariadb:
                 end["empties"] = True
         recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_SECONDS_MAX)
-    if error := uncertain(recovery):
+    if error := uncertain_end_error(recovery):
         complain(f"kingbus: {error}")
     for warning in warnings:
         complain(f"kingbus: warning: {warning}")

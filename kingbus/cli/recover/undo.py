@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from kingbus.procedures.mistakes.history import History
     from kingbus.procedures.undo.runner import Undo
 
-_UNKNOWN: Final = "It is unknown whether the undo was committed: repeat the command."
+_UNKNOWN_OUTCOME_TEXT: Final = "It is unknown whether the undo was committed: repeat the command."
 
 _COLUMNS = {
     "table": "TABLE",
@@ -200,7 +200,7 @@ def undo(
     if report.refused:
         sys.stdout.flush()
         complain(f"kingbus: {report.refused}")
-        complain(_UNKNOWN if report.applied is None else "Nothing was changed.")
+        complain(_UNKNOWN_OUTCOME_TEXT if report.applied is None else "Nothing was changed.")
         if report.instead:
             complain("To get the former data, restore a backup on another server, and then:")
             complain(f"  {report.instead}")
@@ -242,7 +242,7 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
             f"cannot use a temporary file: {error} (set TMPDIR to a directory with room)"
         )
     except KeyboardInterrupt:
-        outcome = "Nothing was changed." if report.applied is False else _UNKNOWN
+        outcome = "Nothing was changed." if report.applied is False else _UNKNOWN_OUTCOME_TEXT
         complain(f"kingbus: interrupted. {outcome}")
         raise
     return False

@@ -28,7 +28,7 @@ _COLUMNS: Final = {
 }
 
 
-class Checked(TypedDict):
+class ListenerResult(TypedDict):
     member: str
     listener: str | None
     result: str
@@ -43,7 +43,7 @@ class Checked(TypedDict):
 class Report(TypedDict):
     ok: bool
     channel: str
-    members: list[Checked]
+    members: list[ListenerResult]
     errors: list[str]
     notes: list[str]
 
@@ -93,7 +93,7 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
         probes[node["name"]] = Probe(address, login, newest, seconds)
     _run_all(list(probes.values()), seconds)
 
-    rows = [_checked(member, probes.get(member["name"])) for member in members]
+    rows = [_listener_result(member, probes.get(member["name"])) for member in members]
     errors = [
         f"{row['member']}: {row['failed_step']}: {row['error']}"
         for row in rows
@@ -141,11 +141,11 @@ def _run_all(probes: list[Probe], seconds: float) -> None:
         thread.join(max(0.0, deadline - time.monotonic()))
 
 
-def _checked(member: MemberStatusData, probe: Probe | None) -> Checked:
+def _listener_result(member: MemberStatusData, probe: Probe | None) -> ListenerResult:
     error, step = (probe.error, probe.step) if probe else (None, None)
     if error is None and not member["isUp"]:
         error, step = member["problem"] or "it is down", "member"
-    return Checked(
+    return ListenerResult(
         member=member["name"],
         listener=str(probe.address) if probe else None,
         result="failed" if error is not None else "ok" if probe else "no listener",

@@ -76,11 +76,11 @@ def start(
     with client(admin, token_file, asks_others=False) as api:
         body: StartServer = {"addr": addr, "user": user, "password": found}
         before = api.get_binlog_server_status(channel=channel)["user"]
-        if admin_user or (admin_user is None and before == user and _administers(api, user)):
+        if admin_user or (admin_user is None and before == user and _is_listener_admin(api, user)):
             body["admin"] = True
         api.put_binlog_server_start(body, channel=channel)
         say(f"the node at {api.url} listens on {addr} for replicas{of_channel(channel)}")
-        if _is_of_cluster(api, user):
+        if _is_cluster_user(api, user):
             complain(
                 f"kingbus: warning: at this listener {user!r} replaces the cluster's user of that "
                 "name: its password, rights, REQUIRE and channel no longer apply here"
@@ -103,7 +103,7 @@ def _password(file: Path | None) -> str:
     return found
 
 
-def _is_of_cluster(api: "AdminClient", user: str) -> bool:
+def _is_cluster_user(api: "AdminClient", user: str) -> bool:
     """Return whether the cluster has a cluster-wide user with this name and the host `%`. Return
     False if the API refuses the request.
     """
@@ -118,7 +118,7 @@ def _is_of_cluster(api: "AdminClient", user: str) -> bool:
     )
 
 
-def _administers(api: "AdminClient", user: str) -> bool:
+def _is_listener_admin(api: "AdminClient", user: str) -> bool:
     """Return whether this node's listener has an administrator with this name. Return False if the
     API refuses the request.
     """

@@ -27,13 +27,13 @@ from kingbus.servers.wire.driver import GuardedConnection, Parts, set_tls
 
 RETRY_SECONDS: Final = 0.2
 """The pause before another dump from a node that has not received the transaction yet."""
-_OF_SOURCE: Final = "SELECT DATABASE()"
+_PASS_THROUGH_QUERY: Final = "SELECT DATABASE()"
 """A query that tests the `--queries-as` account, because the relay passes it on to the source
 instead of answering it.
 """
-_POSITIONS: Final = 1 << 32
+_POSITION_MODULUS: Final = 1 << 32
 """The modulus of the position in an event header, which has 32 bits and wraps around."""
-_BEGINS: Final = frozenset(
+_GTID_EVENT_TYPES: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
 )
 _EVENTS: Final = (
@@ -109,7 +109,7 @@ class Probe:
                     return
                 time.sleep(RETRY_SECONDS)
         except Exception as error:  # noqa: BLE001 - a parser fails in any way on a wrong stream
-            if self.step == "login" and _is_of_tls(error):
+            if self.step == "login" and _is_tls_error(error):
                 self.step = "tls"
             self.error = _text_of(error)
         else:
@@ -125,7 +125,7 @@ class Probe:
             with self._open:
                 connection = self._connect()
                 self.step = "queries"
-                connection.query(_OF_SOURCE)
+                connection.query(_PASS_THROUGH_QUERY)
         except Exception as error:  # noqa: BLE001 - as in `run`
             if error.args[:1] != (ER.ACCESS_DENIED_ERROR,):
                 self.unchecked = _text_of(error)
@@ -153,7 +153,7 @@ class Probe:
         )
         with self._open:
             if (end := self._newest["end"]) is not None:
-                self.transaction = self._read_transaction(stream, end % _POSITIONS)
+                self.transaction = self._read_transaction(stream, end % _POSITION_MODULUS)
                 return self.transaction is not None
             if not any(isinstance(each, event.FormatDescriptionEvent) for each in stream):
                 raise ProbeError("the relay has no binlog file yet; see kingbus source status")
@@ -167,11 +167,11 @@ class Probe:
         found: str | None = None
         for each in stream:
             if found is not None:
-                if each.event_type in _BEGINS or stream.log_pos == end:
+                if each.event_type in _GTID_EVENT_TYPES or stream.log_pos == end:
                     return found
                 if each.event_type == EventType.ROTATE:
                     return found
-            elif each.event_type in _BEGINS:
+            elif each.event_type in _GTID_EVENT_TYPES:
                 place = f"{newest['file']}:{newest['position']}"
                 found = getattr(each, "gtid", place)  # the library cannot read a tagged GTID
                 if found not in {place, newest["gtid"]}:
@@ -218,7 +218,7 @@ class Probe:
         return connection
 
 
-def _is_of_tls(error: Exception) -> bool:
+def _is_tls_error(error: Exception) -> bool:
     is_not_offered = error.args[:1] == (CR.CR_SSL_CONNECTION_ERROR,)
     return is_not_offered or isinstance(error.__context__, ssl.SSLError)
 

@@ -123,14 +123,16 @@ async def _examine(
     from kingbus.servers.connection import HEARTBEAT_SECONDS
     from kingbus.servers.errors import SourceRefusedError
     from kingbus.source.choice.advice import ERROR, Check, checks_of
-    from kingbus.source.choice.inquiry import passing_server_id
+    from kingbus.source.choice.inquiry import temporary_server_id
 
     info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
     clock = time.time()
     survey = await connection.survey()
     right = Check(name="privileges", value="REPLICATION SLAVE")
     try:
-        await connection.register(server_id=passing_server_id(), host=socket.gethostname(), port=0)
+        await connection.register(
+            server_id=temporary_server_id(), host=socket.gethostname(), port=0
+        )
     except SourceRefusedError as error:
         right = Check(
             name="privileges", value="", verdict=ERROR, problem=str(error), hint=error.hint

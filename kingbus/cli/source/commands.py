@@ -127,9 +127,9 @@ def set_source(
         "connect_timeout": CONNECT_SECONDS if connect_timeout == 0 else connect_timeout,
         "follow": follow or None,
         "flavor": flavor or None,
-        "tls": _given(tls_options) or None,
+        "tls": _without_none(tls_options) or None,
     }
-    body = cast("ChangeStoredSource", _given(settings))
+    body = cast("ChangeStoredSource", _without_none(settings))
     if not body:
         raise UsageError("nothing to store: give --addr and --user, or the options to change")
     with client(admin, token_file) as api:
@@ -151,7 +151,7 @@ def _store(api: "AdminClient", channel: str, body: ChangeStoredSource) -> str:
         return api.put_binlog_syncer_config(cast("StartSource", body), channel=channel)
 
 
-def _given(settings: Mapping[str, object]) -> dict[str, object]:
+def _without_none(settings: Mapping[str, object]) -> dict[str, object]:
     return {name: value for name, value in settings.items() if value is not None}
 
 

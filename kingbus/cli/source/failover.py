@@ -72,7 +72,7 @@ def candidates(
             channel=channel,
             seconds=ASK_SECONDS_MAX,
         )
-    found = [_with_mark(each) for each in found]
+    found = [_mark_suspect_unfit(each) for each in found]
     if as_json:
         show_json(found)
         return
@@ -85,17 +85,17 @@ def candidates(
                 say(f"{each['mysql_addr']}: {text.removeprefix(each['mysql_addr'] + ': ')}")
 
 
-def _with_mark(row: CandidateData) -> CandidateData:
+def _mark_suspect_unfit(row: CandidateData) -> CandidateData:
     """Change a candidate's verdict to "unfit" if the server is suspect. With --to, the relay's
     verdict considers only the server's history.
     """
     if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
         return row
-    from kingbus.source.choice.fitness import suspicion
+    from kingbus.source.choice.fitness import suspect_obstacle
     from kingbus.state.instances import Instance
 
     identity = (row["server_uuid"] or "").lower()
-    found = suspicion(Instance(address=row["mysql_addr"], identity=identity, suspect=reason))
+    found = suspect_obstacle(Instance(address=row["mysql_addr"], identity=identity, suspect=reason))
     return row | {
         "verdict": "unfit",
         "code": found.flaw,

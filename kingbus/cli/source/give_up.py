@@ -41,7 +41,7 @@ def give_up(
     The command first shows what the transactions changed, and asks for confirmation on a terminal.
     Replicas need not be rebuilt.
     """
-    searched = _searched(gtid_set)
+    searched = _gtids_for_search(gtid_set)
     with client(admin, token_file) as api:
         _show(api, channel, searched)
         if dry_run:
@@ -62,7 +62,7 @@ def give_up(
     )
 
 
-def _searched(text: str) -> str:
+def _gtids_for_search(text: str) -> str:
     """Convert a GTID set for a search. MariaDB's `0-1-9` becomes `0-1-1..9`, because a search would
     take it for a single transaction.
     """

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from kingbus.cli.common.any_member import AnyMember, LateMember
+from kingbus.cli.common.any_member import AnyMember, LazyMember
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, LateAdmin, TokenFile
 from kingbus.cli.common.output import complain, say
@@ -129,7 +129,7 @@ def semi_sync(
 
     With off, commits that are stuck get an error; none of them is confirmed.
     """
-    from kingbus.procedures.readiness.notes import about_candidates
+    from kingbus.procedures.readiness.notes import candidate_warnings
     from kingbus.procedures.semi_sync import switch_on
     from kingbus.procedures.semi_sync_off import switch_off
 
@@ -145,9 +145,9 @@ def semi_sync(
         if is_on:
             member = AnyMember(stack, admin, token_file)
             notes = switch_on(member, channel, account, say)
-            notes += about_candidates(member, channel, account)
+            notes += candidate_warnings(member, channel, account)
         else:
-            notes = switch_off(LateMember(stack, admin, token_file), channel, account, address, say)
+            notes = switch_off(LazyMember(stack, admin, token_file), channel, account, address, say)
     show_notes(notes, channel)
 
 

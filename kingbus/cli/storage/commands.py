@@ -49,14 +49,14 @@ def verify(
 
     keys = log_keys_of_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
-        last = _verified(directory.log_path, keys)
+        last = _verify_log(directory.log_path, keys)
         if last.problem is not None:
             raise DamagedError(
                 f"{last.path} is damaged: {last.problem}",
                 hint=last.problem.hint or CorruptRecordError.hint,
             )
         try:
-            applied, unchecked = _state_checked(directory, keys)
+            applied, unchecked = _check_database(directory, keys)
         except DamagedDatabaseError as error:
             if can_rebuild_database(directory):
                 error.hint = (
@@ -94,7 +94,7 @@ def verify(
         say(f"the database matches the log up to index {applied}")
 
 
-def _state_checked(directory: "DataDirectory", keys: Any) -> tuple[int | None, str]:
+def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, str]:
     """Check the node's database against its log. Raises StateDiffersError if they do not match.
 
     Returns the database's applied index (None without a database), and the reason if the check was
@@ -135,7 +135,7 @@ def _state_checked(directory: "DataDirectory", keys: Any) -> tuple[int | None, s
         log.close()
 
 
-def _verified(log: Path, keys: Any) -> "VerifyProgress":
+def _verify_log(log: Path, keys: Any) -> "VerifyProgress":
     """Verify every record of the log with a progress bar, and return the final report."""
     from kingbus.storage.verify import verify_log
 
@@ -163,13 +163,13 @@ def repair(
     The command cannot repair a missing segment, more than a byte of a segment's header, consecutive
     records of the last segment, FORMAT or identity.json. A running node repairs its log by itself.
     """
-    from kingbus.offline.repair import repaired
+    from kingbus.offline.repair import repair_directory
     from kingbus.storage.layout import KEY_FILE
 
     count = 0
     keys = [data_dir / KEY_FILE] if key_file is None else [key_file]
     with client(source, token_file, key_files=keys) as api:
-        for line in repaired(data_dir, api, key_file=key_file):
+        for line in repair_directory(data_dir, api, key_file=key_file):
             say(line)
             count += 1
     if not count:
@@ -192,11 +192,11 @@ def recover(
     as_json: Json = False,
 ) -> None:
     """Recover from a lost majority: one stopped node becomes a new cluster."""
-    from kingbus.offline.force_new_cluster import examined
+    from kingbus.offline.force_new_cluster import examine_member
 
     if not force_new_cluster:
         raise UsageError("--force-new-cluster is needed: it is the only way to recover")
-    with examined(data_dir, key_file=key_file) as member:
+    with examine_member(data_dir, key_file=key_file) as member:
         if as_json:
             show_json(member.summary)
         else:

@@ -37,10 +37,10 @@ def restored(
     the operator. Blocks.
     """
     from kingbus.admin.api.schema import time_text
-    from kingbus.archive.backup_lists import UNKNOWN, UNKNOWN_TEXT
+    from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_TEXT
     from kingbus.daemon.startup.options import options_of
     from kingbus.daemon.trial import TRIAL_TEXT, place_of
-    from kingbus.offline.restore import restoring
+    from kingbus.offline.restore import prepare_restore
 
     configured = load(file)
     config = with_archive(configured, source)
@@ -50,7 +50,7 @@ def restored(
         options = options_of(config)
     except ConfigError as error:
         raise UsageError(f"{file}: {error}") from None
-    found = restoring(
+    found = prepare_restore(
         options, first=first_file, last=last_file, takes_over=takes_over, report=complain
     )
     plan = found.plan
@@ -72,10 +72,10 @@ def restored(
         "last_time": time_text(newest.row.last_time),
         "executed_gtid_set": str(newest.after),
         "files_only_in_archive": len(plan.left),
-        "backups": len(plan.backups.keys() - {UNKNOWN}),
+        "backups": len(plan.backups.keys() - {UNKNOWN_BACKUPS_NAME}),
     }
     is_growing = newest.size > plan.files[-1].size
-    notes = [UNKNOWN_TEXT] if UNKNOWN in plan.backups else []
+    notes = [UNKNOWN_TEXT] if UNKNOWN_BACKUPS_NAME in plan.backups else []
     if plan.filtered is None:
         notes.append(
             "the archive does not say whether any server has only some tables, from --tables or "
@@ -83,9 +83,13 @@ def restored(
         )
     if not takes_over and place_of(configured.archive) != place_of(config.archive):
         notes.append(f"unless archive.to names that archive at the first start, {TRIAL_TEXT}")
-    changes = _before_start(configured, config, left=len(plan.left), is_growing=is_growing)
+    changes = _config_change_steps(configured, config, left=len(plan.left), is_growing=is_growing)
     last_source = plan.sources[newest.row.epoch].source_address
-    steps = [*changes, *_check_source(config, last_source), *_from_start(config, file, last_source)]
+    steps = [
+        *changes,
+        *_check_source(config, last_source),
+        *_startup_steps(config, file, last_source),
+    ]
     return summary, notes, steps
 
 
@@ -103,7 +107,7 @@ def with_archive(config: Config, source: str, *, option: str = "--from") -> Conf
     return config.model_copy(update={"archive": archive})
 
 
-def _before_start(
+def _config_change_steps(
     configured: Config, config: Config, *, left: int, is_growing: bool
 ) -> Iterator[str]:
     """Yield the changes that the operator must make to the configuration file before starting the
@@ -133,7 +137,7 @@ def _check_source(config: Config, last_source: str) -> Iterator[str]:
         )
 
 
-def _from_start(config: Config, file: Path, last_source: str) -> Iterator[str]:
+def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str]:
     """Yield the operator's steps: start the node, then redo the settings lost with the log.
 
     The steps that release waiting commits come first.

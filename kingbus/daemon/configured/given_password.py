@@ -25,7 +25,7 @@ RETRY_SECONDS_MAX: Final = 600.0
 """The longest pause between attempts: servers may lock a user after some wrong passwords."""
 
 
-class Stored(Protocol):
+class StoredPassword(Protocol):
     """The operations that `GivenPassword` needs on a password that is stored in the log."""
 
     def password(self) -> object | None:
@@ -51,7 +51,7 @@ class GivenPassword:
         self,
         name: str,
         *,
-        stored: Stored,
+        stored: StoredPassword,
         memory: PasswordMemory,
         runner: Runner,
         counts_first: bool = False,

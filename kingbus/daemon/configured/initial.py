@@ -30,7 +30,7 @@ from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.relays import Relays
 from kingbus.security.secrets import Secret
-from kingbus.servers.session_plan import stored_timeout, unfit_config
+from kingbus.servers.session_plan import config_problem, stored_timeout
 from kingbus.source.monitor.group_role import stored_follow
 
 _log = log.get_logger("daemon")
@@ -69,12 +69,12 @@ def settings_of(options: Options, name: str) -> ChannelSettings:
         return ChannelSettings(
             source=_source_config(source, config.tls_of(source)),
             source_password=credentials.source_password,
-            source_password_in=_place(source, SOURCE_PASSWORD_VARIABLE),
+            source_password_in=_password_origin(source, SOURCE_PASSWORD_VARIABLE),
             listen=server.addr if server is not None else None,
             advertise=server.advertise if server is not None else None,
             user=server.user if server is not None else "",
             server_password=credentials.server_password,
-            server_password_in=_place(server, SERVER_PASSWORD_VARIABLE),
+            server_password_in=_password_origin(server, SERVER_PASSWORD_VARIABLE),
             arguments_win=options.standalone,
         )
     section = next((each for each in config.channels if each.name == name), None)
@@ -87,16 +87,16 @@ def settings_of(options: Options, name: str) -> ChannelSettings:
         key=f"channels.{name}.",
         source=_source_config(section.source, config.tls_of(section.source)),
         source_password=credentials.channels[name].source_password,
-        source_password_in=_place(section.source),
+        source_password_in=_password_origin(section.source),
         listen=section.server.addr if section.server is not None else None,
         advertise=(section.server.advertise if section.server is not None else None) or advertise,
         user=section.server.user if section.server is not None else "",
         server_password=credentials.channels[name].server_password,
-        server_password_in=_place(section.server),
+        server_password_in=_password_origin(section.server),
     )
 
 
-def _place(
+def _password_origin(
     section: SourceSection | ServerSection | ChannelServerSection | None, variable: str = ""
 ) -> str:
     file = section.password_file if section is not None else None
@@ -299,7 +299,7 @@ def source_problems(config: Config) -> Iterator[Problem]:
     sections = {f"channels.{at}.source": each.source for at, each in enumerate(config.channels)}
     for key, section in {"source": config.source, **sections}.items():
         source = _source_config(section, config.tls_of(section))
-        if source is not None and source.addresses and (problem := unfit_config(source)):
+        if source is not None and source.addresses and (problem := config_problem(source)):
             yield Problem(key=key, message=problem)
 
 

@@ -21,7 +21,7 @@ from kingbus.threads import Threads
 _log = log.get_logger("daemon")
 
 
-class Reloading:
+class PasswordReloader:
     """Reads the password files again while the node runs.
 
     `take` applies the passwords that were read, and returns a warning for each unused password.

@@ -12,14 +12,14 @@ ENTRIES_MIN: Final = 20_000
 
 Replaying this many entries takes about 3 s, several times as long as reopening the node.
 """
-INDEX_TIMES: Final = 20
+INDEX_ROWS_PER_REPLAY: Final = 20
 """Replaying one entry costs at least as much as copying the index rows of this many entries."""
 DISTANCE_SECONDS: Final = 0.03
 """Round-trip times within this difference count as equal, since load alone varies them as much."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standing:
+class DonorStatus:
     """A peer's report of its log range and load, used to choose the donor of a copy.
 
     `refusal` is the reason why the peer offers no files, and is empty if the peer can be a donor.
@@ -32,7 +32,7 @@ class Standing:
     refusal: str = ""
 
 
-def pays(peer: Standing, *, applied: int, entries_min: int) -> bool:
+def is_copy_worthwhile(peer: DonorStatus, *, applied: int, entries_min: int) -> bool:
     """Return whether copying from `peer` is cheaper than replaying the log after `applied`.
 
     A copy transfers the whole index, including the rows that the member already has. Purged entries
@@ -40,11 +40,11 @@ def pays(peer: Standing, *, applied: int, entries_min: int) -> bool:
     """
     start = peer.first - 1
     lacking, held = peer.applied - max(applied, start), max(0, applied - start)
-    return lacking >= entries_min + held // INDEX_TIMES
+    return lacking >= entries_min + held // INDEX_ROWS_PER_REPLAY
 
 
-def ranked(
-    peers: Mapping[int, Standing], round_trips: Mapping[int, float], *, entries_min: int
+def rank_donors(
+    peers: Mapping[int, DonorStatus], round_trips: Mapping[int, float], *, entries_min: int
 ) -> list[int]:
     """Return the ids of the peers that can be donors, best first. `round_trips` are in seconds.
 

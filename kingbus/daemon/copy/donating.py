@@ -17,7 +17,7 @@ import trio
 from kingbus import log
 from kingbus.beat import next_beat
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.choice import Standing
+from kingbus.daemon.copy.choice import DonorStatus
 from kingbus.node.machine import Runner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.state.command import COPY_VERSION
@@ -42,7 +42,7 @@ BUSY_SECONDS: Final = 0.25
 
 
 @dataclass(slots=True, kw_only=True)
-class _Gift:
+class _OpenOffer:
     token: int
     donor: Donor
     used_at: float
@@ -51,7 +51,7 @@ class _Gift:
     """A recipient's reads wait here, so that they hold only one of the node's shared threads."""
 
 
-class Donating:
+class DonorService:
     """Answers the calls of peers that copy this member's files, with one offer for each peer.
 
     `lowest_version` returns the log version that all members support.
@@ -76,7 +76,7 @@ class Donating:
         self._lowest_version = lowest_version
         self._are_commits_waiting = are_commits_waiting
         self._runner = runner
-        self._gifts: dict[int, _Gift] = {}
+        self._gifts: dict[int, _OpenOffer] = {}
         self._offering = trio.Lock()
         self._seen_applied = 0
         self._busy_until = float("-inf")
@@ -100,7 +100,7 @@ class Donating:
                     for member_id in list(self._gifts):
                         await self._end(member_id)
 
-    async def _is_over(self, member_id: int, gift: _Gift) -> bool:
+    async def _is_over(self, member_id: int, gift: _OpenOffer) -> bool:
         is_idle = trio.current_time() > gift.used_at + IDLE_SECONDS_MAX
         if is_idle or self._node.peers.has_ended(member_id):
             return True
@@ -131,7 +131,7 @@ class Donating:
         return ""
 
     async def _handle_standing(self, caller: int, _body: bytes) -> bytes:
-        standing = Standing(
+        standing = DonorStatus(
             first=self._store.first_index(),
             applied=self._node.applied,
             leads=self._node.role == "leader",
@@ -148,27 +148,29 @@ class Donating:
                 raise CallRefusedError(calls.UNFIT_STATUS, refusal)
             with _as_refusal():
                 donor = await self._runner(Donor, self._data_dir, self._store, self._database)
-            self._gifts[caller] = _Gift(token=token, donor=donor, used_at=trio.current_time())
+            self._gifts[caller] = _OpenOffer(token=token, donor=donor, used_at=trio.current_time())
         self._seen_applied = self._node.applied
         _log.info("offering files", member=f"{caller:x}", index=donor.offer.applied)
         return donor.offer.encode()
 
     async def _handle_read(self, caller: int, body: bytes) -> bytes:
         asked = _request(body, token=int, name=str, offset=int, length=int)
-        gift, now = self._gift(caller, asked["token"]), trio.current_time()
+        gift, now = self._open_offer(caller, asked["token"]), trio.current_time()
         if self._node.applied != self._seen_applied:
             self._seen_applied, self._busy_until = self._node.applied, now + BUSY_SECONDS
         is_busy = now < self._busy_until and self._are_commits_waiting()
         length = min(asked["length"], calls.BUSY_CHUNK_BYTES if is_busy else calls.CHUNK_BYTES)
         async with gift.reading:
-            donor = self._gift(caller, asked["token"]).donor  # the offer may have ended meanwhile
+            donor = self._open_offer(
+                caller, asked["token"]
+            ).donor  # the offer may have ended meanwhile
             with _as_refusal():
                 data = await self._runner(donor.read, asked["name"], asked["offset"], length)
         return (calls.BUSY if is_busy else calls.QUIET) + data
 
     async def _handle_end(self, caller: int, body: bytes) -> bytes:
         asked = _request(body, token=int)
-        donor = self._gift(caller, asked["token"]).donor
+        donor = self._open_offer(caller, asked["token"]).donor
         del self._gifts[caller]
         try:
             if isinstance(index := asked.get("damaged"), int):
@@ -179,7 +181,7 @@ class Donating:
                 await self._runner(donor.close)
         return b""
 
-    def _gift(self, caller: int, token: int) -> _Gift:
+    def _open_offer(self, caller: int, token: int) -> _OpenOffer:
         gift = self._gifts.get(caller)
         if gift is None or gift.token != token:
             raise CallRefusedError(calls.STALE_STATUS, "the offer has ended")

@@ -12,13 +12,13 @@ import trio
 from kingbus import log
 from kingbus.admin.api.replies import CopyData
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.read_ahead import HELD_READS_MAX, ReadAhead
+from kingbus.daemon.copy.read_ahead import BUFFERED_READS_MAX, ReadAhead
 from kingbus.health.summary import copy_text
 from kingbus.node.machine import Runner
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError, UnfitOfferError
 from kingbus.storage.copy.offer import Offer
-from kingbus.storage.copy.staging import Staging, Wanted
+from kingbus.storage.copy.staging import MissingRange, Staging
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
 from kingbus.transport.errors import PeerUnreachableError, TransportError
@@ -33,7 +33,7 @@ REPORT_SECONDS: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Staged:
+class StagedCopy:
     """The result of a download, which is acted on once the node is closed.
 
     The offer is then installed or, with `needs_trim`, the log is first trimmed to make space.
@@ -72,7 +72,7 @@ class Download:
         self._fetched = 0
         self.progress: CopyData | None = None
 
-    async def run(self, data_dir: Path, store: LogStore, keys: Keyring | None) -> Staged:
+    async def run(self, data_dir: Path, store: LogStore, keys: Keyring | None) -> StagedCopy:
         """Ask the donor for an offer, and download its files into the staging directory.
 
         Raises a StorageError or TransportError on failure. Files that were already downloaded are
@@ -85,7 +85,7 @@ class Download:
             try:
                 needs_trim = staging.needs_trim
                 if not needs_trim:
-                    await self._fill(staging)
+                    await self._download_files(staging)
             finally:
                 with trio.CancelScope(shield=True):
                     await self._runner(staging.close)
@@ -95,9 +95,9 @@ class Download:
         finally:
             with suppress(TransportError, StaleOfferError, UnfitOfferError):
                 await self._call(calls.END, END_SECONDS_MAX, damaged=damaged)
-        return Staged(offer=offer, donor=self._donor, needs_trim=needs_trim)
+        return StagedCopy(offer=offer, donor=self._donor, needs_trim=needs_trim)
 
-    async def _fill(self, staging: Staging) -> None:
+    async def _download_files(self, staging: Staging) -> None:
         self._began = trio.current_time()
         self._note_progress(staging)
         failure = None
@@ -119,7 +119,7 @@ class Download:
     async def _store_files(self, staging: Staging, reads: ReadAhead) -> None:
         while (wanted := await self._runner(staging.wanted)) is not None:
             self._note_progress(staging)  # a part of this file may have been staged before
-            reads.plan([wanted, *await self._runner(staging.upcoming, HELD_READS_MAX)])
+            reads.plan([wanted, *await self._runner(staging.upcoming, BUFFERED_READS_MAX)])
             offset, end = wanted.offset, wanted.offset + wanted.length
             while offset < end:
                 data = await reads.take()
@@ -128,7 +128,7 @@ class Download:
                 self._fetched += len(data)
                 self._note_progress(staging)
 
-    async def _read(self, part: Wanted) -> bytes:
+    async def _read(self, part: MissingRange) -> bytes:
         return await self._call(
             calls.READ, READ_SECONDS_MAX, name=part.name, offset=part.offset, length=part.length
         )

@@ -17,16 +17,16 @@ import trio
 from kingbus.broadcast import Broadcast
 from kingbus.daemon.copy import calls
 from kingbus.storage.copy.errors import UnfitOfferError
-from kingbus.storage.copy.staging import Wanted
+from kingbus.storage.copy.staging import MissingRange
 from kingbus.storage.errors import StorageError
 from kingbus.transport.errors import TransportError
 from kingbus.transport.kept_connections import CONNECTIONS_MAX
 
 READS_MAX: Final = CONNECTIONS_MAX
 """The maximum number of reads in flight."""
-HELD_READS_MAX: Final = 2 * READS_MAX
+BUFFERED_READS_MAX: Final = 2 * READS_MAX
 """The maximum number of reads that are in flight or wait to be stored. They total 8 MiB."""
-TAKEN_READS_MAX: Final = 4
+READS_PER_WRITE_MAX: Final = 4
 """The maximum number of replies that one write stores. Merging replies saves thread switches."""
 FIRST_READS: Final = 4
 """The limit of reads in flight before the first reply shows how fast the link is."""
@@ -46,12 +46,12 @@ BUSY_QUEUE_SECONDS: Final = 0.25
 
 Appends and heartbeats may share the link, and would wait in the same queue.
 """
-REST_TIMES: Final = 2.0
+PAUSE_FACTOR: Final = 2.0
 """During semi-sync commits, each read is followed by a pause of this many times its duration.
 
 The round-trip time counts towards the pause, because the donor does no work for the read then.
 """
-REST_SECONDS_MAX: Final = 0.05
+PAUSE_SECONDS_MAX: Final = 0.05
 
 
 class ReadWindow:
@@ -83,7 +83,7 @@ class ReadWindow:
 
 @dataclass(slots=True)
 class _Read:
-    part: Wanted
+    part: MissingRange
     has_ended: bool = False
     data: bytes = b""
     error: StorageError | TransportError | None = None
@@ -98,7 +98,7 @@ class ReadAhead:
     def __init__(
         self,
         nursery: trio.Nursery,
-        ask: Callable[[Wanted], Awaitable[bytes]],
+        ask: Callable[[MissingRange], Awaitable[bytes]],
         *,
         round_trip_seconds: float,
         chunk_bytes: int,
@@ -111,9 +111,9 @@ class ReadAhead:
         self._running = 0
         self._changed = Broadcast()
         self._reads: deque[_Read] = deque()
-        self._unasked: Iterator[Wanted] = iter(())
+        self._unasked: Iterator[MissingRange] = iter(())
 
-    def plan(self, ranges: Sequence[Wanted]) -> None:
+    def plan(self, ranges: Sequence[MissingRange]) -> None:
         """Set the ranges that `take` returns from now on.
 
         Reads that were started for the previous plan are kept if the new plan begins with them.
@@ -132,7 +132,7 @@ class ReadAhead:
         if first.error is not None:
             raise first.error
         chunks = [first.data]
-        while self._reads and len(chunks) < TAKEN_READS_MAX:
+        while self._reads and len(chunks) < READS_PER_WRITE_MAX:
             read = self._reads[0]
             if not read.has_ended or read.error is not None or read.part.name != first.part.name:
                 break
@@ -141,23 +141,23 @@ class ReadAhead:
 
     def _start_reads(self) -> None:
         """Start reads until the window is full, or until too many replies wait for a slow disk."""
-        room = min(self._window.size - self._running, HELD_READS_MAX - len(self._reads))
+        room = min(self._window.size - self._running, BUFFERED_READS_MAX - len(self._reads))
         for part in islice(self._unasked, max(0, room)):
             self._running += 1
             self._reads.append(_Read(part))
             self._nursery.start_soon(self._run, self._reads[-1])
 
-    def _split(self, ranges: Sequence[Wanted]) -> Iterator[Wanted]:
+    def _split(self, ranges: Sequence[MissingRange]) -> Iterator[MissingRange]:
         for each in ranges:
             end = each.offset + each.length
             for offset in range(each.offset, end, self._chunk_bytes):
-                yield Wanted(each.name, offset, min(self._chunk_bytes, end - offset))
+                yield MissingRange(each.name, offset, min(self._chunk_bytes, end - offset))
 
     async def _run(self, read: _Read) -> None:
         part = read.part
         try:
             while (held := len(read.data)) < part.length:  # a donor may send less than was asked
-                missing = Wanted(part.name, part.offset + held, part.length - held)
+                missing = MissingRange(part.name, part.offset + held, part.length - held)
                 read.data += await self._fetch(missing)
         except (StorageError, TransportError) as error:
             read.error = error
@@ -166,7 +166,7 @@ class ReadAhead:
         self._start_reads()
         self._changed.notify()
 
-    async def _fetch(self, part: Wanted) -> bytes:
+    async def _fetch(self, part: MissingRange) -> bytes:
         began = trio.current_time()
         reply = await self._ask(part)
         seconds, data = trio.current_time() - began, reply[1:]
@@ -177,6 +177,6 @@ class ReadAhead:
         is_donor_busy = reply.startswith(calls.BUSY)
         self._window.note_reply(seconds, is_donor_busy=is_donor_busy)
         if is_donor_busy:
-            rest = min(REST_TIMES * seconds, REST_SECONDS_MAX)
+            rest = min(PAUSE_FACTOR * seconds, PAUSE_SECONDS_MAX)
             await trio.sleep(max(0, rest - self._round_trip_seconds))
         return data

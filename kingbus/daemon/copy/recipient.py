@@ -19,8 +19,8 @@ from kingbus.admin.api.replies import CopyData
 from kingbus.backoff import Backoff
 from kingbus.beat import next_beat
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.choice import ENTRIES_MIN, Standing, pays, ranked
-from kingbus.daemon.copy.download import Download, Staged
+from kingbus.daemon.copy.choice import ENTRIES_MIN, DonorStatus, is_copy_worthwhile, rank_donors
+from kingbus.daemon.copy.download import Download, StagedCopy
 from kingbus.errors import KingbusError
 from kingbus.node.machine import Runner
 from kingbus.node.raft_driver import RaftDriver
@@ -43,9 +43,9 @@ SURVEY_ROUNDS: Final = 4
 The first call may have to open a connection, and any call may find the peer busy.
 """
 RETRY_SECONDS: Final = 0.25
-PATIENCE_SECONDS: Final = 5.0
+DONOR_WAIT_SECONDS: Final = 5.0
 """How long a leader's appends are declined while no donor answers."""
-SETBACKS_MAX: Final = 5
+FAILED_ATTEMPTS_MAX: Final = 5
 """A donor is abandoned after this many failed attempts that made no progress."""
 AGAIN_SECONDS_MIN, AGAIN_SECONDS_MAX = 10.0, 600.0
 """The range of the backoff before a member that found no donor, and replays instead, asks again."""
@@ -89,7 +89,7 @@ class Recipient:
         """Return the progress of the running copy, or None if there is none."""
         return self._download.progress if self._download is not None else None
 
-    async def run(self) -> Staged:
+    async def run(self) -> StagedCopy:
         """Watch this member's lag, and download a copy when the member is far behind.
 
         Returns only when the node has to be closed to install the copy, which usually never
@@ -126,7 +126,7 @@ class Recipient:
             self._may_have_staged = False
             await self._runner(discard, self._data_dir)
 
-    async def _stage(self) -> Staged | None:
+    async def _stage(self) -> StagedCopy | None:
         """Download a copy, trying one donor after another. Return None to catch up by Raft
         instead.
         """
@@ -134,7 +134,7 @@ class Recipient:
         least_left, waits_since = float("inf"), trio.current_time()
         while self._is_far_behind():
             peers = await self._survey()
-            donors = [each for each in self._donors(peers) if setbacks[each] < SETBACKS_MAX]
+            donors = [each for each in self._donors(peers) if setbacks[each] < FAILED_ATTEMPTS_MAX]
             if donors:
                 if not await self._may_pause():
                     break
@@ -145,7 +145,7 @@ class Recipient:
                     _log.warning("the copy was interrupted", reason=str(error))
                     made, waits_since = self.progress(), trio.current_time()
                     if not isinstance(error, StaleOfferError | TransportError):
-                        setbacks[donor_id] = SETBACKS_MAX
+                        setbacks[donor_id] = FAILED_ATTEMPTS_MAX
                     elif made is not None and made.total_bytes - made.done_bytes < least_left:
                         least_left = made.total_bytes - made.done_bytes
                     else:
@@ -155,7 +155,7 @@ class Recipient:
             leader_id = self._node.status().leader_id
             if not leader_id:
                 waits_since = trio.current_time()  # without a leader, Raft cannot help either
-            elif leader_id in peers or trio.current_time() > waits_since + PATIENCE_SECONDS:
+            elif leader_id in peers or trio.current_time() > waits_since + DONOR_WAIT_SECONDS:
                 if refusals := sorted({each.refusal for each in peers.values()} - {""}):
                     _log.info("no peer gives its files", reason="; ".join(refusals))
                 break
@@ -169,19 +169,20 @@ class Recipient:
         only if it is not ready to propose, and so receives nothing from a source.
         """
         if self._node.role == "leader":
-            with trio.move_on_after(PATIENCE_SECONDS), suppress(KingbusError):
+            with trio.move_on_after(DONOR_WAIT_SECONDS), suppress(KingbusError):
                 await self._node.handover.transfer(None)
         return not self._node.leadership.is_ready
 
-    def _donors(self, peers: dict[int, Standing]) -> list[int]:
+    def _donors(self, peers: dict[int, DonorStatus]) -> list[int]:
         applied, entries_min = self._node.applied, self._entries_min
         return [
             each
-            for each in ranked(peers, self._round_trips, entries_min=entries_min)
-            if self._needs_index or pays(peers[each], applied=applied, entries_min=entries_min)
+            for each in rank_donors(peers, self._round_trips, entries_min=entries_min)
+            if self._needs_index
+            or is_copy_worthwhile(peers[each], applied=applied, entries_min=entries_min)
         ]
 
-    async def _survey(self) -> dict[int, Standing]:
+    async def _survey(self) -> dict[int, DonorStatus]:
         """Return the reports of the peers that answer, and measure the round trip to each peer.
 
         The list of peers comes from the transport, because the applied membership may be too old.
@@ -193,7 +194,7 @@ class Recipient:
                 found = await self._ask_peers(found)
         return found
 
-    async def _ask_peers(self, member_ids: Iterable[int]) -> dict[int, Standing]:
+    async def _ask_peers(self, member_ids: Iterable[int]) -> dict[int, DonorStatus]:
         found = {}
 
         async def ask(member_id: int) -> None:
@@ -206,16 +207,18 @@ class Recipient:
                 self._round_trips[member_id] = min(took, self._round_trips.get(member_id, took))
                 if reply.status == 200:
                     said = json.loads(reply.body)
-                    found[member_id] = Standing(**{f.name: said[f.name] for f in fields(Standing)})
+                    found[member_id] = DonorStatus(
+                        **{f.name: said[f.name] for f in fields(DonorStatus)}
+                    )
                 elif reply.status == calls.UNKNOWN_STATUS:
-                    found[member_id] = Standing(refusal="a member runs an older version")
+                    found[member_id] = DonorStatus(refusal="a member runs an older version")
 
         async with trio.open_nursery() as nursery:
             for member_id in member_ids:
                 nursery.start_soon(ask, member_id)
         return found
 
-    async def _copy_from(self, donor_id: int) -> Staged:
+    async def _copy_from(self, donor_id: int) -> StagedCopy:
         self._token += 1
         self._may_have_staged = True
         self._gate.entries_min = self._entries_min

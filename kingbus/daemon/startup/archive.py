@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from kingbus.archive.archiver import Archiver
-from kingbus.archive.backup_lists import UNKNOWN, UNKNOWN_TEXT
+from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_TEXT
 from kingbus.archive.backup_mirror import BackupMirror
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.checks import ArchiveChecks
@@ -16,10 +16,10 @@ from kingbus.archive.cleanup import Housekeeping
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.dumper import ArchiveDumper
 from kingbus.archive.encrypting_store import EncryptingStore
-from kingbus.archive.keep_policy import Keep
+from kingbus.archive.keep_policy import RetentionLimits
 from kingbus.archive.key_watch import KeyWatch
 from kingbus.archive.over_limit import over_limit
-from kingbus.archive.reads import ArchiveReads, NotedStore
+from kingbus.archive.reads import ArchiveReads, ReadTrackingStore
 from kingbus.archive.store import Store
 from kingbus.config import ArchiveSection
 from kingbus.config.credentials import read_archive_keys
@@ -40,7 +40,7 @@ WRITING_THREADS = 3
 """The threads that write to the archive: one each for closed files, the open file and the
 catalogue, so that none has to wait for a large upload on a slow connection.
 """
-KEEPING_THREADS = 2
+MAINTENANCE_THREADS = 2
 """The threads that maintain the archive: one for housekeeping, and one for checks."""
 READING_THREADS = 4
 """The threads that read the archive for dumps. Decompressing a chunk keeps one processor busy."""
@@ -99,10 +99,10 @@ class Archiving:
         """
         self._relay = relay
         self._view = view
-        noted = NotedStore(store)
+        noted = ReadTrackingStore(store)
         self._catalogue = Catalogue(noted)
         self._serves = archive.serve
-        self._keep = Keep(seconds=archive.keep, size=archive.keep_size)
+        self._keep = RetentionLimits(seconds=archive.keep, size=archive.keep_size)
         self.archiver = Archiver(
             log=relay,
             catalogue=self._catalogue,
@@ -125,7 +125,7 @@ class Archiving:
             has_former_key=store.has_former_key,
         )
         self.archiver.also["backups"] = self.backups.refresh
-        runner = Threads(KEEPING_THREADS, abandoned=True)
+        runner = Threads(MAINTENANCE_THREADS, abandoned=True)
         self._housekeeping = Housekeeping(
             log=relay,
             catalogue=self._catalogue,
@@ -163,7 +163,7 @@ class Archiving:
             yield Problem(code="archive-key", text=self.archiver.key_error)
         if (excess := self._housekeeping.lasting_excess) is not None:
             yield over_limit(excess)
-        if UNKNOWN in self._relay.state.backups and not self._keep.is_all:
+        if UNKNOWN_BACKUPS_NAME in self._relay.state.backups and not self._keep.is_all:
             action = "register the backups again with kingbus backup note"
             yield Problem(code=OTHER, text=UNKNOWN_TEXT, action=action)
 

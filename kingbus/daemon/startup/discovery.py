@@ -18,7 +18,7 @@ from kingbus.daemon.tls.peer_tls import PeerTls, identity_of
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import listen
-from kingbus.node.bootstrap import JOIN_SECONDS_MAX, Prepared
+from kingbus.node.bootstrap import JOIN_SECONDS_MAX, BootstrapResult
 from kingbus.node.dial_back import TOKEN_BYTES, answer_dial_back, is_successor, token_of
 from kingbus.node.discovery import ASK_SECONDS_MAX, ClusterAnswer, ask_cluster
 from kingbus.node.errors import BootstrapError
@@ -90,7 +90,7 @@ class PeerQuestions:
         """Ask the member at a URL about the cluster; see `node.bootstrap.Ask`."""
         return await ask_cluster(url, name=self._name, dial=self._security.dial)
 
-    async def admit(self, prepared: Prepared) -> None:
+    async def admit(self, prepared: BootstrapResult) -> None:
         """Fetch the cluster key after a join, and record whether the cluster requires TLS.
 
         Raises BootstrapError if the key is needed to connect to the peers and cannot be fetched.
@@ -106,15 +106,15 @@ class PeerQuestions:
             await self._runner(self._directory.write_file, PEER_TLS_FILE, b"required\n")
 
     @asynccontextmanager
-    async def telling(self, prepared: Prepared) -> AsyncIterator[None]:
+    async def reporting_failure(self, prepared: BootstrapResult) -> AsyncIterator[None]:
         """Report an error in the block to the other members, so that their status shows it."""
         try:
             yield
         except KingbusError as error:
-            await self._tell_end(prepared, error.explain().encode())
+            await self._report_exit(prepared, error.explain().encode())
             raise
 
-    async def _tell_end(self, prepared: Prepared, reason: bytes) -> None:
+    async def _report_exit(self, prepared: BootstrapResult, reason: bytes) -> None:
         own, hello = prepared.identity.member_id, _hello(prepared.identity)
         security = PeerTls(
             identity_of(prepared.identity),
@@ -140,7 +140,7 @@ class PeerQuestions:
             ):
                 nursery.start_soon(tell, url)
 
-    async def _fetch_key_as_successor(self, prepared: Prepared) -> str:
+    async def _fetch_key_as_successor(self, prepared: BootstrapResult) -> str:
         """Fetch the cluster key like `_fetch_key`, and return the reason for a failure.
 
         If this node replaces a member, it meanwhile answers the connection by which a peer verifies
@@ -166,7 +166,7 @@ class PeerQuestions:
                 nursery.cancel_scope.cancel()
         return problem
 
-    async def _fetch_key(self, prepared: Prepared, secret: bytes = b"") -> str:
+    async def _fetch_key(self, prepared: BootstrapResult, secret: bytes = b"") -> str:
         """Fetch the cluster key from a member. Return the reason for a failure, or an empty string.
 
         Several members are tried, because a member may not know this node yet.

@@ -22,7 +22,7 @@ from kingbus.admin.api.token_text import TokenText
 from kingbus.admin.api.validation import validated
 from kingbus.api_types import NameToken, RemoveMember
 from kingbus.config import Config
-from kingbus.daemon.startup.replacement import DialledError, invited
+from kingbus.daemon.startup.replacement import DialledError, wait_for_invitation
 from kingbus.daemon.startup.token_join import (
     AdmissionError,
     Introduction,
@@ -39,7 +39,7 @@ from kingbus.node.bootstrap import check_owner, is_marked_removed, joined_cluste
 from kingbus.node.dial_back import TOKEN_BYTES, answer_dial_back
 from kingbus.security.secrets import KeyNotKeptError
 from kingbus.state.retention import segment_bytes_within
-from kingbus.storage.directory import DataDirectory, Identity, identity_in
+from kingbus.storage.directory import DataDirectory, Identity, read_identity_file
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import JOINED_FILE, KEY_FILE
 from kingbus.texts import shell_arguments
@@ -86,22 +86,28 @@ async def joined(
             _log.info(
                 "this data directory belongs to a member already; starting it without joining"
             )
-            await _greet(joining, config, directory.identity)
+            await _check_member_cluster(joining, config, directory.identity)
             return config
         check_owner(
             config.name,
             directory.identity,
             is_removed=await _in_thread(is_marked_removed, directory),
         )
-        await _in_thread(_check_place, config, directory)
+        await _in_thread(_check_can_start, config, directory)
         try:
-            members = await _added(joining, config, directory, listens=listens, key_id=key_id)
+            members = await _request_membership(
+                joining, config, directory, listens=listens, key_id=key_id
+            )
         except (AdminApiError, AdmissionError):
             # After `member replace`, a node may be started with its original command, whose token
             # is already used. It can then still join by invitation.
             has_key = config.cluster_key_file is None or bool(key_id)
             try:
-                found = await invited(config, listens) if joining.token and has_key else None
+                found = (
+                    await wait_for_invitation(config, listens)
+                    if joining.token and has_key
+                    else None
+                )
             except DialledError:
                 found = None
             if found is None:
@@ -120,7 +126,9 @@ async def joined(
     )
 
 
-async def _greet(joining: Joining, config: Config, identity: Identity | None) -> None:
+async def _check_member_cluster(
+    joining: Joining, config: Config, identity: Identity | None
+) -> None:
     """Check that the member given to `join` is in this node's cluster, if that member answers."""
     try:
         cluster_id = await _in_thread(joining.cluster_id)
@@ -151,7 +159,7 @@ def leaving(config: Config, api: AdminClient) -> RemoveMember:
     Raises JoinRefusedError if `api` belongs to another cluster, or if this node's identity is
     unknown.
     """
-    identity = identity_in(config.data_dir)
+    identity = read_identity_file(config.data_dir)
     check_same_cluster(config, identity, cluster_of(api))
     if identity is not None:
         return {"name": identity.name, "id": f"{identity.member_id:x}"}
@@ -164,7 +172,7 @@ def leaving(config: Config, api: AdminClient) -> RemoveMember:
     return {"name": config.name, "peer_url": str(config.peer_url)}
 
 
-def _check_place(config: Config, directory: DataDirectory) -> None:
+def _check_can_start(config: Config, directory: DataDirectory) -> None:
     """Check disk space, listener address and key file before asking to join. Blocks."""
     needed = 2 * segment_bytes_within(config.reserve_data_size, config.segment_size)
     free = LocalFileSystem().free_bytes(directory.path)
@@ -180,7 +188,7 @@ def _check_place(config: Config, directory: DataDirectory) -> None:
         raise JoinRefusedError(f"cluster-key-file {file}: the cluster key cannot be written there")
 
 
-async def _added(
+async def _request_membership(
     joining: Joining, config: Config, directory: DataDirectory, *, listens: Address, key_id: str
 ) -> list[dict[str, Any]]:
     """Ask the cluster to add this node, and return the cluster's members."""
@@ -197,26 +205,26 @@ async def _added(
 
     @asynccontextmanager
     async def asking() -> AsyncIterator[None]:
-        async with _answering(config.name, listens, proof), _noting_request(directory):
+        async with _answering_dial_back(config.name, listens, proof), _noting_request(directory):
             yield
 
     api = joining.api
     if joining.token is not None:
-        return await _admitted(api, joining.token, config, directory, body, asking)
+        return await _join_with_token(api, joining.token, config, directory, body, asking)
     check_same_cluster(config, directory.identity, await _in_thread(cluster_of, api))
     token = await _in_thread(create_own_token, api)
     if token is None:
         async with asking():
             return list(await _in_thread(api.ask, "POST", "/members", body))
     try:
-        return await _admitted(api, token, config, directory, body, asking)
+        return await _join_with_token(api, token, config, directory, body, asking)
     except Exception:
         with suppress(AdminApiError):
             await _in_thread(api.delete_tokens, NameToken(id=token.id))
         raise
 
 
-async def _admitted(
+async def _join_with_token(
     api: AdminClient,
     token: TokenText,
     config: Config,
@@ -265,7 +273,7 @@ async def _noting_request(directory: DataDirectory) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def _answering(name: str, listens: Address, proof: str) -> AsyncIterator[None]:
+async def _answering_dial_back(name: str, listens: Address, proof: str) -> AsyncIterator[None]:
     """Answer on the peer port while the leader connects back to verify this node's address.
 
     Afterwards the port is closed, so that a peer which connects before the node runs is refused

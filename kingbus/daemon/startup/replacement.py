@@ -19,11 +19,11 @@ from kingbus.inputs.addresses import Address, Url
 from kingbus.net.sockets import listen
 from kingbus.node.bootstrap import ask_all, joined_cluster
 from kingbus.node.discovery import ClusterAnswer, ask_cluster
-from kingbus.node.invitation import INTERVAL_SECONDS, Visitors
+from kingbus.node.invitation import INTERVAL_SECONDS, InvitationListener
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import FORGOT_FILE, KEY_FILE, OF_A_MEMBER, UNCONFIRMED_FILE
+from kingbus.storage.layout import FORGOT_FILE, KEY_FILE, MEMBER_FILE_NAMES, UNCONFIRMED_FILE
 from kingbus.texts import shell_arguments
 from kingbus.threads import Threads
 
@@ -39,13 +39,13 @@ INVITED_SECONDS: Final = 5.0
 """How long a node waits for an invitation after a member has connected to it."""
 
 
-async def invited(config: Config, listens: Address) -> Config | None:
+async def wait_for_invitation(config: Config, listens: Address) -> Config | None:
     """Wait briefly for an invitation from a cluster that lists this node as a member.
 
     Returns the configuration for joining that cluster, or None if there is no such cluster. Raises
     DialledError if members connect to this node but send no invitation.
     """
-    visitors = Visitors(config.name, PeerTls(None))
+    visitors = InvitationListener(config.name, PeerTls(None))
     with listen(listens, what="peer-url") as opened:
         with trio.move_on_after(LOOPBACK_SECONDS if listens.is_loopback else DIALLED_SECONDS) as no:
             await trio.lowlevel.wait_readable(opened)
@@ -103,7 +103,7 @@ async def is_superseded(config: Config, directory: DataDirectory, runner: Thread
 def discard_attempt(config: Config, directory: DataDirectory) -> None:
     """Delete the files that kingbus wrote for the directory's member, and nothing else. Blocks."""
     try:
-        for name in OF_A_MEMBER:
+        for name in MEMBER_FILE_NAMES:
             path = directory.path / name
             if name == KEY_FILE and _is_same(path, config.cluster_key_file):
                 continue

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from kingbus.daemon.startup.options import Options
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import ListenError, bind, listen, open_listeners
-from kingbus.storage.directory import identity_in
+from kingbus.storage.directory import read_identity_file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,7 +24,7 @@ class Sockets:
     metrics: socket.socket
 
     @contextmanager
-    def lent(self) -> Iterator["Sockets"]:
+    def duplicates(self) -> Iterator["Sockets"]:
         """Yield duplicate sockets for one run of the node. Closing them frees no address.
 
         Afterwards HTTP clients wait for the next run. Peers are refused, so that they need no
@@ -75,7 +75,7 @@ async def try_first_listener(options: Options) -> None:
     config = options.config
     if config.server is None or config.server.addr is None:
         return
-    if options.standalone or identity_in(config.data_dir) is None:
+    if options.standalone or read_identity_file(config.data_dir) is None:
         try:
             listeners = await open_listeners(config.server.addr)
         except ListenError as error:

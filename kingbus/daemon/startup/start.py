@@ -17,11 +17,11 @@ from kingbus.config import Config
 from kingbus.daemon.startup.discovery import PeerQuestions
 from kingbus.daemon.startup.options import Options, RefusedError
 from kingbus.daemon.startup.refused_start import cleanup_of
-from kingbus.daemon.startup.replacement import discard_attempt, invited, is_superseded
+from kingbus.daemon.startup.replacement import discard_attempt, is_superseded, wait_for_invitation
 from kingbus.daemon.trial import begins_trial
 from kingbus.inputs.addresses import Url
 from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import Ask, BootstrapConfig, Prepared, check_not_stale, prepare
+from kingbus.node.bootstrap import Ask, BootstrapConfig, BootstrapResult, check_not_stale, prepare
 from kingbus.problems import OTHER, Problem
 from kingbus.relay.relays import Relays
 from kingbus.security.authority import Trust
@@ -63,7 +63,7 @@ class OpenedNode:
     """The result of opening a directory. `options` has the peer URL that the cluster knows."""
 
     options: Options
-    prepared: Prepared
+    prepared: BootstrapResult
     directory: DataDirectory
     database: StateStore
     ballast: Ballast
@@ -145,7 +145,7 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
     key_id = secret.key_id if secret is not None else ""
     await runner(_finish_install, options.config, directory, database, secret)
     await runner(_rebuild_database, directory, database, secret)
-    options = await _joined(options, directory, key_id)
+    options = await _join_if_requested(options, directory, key_id)
     refused.pop_all()
     if secret is None:
         secret = await runner(_configured_key, options, directory)
@@ -154,7 +154,7 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
     bootstrap = await runner(_bootstrap_config, options, directory, key_id)
     is_unused = directory.identity is None and not (directory.path / JOINED_FILE).exists()
     if is_unused and not bootstrap.others and options.peer_listen is not None:
-        config = await invited(options.config, options.peer_listen)
+        config = await wait_for_invitation(options.config, options.peer_listen)
         if config is not None:
             bootstrap = replace(
                 bootstrap, initial_cluster=config.cluster, is_new=False, lists_all=False
@@ -189,7 +189,7 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
         )
     if len(prepared.bootstrap) > 1:
         await runner(directory.write_file, UNCONFIRMED_FILE, b"")
-    async with questions.telling(prepared):
+    async with questions.reporting_failure(prepared):
         if prepared.path == "start" and await runner(discard_torn, directory.log_path):
             _log.warning("first log write was incomplete; starting with an empty log")
         store = await runner(open_log, options.config, directory, prepared.identity, secret)
@@ -249,7 +249,7 @@ def _open_archive(options: Options) -> "EncryptingStore":
     return open_store(options)
 
 
-async def _joined(options: Options, directory: DataDirectory, key_id: str) -> Options:
+async def _join_if_requested(options: Options, directory: DataDirectory, key_id: str) -> Options:
     """Join the cluster if requested, and return the options with the cluster's view of this
     node.
     """

@@ -22,7 +22,7 @@ from kingbus.admin.api.token_text import TokenText, hash_of, new_secret
 from kingbus.admin.members.join_tokens import CALL_METHOD
 from kingbus.api_types import CreateToken
 from kingbus.errors import KingbusError
-from kingbus.security.authority import MEMBER, Former, Identity, is_or_follows
+from kingbus.security.authority import MEMBER, FormerAuthority, Identity, is_or_follows
 from kingbus.security.certificate_files import UNREADABLE
 from kingbus.security.secrets import ClusterSecret
 from kingbus.transport.call import call_url
@@ -62,7 +62,7 @@ class Introduction:
     authority: str
     peer_urls: tuple[str, ...]
     address: str | None
-    former: tuple[Former, ...] = ()
+    former: tuple[FormerAuthority, ...] = ()
     """The certificates that prove that `authority` is the successor of earlier authorities."""
 
     @classmethod
@@ -77,7 +77,7 @@ class Introduction:
                 cluster_id=int(reply["cluster_id"], 16),
                 authority=str(reply["authority"]),
                 former=tuple(
-                    Former(
+                    FormerAuthority(
                         certificate=ssl.PEM_cert_to_DER_cert(certificate),
                         successor=ssl.PEM_cert_to_DER_cert(successor),
                     )
@@ -138,7 +138,7 @@ async def ask_for_admission(
     Raises AdmissionError with the cluster's reason, or if no member can be reached.
     """
     body = json.dumps({"secret": token.secret.reveal(), "member": member}).encode()
-    member_only = _dial_of(introduction)
+    member_only = _members_only_dial(introduction)
     problem = "the cluster's answer contains no members"
     give_up_at = trio.current_time() + ANSWER_SECONDS_MAX
     for attempt, url in enumerate(introduction.peer_urls * ROUNDS):
@@ -174,7 +174,7 @@ async def ask_for_admission(
     )
 
 
-def _dial_of(introduction: Introduction) -> Dial:
+def _members_only_dial(introduction: Introduction) -> Dial:
     """Return a dial function that connects only to members of this cluster, and always over TLS."""
     context = client_context(introduction.authority)
 

@@ -19,7 +19,7 @@ from cryptography import x509
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.tls.certificates import Issuer
 from kingbus.log import get_logger
-from kingbus.security.authority import API, Authority, Identity, Issued, Lineage
+from kingbus.security.authority import API, Authority, Identity, IssuedCertificate, Lineage
 from kingbus.security.certificate_files import load_pem
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.security.revocations import Revocations
@@ -69,7 +69,10 @@ class AdminTls:
         accepted = lineage if self._clients is None and self._issuer.accepts_logins() else None
         if accepted != self._of_clients:
             self._of_clients = accepted
-        if any(now is not before for now, before in zip(self._sources(), self._used, strict=True)):
+        if any(
+            now is not before
+            for now, before in zip(self._context_inputs(), self._used, strict=True)
+        ):
             self._use()
 
     def revoked(self) -> Revocations:
@@ -80,7 +83,7 @@ class AdminTls:
     def _is_due(self, lineage: Lineage) -> bool:
         return lineage != self._issued_by or self._issued.is_due(datetime.now(UTC))
 
-    def _sources(self) -> tuple[object, ...]:
+    def _context_inputs(self) -> tuple[object, ...]:
         """Return the objects from which the TLS context is built, so that changes can be
         detected.
         """
@@ -91,10 +94,10 @@ class AdminTls:
         )
 
     def _use(self) -> None:
-        used = self._sources()
+        used = self._context_inputs()
         self.context, self._used = self._new_context(), used
 
-    def _issue(self, authority: Authority) -> Issued:
+    def _issue(self, authority: Authority) -> IssuedCertificate:
         names = [general_name(host) for host in self._hosts]
         return authority.issue(self._identity, datetime.now(UTC), hosts=names)
 

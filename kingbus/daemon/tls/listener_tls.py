@@ -12,14 +12,14 @@ from kingbus.config import ServerTls
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.tls.certificates import Issuer
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.server.certificate import LoginKey, MadeCertificate
+from kingbus.replicas.server.certificate import GeneratedCertificate, LoginKey
 from kingbus.security.authority import Lineage
-from kingbus.security.certificate_files import Authorities, Pair
+from kingbus.security.certificate_files import Authorities, CertificatePair
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.security.revocations import Revocations
 from kingbus.threads import Threads
 
-Shown = Pair | MadeCertificate | None
+ServerCertificate = CertificatePair | GeneratedCertificate | None
 Clients = Authorities | Lineage | None
 
 
@@ -39,11 +39,11 @@ class ListenerTls:
         self._configured = credentials.server_pair
         self._configured_clients = credentials.server_clients
         self._runner = runner
-        self._made: MadeCertificate | None = None
+        self._made: GeneratedCertificate | None = None
         self.login_key = LoginKey()
         self._issuer = issuer
         self._listeners = listeners
-        self._used = shown, clients = self._sources()
+        self._used = shown, clients = self._context_inputs()
         self.context, self.asking_context = self._contexts(shown, clients)
         """The listeners' TLS contexts. `asking_context` also requests a certificate from the
         client.
@@ -62,7 +62,7 @@ class ListenerTls:
         clients = self._configured_clients
         return self._issuer.revoked().with_lists(clients.value.lists if clients is not None else ())
 
-    async def show(self, made: MadeCertificate) -> None:
+    async def show(self, made: GeneratedCertificate) -> None:
         """Use the cluster's certificate unless one is configured; always use its login key."""
         await self._runner(self.login_key.replace, made.login_key)
         self._made = made
@@ -81,7 +81,7 @@ class ListenerTls:
             server.revoke(self.refused)
         await self._renew()
 
-    def _sources(self) -> tuple[Shown, Clients]:
+    def _context_inputs(self) -> tuple[ServerCertificate, Clients]:
         """Return the server certificate and the client authorities that make up the TLS
         contexts.
         """
@@ -92,7 +92,7 @@ class ListenerTls:
         return shown, clients.value if clients is not None else self._issuer.lineage()
 
     async def _renew(self) -> None:
-        shown, clients = sources = self._sources()
+        shown, clients = sources = self._context_inputs()
         if shown is self._used[0] and clients == self._used[1]:
             return
         contexts = await self._runner(self._contexts, shown, clients)
@@ -104,19 +104,19 @@ class ListenerTls:
             server.fingerprint = self.fingerprint
 
     def _contexts(
-        self, shown: Shown, clients: Clients
+        self, shown: ServerCertificate, clients: Clients
     ) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
         """Build two TLS contexts: the default, and one that requests the client's certificate."""
         if shown is None:
             return None, None
         make = (
             shown.server_context
-            if isinstance(shown, Pair)
+            if isinstance(shown, CertificatePair)
             else partial(shown.context, old_clients=not self.is_required)
         )
         if clients is None:
             return make(), None
-        asking = _verifying(make(), clients)
+        asking = _with_client_verification(make(), clients)
         # If authorities are configured, every client certificate must be verified.
         return asking if isinstance(clients, Authorities) else make(), asking
 
@@ -143,7 +143,9 @@ class ListenerTls:
             )
 
 
-def _verifying(context: ssl.SSLContext, clients: Authorities | Lineage) -> ssl.SSLContext:
+def _with_client_verification(
+    context: ssl.SSLContext, clients: Authorities | Lineage
+) -> ssl.SSLContext:
     """Accept clients without a certificate, but verify those that are sent, as MySQL does."""
     if isinstance(clients, Authorities):
         clients.load_into(context)

@@ -21,9 +21,16 @@ from kingbus.config.credentials import Credentials
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import PeerAddress
 from kingbus.pb import peer_pb2
-from kingbus.security.authority import MEMBER, VALID, Identity, Issued, Trust, parsed
-from kingbus.security.certificate_files import Authorities, Pair, load_pem, misfit
-from kingbus.security.reloaded_files import CertificateState, KeptFiles
+from kingbus.security.authority import (
+    MEMBER,
+    VALID,
+    Identity,
+    IssuedCertificate,
+    Trust,
+    parse_certificate,
+)
+from kingbus.security.certificate_files import Authorities, CertificatePair, host_mismatch, load_pem
+from kingbus.security.reloaded_files import CertificateState, ReloadedFiles
 from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.directory import Identity as StoredIdentity
 from kingbus.threads import Threads
@@ -94,7 +101,7 @@ class PeerTls:
                     names_host=self._files is not None,
                 )
             except TlsError as error:
-                if error.is_silent or not await self._learn_from(url, timeout_seconds):
+                if error.is_silent or not await self._probe_newer_authority(url, timeout_seconds):
                     raise
                 return await self.dial(url, timeout_seconds=timeout_seconds)
             connection.doubt = partial(contexts.doubt, connection.certificate, url)
@@ -106,7 +113,7 @@ class PeerTls:
                 if not error.is_silent or is_required:
                     raise
                 return await dial(url, timeout_seconds=timeout_seconds)
-        if self._learn(connection.shown):
+        if self._adopt_newer_authority(connection.shown):
             # The other side no longer accepts the certificate that this member has just shown.
             await connection.aclose()
             return await self.dial(url, timeout_seconds=timeout_seconds)
@@ -119,7 +126,7 @@ class PeerTls:
         if self._is_plain:
             raise TlsError("a TLS client connected to the plain peer port", is_silent=True)
         connection = await accept_tls(stream, self._contexts().server)
-        self._learn(connection.certificate)
+        self._adopt_newer_authority(connection.certificate)
         return connection
 
     def judge(
@@ -177,7 +184,7 @@ class PeerTls:
             return self.seen
         return trust
 
-    async def _learn_from(self, url: str, timeout_seconds: float) -> bool:
+    async def _probe_newer_authority(self, url: str, timeout_seconds: float) -> bool:
         """Fetch a peer's certificate without verifying it, and return whether it shows a newer CA.
 
         This is needed if the authority has changed more often than this member is prepared for.
@@ -186,10 +193,10 @@ class PeerTls:
             client = self._contexts().client
             connection = await dial(url, timeout_seconds=timeout_seconds, ssl_context=client)
             await connection.aclose()
-            return self._learn(connection.shown)
+            return self._adopt_newer_authority(connection.shown)
         return False
 
-    def _learn(self, certificate: bytes) -> bool:
+    def _adopt_newer_authority(self, certificate: bytes) -> bool:
         """Trust the newer authority of a peer's certificate, if it changed while this node was
         away.
 
@@ -216,8 +223,8 @@ class PeerTls:
 class PeerFiles:
     """The operator's own certificate, and the authorities of other members' certificates."""
 
-    pair: KeptFiles[Pair]
-    authorities: KeptFiles[Authorities]
+    pair: ReloadedFiles[CertificatePair]
+    authorities: ReloadedFiles[Authorities]
     runner: Threads
     _refusal: str | None = field(default=None, init=False)
     """Why the authorities in use refuse the certificate in use; None before the first refresh."""
@@ -233,7 +240,7 @@ class PeerFiles:
         """
         pair, authorities = self.pair, self.authorities
 
-        def objection(trusted: Authorities, *shown: Pair) -> str:
+        def objection(trusted: Authorities, *shown: CertificatePair) -> str:
             refusals = [trusted.refusal(each) for each in shown]
             is_worse = all(refusals) and not authorities.value.refusal(pair.value)
             return refusals[0] if is_worse else ""
@@ -320,7 +327,7 @@ class _Contexts:
         if self.trust is None or self.trust.has_issued(certificate):
             return doubt_receiver(hello, Identity.of(certificate))
         host = PeerAddress.parse(url).host
-        if problem := misfit(parsed(certificate), host):
+        if problem := host_mismatch(parse_certificate(certificate), host):
             return f"the certificate there {problem}"
         proof = reply.proof
         member = Identity(cluster_id=proof.cluster_id, member_id=proof.member_id, role=MEMBER)
@@ -329,7 +336,7 @@ class _Contexts:
         return doubt_receiver(hello, member)
 
 
-def _choose_by_name(server: ssl.SSLContext, authorities: str, pair: Pair) -> None:
+def _choose_by_name(server: ssl.SSLContext, authorities: str, pair: CertificatePair) -> None:
     """Use the operator's certificate for everyone who does not request the cluster's own."""
     context = server_context(authorities)
     pair.load_into(context)
@@ -341,5 +348,5 @@ def _choose_by_name(server: ssl.SSLContext, authorities: str, pair: Pair) -> Non
     server.sni_callback = choose
 
 
-def _load(context: ssl.SSLContext, issued: Issued) -> None:
+def _load(context: ssl.SSLContext, issued: IssuedCertificate) -> None:
     load_pem(context, issued.certificate.encode(), issued.key.reveal().encode())

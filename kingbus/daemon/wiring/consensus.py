@@ -4,20 +4,20 @@ import random
 from functools import partial
 
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.copy.donating import Donating
+from kingbus.daemon.copy.donating import DonorService
 from kingbus.daemon.copy.recipient import Recipient
-from kingbus.daemon.freshness import Freshness
-from kingbus.daemon.full_disk import Room
+from kingbus.daemon.freshness import AccountFreshness
+from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.daemon.reopening import Reopening
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_policy import PeerPolicy
 from kingbus.daemon.tls.peer_tls import PeerTls, identity_of, peer_files
 from kingbus.node.discovery import register_calls
-from kingbus.node.machine import Steady
+from kingbus.node.machine import SteadyPathParts
 from kingbus.node.raft_driver import NodeSettings, RaftDriver
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import COMMAND_VERSION
-from kingbus.storage.snapshot_files import keep_start
+from kingbus.storage.snapshot_files import write_start_file
 from kingbus.threads import Threads, WriterThread
 from kingbus.transport.transport import Transport
 
@@ -31,7 +31,7 @@ class Consensus:
         config, prepared, relays = opened.options.config, opened.prepared, opened.relays
         member_id, generator = prepared.identity.member_id, random.SystemRandom()
         self.encrypts = config.peer_tls.mode != "disabled"
-        self.room = Room(store=opened.store, ballast=opened.ballast, runner=runner)
+        self.room = DiskSpaceMonitor(store=opened.store, ballast=opened.ballast, runner=runner)
         self.peer_tls = PeerTls(
             identity_of(prepared.identity),
             secret=policy.secret,
@@ -69,16 +69,16 @@ class Consensus:
                 database=opened.database,
                 runner=runner,
                 installed=relays.notify,
-                keep=partial(keep_start, opened.directory),
+                keep=partial(write_start_file, opened.directory),
             ),
             room=self.room,
-            steady=Steady(relays, self.writer),
+            steady=SteadyPathParts(relays, self.writer),
             weigh=relays.weigh,
         )
         self.transport.attach(self.node)
         self.view = ClusterView(self.node, relays)
         self.reopening = reopening
-        self.donating = Donating(
+        self.donating = DonorService(
             opened.directory.path,
             node=self.node,
             transport=self.transport,
@@ -97,7 +97,7 @@ class Consensus:
             keys=opened.log_keys,
             needs_index=opened.keeps_damage,
         )
-        self.freshness = Freshness(
+        self.freshness = AccountFreshness(
             self.node,
             self.view,
             opened.directory,

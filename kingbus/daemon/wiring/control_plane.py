@@ -5,15 +5,15 @@ from functools import partial
 from kingbus import __version__
 from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.channels.reach import CALL_METHOD as REACH_METHOD
-from kingbus.admin.files.storage import StorageQuestions
+from kingbus.admin.files.storage import StorageOperations
 from kingbus.admin.journal.webhook import Webhook
 from kingbus.admin.journal.writer import Journal
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.members.join_tokens import CALL_METHOD as JOIN_METHOD
-from kingbus.admin.members.join_tokens import Reception
+from kingbus.admin.members.join_tokens import JoinCallHandler
 from kingbus.admin.service.forwarding import CALL_METHOD as ADMIN_METHOD
 from kingbus.admin.service.operations import NodeServices, Operations
-from kingbus.admin.status.admin_ports import of_lost_members
+from kingbus.admin.status.admin_ports import probe_down_members
 from kingbus.admin.status.backlogs import CALL_METHOD as BACKLOG_METHOD
 from kingbus.admin.status.cluster_status import CALL_METHOD as STATUS_METHOD
 from kingbus.admin.status.cluster_status import END_METHOD
@@ -24,7 +24,7 @@ from kingbus.daemon.authentication import CALL_METHOD as AUTHENTICATION_METHOD
 from kingbus.daemon.authentication import ClusterAuthentication
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.configured.initial import ConfiguredChannels
-from kingbus.daemon.configured.reload import Reloading
+from kingbus.daemon.configured.reload import PasswordReloader
 from kingbus.daemon.endpoints import Endpoints
 from kingbus.daemon.gauges import Gauges
 from kingbus.daemon.identity import IdentityDraw
@@ -62,7 +62,7 @@ class ControlPlane:
         self.authentication = _authentication(opened, consensus)
         self.side_tasks = SideTasks()
         self.webhook = _webhook(opened, consensus)
-        self.reloading = Reloading(
+        self.reloading = PasswordReloader(
             config, take=partial(_use_credentials, security.keys, channels), runner=runner
         )
         problems = NodeProblems(
@@ -106,8 +106,8 @@ class ControlPlane:
                 has_identity=identity.wait,
                 knows_accounts=consensus.freshness.wait,
                 reload=self.reloading.reload,
-                ask_ports=of_lost_members,
-                storage=StorageQuestions(
+                ask_ports=probe_down_members,
+                storage=StorageOperations(
                     log=opened.store,
                     applied=consensus.view.applied,
                     digest_at=relays.digest_at,
@@ -151,7 +151,7 @@ class ControlPlane:
         transport.register(END_METHOD, operations.cluster_status.handle_end)
         transport.register(REACH_METHOD, operations.reach.handle_call)
         transport.register(HISTORY_METHOD, operations.history.handle_call)
-        reception = Reception(forward=operations.forward, keys=keys, audit=operations.audit)
+        reception = JoinCallHandler(forward=operations.forward, keys=keys, audit=operations.audit)
         transport.register(JOIN_METHOD, reception.handle_call, strangers=True, only_encrypted=True)
         transport.register(AUTHENTICATION_METHOD, self.authentication.handle_call, newcomers=True)
 

@@ -12,7 +12,7 @@ from functools import partial
 from kingbus import __version__
 from kingbus.admin.service.operations import Operations
 from kingbus.daemon.attributes import OwnAttributes
-from kingbus.daemon.channel import Channel, Extras, Shared
+from kingbus.daemon.channel import Channel, ChannelExtras, SharedByChannels
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.channels import Channels
 from kingbus.daemon.configured.initial import ConfiguredChannels
@@ -36,7 +36,7 @@ from kingbus.state.command import COMMAND_VERSION
 from kingbus.threads import Threads
 
 
-class Parts:
+class NodeComponents:
     """All objects of one node."""
 
     def __init__(
@@ -65,7 +65,7 @@ class Parts:
 
         passwords = PasswordMemory(opened.directory)
         self._identity = IdentityDraw(node, relays)
-        shared = Shared(
+        shared = SharedByChannels(
             options=opened.options,
             node=node,
             relays=relays,
@@ -179,8 +179,10 @@ class Parts:
             await self.security.keys.step()
 
 
-def _extras(data: DataPath) -> Extras:
+def _extras(data: DataPath) -> ChannelExtras:
     archiving = data.archiving
     if archiving is None:
-        return Extras()
-    return Extras(archive=archiving.archiver, dumper=archiving.served, readers=archiving.readers)
+        return ChannelExtras()
+    return ChannelExtras(
+        archive=archiving.archiver, dumper=archiving.served, readers=archiving.readers
+    )

@@ -30,7 +30,7 @@ class Channel(Protocol):
     def delay(self) -> int: ...
 
 
-def of_relay(rows: Sequence[Channel], report: Report) -> list[Channel]:
+def rows_from_relay(rows: Sequence[Channel], report: Report) -> list[Channel]:
     """Select the rows of a replica's status whose source is this relay. Return all rows if none
     matches.
     """

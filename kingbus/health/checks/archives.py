@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.health.checks.finding import Finding, finding
-from kingbus.health.checks.warnings import of_members
+from kingbus.health.checks.warnings import member_problems
 from kingbus.health.report import Report
 from kingbus.health.summary import duration
 from kingbus.inputs.units import parse_time
@@ -32,7 +32,7 @@ def contents(report: Report) -> Iterator[Finding]:
         yield finding("archive-gap", ARCHIVE, f"it lacks {files}, and serves nothing before them")
 
 
-def lateness(report: Report) -> Iterator[Finding]:
+def check_archive_lag(report: Report) -> Iterator[Finding]:
     """Report an archive that lags as of `report["now"]`, unless another problem explains the
     lag.
     """
@@ -41,7 +41,7 @@ def lateness(report: Report) -> Iterator[Finding]:
         return
     if report["source"].get("status") != "running":
         return  # a stopped receiver leaves nothing new to archive
-    if any(each["code"] == "archive-behind" for _, each in of_members(report)):
+    if any(each["code"] == "archive-behind" for _, each in member_problems(report)):
         return
     late = report["now"] - parse_time(archive["recoverable_until"])
     if late > LATE_SECONDS:

@@ -33,15 +33,15 @@ consequence after the cause.
 """
 
 
-def linked(report: Report, findings: Sequence[Finding]) -> list[Finding]:
+def link_to_causes(report: Report, findings: Sequence[Finding]) -> list[Finding]:
     """Return the findings, with `follows` set on each finding that is the consequence of
     another.
     """
-    links = list(_of_lost_leader(report, findings))
+    links = list(_links_of_lost_leader(report, findings))
     for channel, source in sources_of(report).items():
         suffix = f" of channel {channel}" if channel else ""
-        links += _of_source(source, suffix, findings)
-        links += _of_servers(report, channel, source, findings)
+        links += _links_of_source(source, suffix, findings)
+        links += _links_of_servers(report, channel, source, findings)
     follows: dict[Finding, Consequence] = {}
     for consequence, cause, effect in links:
         if consequence is not None and cause is not None:
@@ -49,13 +49,13 @@ def linked(report: Report, findings: Sequence[Finding]) -> list[Finding]:
     return [replace(each, follows=follows.get(each)) for each in findings]
 
 
-def _first(findings: Sequence[Finding], subject: str, *codes: str) -> Finding | None:
+def _find_finding(findings: Sequence[Finding], subject: str, *codes: str) -> Finding | None:
     """Find the subject's finding that has the earliest of these codes."""
     own = [each for each in findings if each.subject == subject]
     return next((each for code in codes for each in own if each.code == code), None)
 
 
-def _of_lost_leader(report: Report, findings: Sequence[Finding]) -> Iterator[_Link]:
+def _links_of_lost_leader(report: Report, findings: Sequence[Finding]) -> Iterator[_Link]:
     """Link waiting commits to the lack of a leader, and dead members to the lost majority."""
     if Quorum(report["cluster"]).has_leader:
         return
@@ -70,25 +70,25 @@ def _of_lost_leader(report: Report, findings: Sequence[Finding]) -> Iterator[_Li
             yield each, cause if cause and cause.code == "no-majority" else None, ""
 
 
-def _of_source(
+def _links_of_source(
     source: SyncerStatusData, suffix: str, findings: Sequence[Finding]
 ) -> Iterator[_Link]:
     """Link waiting commits, and an obstacle to a failover, to the fault that explains them."""
     name = f"source {source.get('current_addr') or source['mysql_addr']}{suffix}"
-    stopped = _first(findings, name, "source-stopped")
+    stopped = _find_finding(findings, name, "source-stopped")
     if source["status"] != "running":
-        cause = stopped or _first(findings, name, error_code_of(source), "source-error")
+        cause = stopped or _find_finding(findings, name, error_code_of(source), "source-error")
         for each in findings:
             if (each.code, each.subject) == ("commits-wait", name) and COMMITS_WAIT in each.problem:
                 yield each, cause, each.problem
 
-    unready, readiness = _first(findings, name, "failover-unready"), source.get("failover")
+    unready, readiness = _find_finding(findings, name, "failover-unready"), source.get("failover")
     if unready is None or not (readiness and readiness["guards"]):
         return  # A missing guard is a fault of its own.
     yield unready, stopped, ""
     if unready.action.startswith(LIST_INSTANCES):
         causes = [
-            _first(findings, f"server {row['address']}{suffix}", *_NOT_PROMOTABLE)
+            _find_finding(findings, f"server {row['address']}{suffix}", *_NOT_PROMOTABLE)
             for row in source.get("instances", ())
             if row["may_promote"] and row["role"] != "source"
         ]
@@ -103,7 +103,7 @@ def _of_source(
         yield unready, next(alike, None), "a dead source would not be replaced"
 
 
-def _of_servers(
+def _links_of_servers(
     report: Report, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
 ) -> Iterator[_Link]:
     """Link findings that describe the same fault of a recorded server, such as a server that is
@@ -114,8 +114,10 @@ def _of_servers(
     away = {each["uuid"]: each for each in absent if each["channel"] == channel}
     for row in source.get("instances", ()):
         name = f"server {row['address']}" + (f" of channel {channel}" if channel else "")
-        kept = _first(findings, name, "transactions-kept")
-        yield _first(findings, name, "not-rejoined"), kept, ""
+        kept = _find_finding(findings, name, "transactions-kept")
+        yield _find_finding(findings, name, "not-rejoined"), kept, ""
         if row["identity"] in away:
-            missed = _first(findings, f"replica {names.of(away[row['identity']])}", "replica-away")
-            yield missed, _first(findings, name, "instance-down", "instance-replaced"), ""
+            missed = _find_finding(
+                findings, f"replica {names.of(away[row['identity']])}", "replica-away"
+            )
+            yield missed, _find_finding(findings, name, "instance-down", "instance-replaced"), ""

@@ -19,27 +19,27 @@ from kingbus.health.checks.finding import Finding
 from kingbus.health.report import Report
 
 CHECKS: Final[tuple[Callable[[Report], Iterable[Finding]], ...]] = (
-    members.majority,
+    members.check_majority,
     members.absent,
     sources.waiting,
     sources.servers,
-    sources.pulling,
-    sources.keeping,
+    sources.check_receivers,
+    sources.check_source_retention,
     failed_requests.unknown_sources,
     failed_requests.failed_requests,
     replicas.refused,
     replicas.lost,
     replicas.away,
-    warnings.warned,
+    warnings.check_member_problems,
     archives.contents,
-    archives.lateness,
-    members.redundancy,
+    archives.check_archive_lag,
+    members.check_redundancy,
     members.behind,
     members.listeners,
     replicas.slow,
-    sources.following,
+    sources.check_running_sources,
     sources.clocks,
-    machines.room,
+    machines.check_disk_space,
     machines.reach,
     machines.slow_disks,
     machines.open_files,
@@ -50,8 +50,8 @@ CHECKS: Final[tuple[Callable[[Report], Iterable[Finding]], ...]] = (
 _ORDER: Final = ("down", "degraded", "warning")
 
 
-def examined(report: Report, now: float) -> list[Finding]:
+def find_problems(report: Report, now: float) -> list[Finding]:
     """Run all checks and return the findings, the worst first. `now` is a Unix time."""
     dated: Report = {**report, "now": now}
-    found = causes.linked(dated, [finding for check in CHECKS for finding in check(dated)])
+    found = causes.link_to_causes(dated, [finding for check in CHECKS for finding in check(dated)])
     return sorted(found, key=lambda each: _ORDER.index(each.severity))

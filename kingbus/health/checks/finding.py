@@ -148,7 +148,9 @@ def finding(
     )
 
 
-def raised(problem: ProblemData, subject: str, *, is_mild: bool = False, **texts: str) -> Finding:
+def finding_from_member(
+    problem: ProblemData, subject: str, *, is_mild: bool = False, **texts: str
+) -> Finding:
     """Convert a problem that a member has reported to a finding. A code from a later version keeps
     the severity that the member gave it.
     """
@@ -161,7 +163,7 @@ def raised(problem: ProblemData, subject: str, *, is_mild: bool = False, **texts
     return finding(code, subject, problem["text"], is_mild=is_mild, **texts)
 
 
-def together(findings: Iterable[Finding]) -> list[Finding]:
+def group_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Arrange findings for people: one entry for each cause, and for all subjects that share it."""
     return by_problem(_by_cause(list(findings)))
 
@@ -209,10 +211,10 @@ def by_problem(findings: Iterable[Finding]) -> list[Finding]:
         own = found.problem, found.cause, found.action, found.advice
         what = (found.plural,) if found.plural else own
         alike.setdefault((found.code, found.severity, *what), []).append(found)
-    return [some[0] if len(some) == 1 else _merged(some) for some in alike.values()]
+    return [some[0] if len(some) == 1 else _merge_findings(some) for some in alike.values()]
 
 
-def _merged(some: Sequence[Finding]) -> Finding:
+def _merge_findings(some: Sequence[Finding]) -> Finding:
     first = some[0]
     if not first.plural:
         subject = ", ".join(dict.fromkeys(found.subject for found in some))

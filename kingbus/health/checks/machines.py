@@ -32,7 +32,7 @@ def _smallest_reserve(report: Report) -> tuple[int, str]:
     return smallest, f"the smallest reserve-data-size is {format_size(smallest)} (on {whose})"
 
 
-def room(report: Report) -> Iterator[Finding]:
+def check_disk_space(report: Report) -> Iterator[Finding]:
     """Report disks that will be full before the log reaches `reserve-data-size`, and so before old
     files are purged.
     """

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kingbus.health.checks.finding import Finding, finding
-from kingbus.health.checks.warnings import of_members
+from kingbus.health.checks.warnings import member_problems
 from kingbus.health.quorum import Quorum
 from kingbus.health.report import Report
 from kingbus.health.status_rows import member_rows
@@ -26,21 +26,21 @@ _ANY_HOST: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104
 _NETWORK: Final = "repair the network between the members' peer-urls"
 
 
-def _led_elsewhere(report: Report) -> list[str]:
+def _members_with_leader(report: Report) -> list[str]:
     """List the members that have a leader although this node has none and cannot reach them."""
     if Quorum(report["cluster"]).has_leader:
         return []
     return [name for name, port in report.get("admin_ports", {}).items() if port == "led"]
 
 
-def majority(report: Report) -> Iterator[Finding]:
+def check_majority(report: Report) -> Iterator[Finding]:
     """Report a cluster without a leader or without a majority of voters, or a node that is cut off
     from the others.
     """
     quorum, ports = Quorum(report["cluster"]), report.get("admin_ports", {})
     if quorum.has_leader:
         return
-    if others := _led_elsewhere(report):
+    if others := _members_with_leader(report):
         own = report["node"]["name"]
         yield finding(
             "node-cut-off",
@@ -85,7 +85,7 @@ def majority(report: Report) -> Iterator[Finding]:
 
 def absent(report: Report) -> Iterator[Finding]:
     """Report members that are down, or that run but do not answer."""
-    if _led_elsewhere(report):
+    if _members_with_leader(report):
         return  # the fault is this node's
     rows = member_rows(report)
     silent = [each["name"] for each in rows if each["state"] == "no answer"]
@@ -138,12 +138,12 @@ def _for_member_down(
     return {"action": action, "advice": advice}
 
 
-def redundancy(report: Report) -> Iterator[Finding]:
+def check_redundancy(report: Report) -> Iterator[Finding]:
     """Report a cluster that tolerates no failure, because it has only two voters or was recovered
     from a single member.
     """
     quorum, status = Quorum(report["cluster"]), report["cluster_status"]
-    recovered = [pair for pair in of_members(report) if pair[1]["code"] == "no-redundancy"]
+    recovered = [pair for pair in member_problems(report) if pair[1]["code"] == "no-redundancy"]
     if not recovered and (len(quorum.voters) != 2 or not quorum.has_leader):
         return
     action = _next_voter(report, quorum)
@@ -191,7 +191,7 @@ def behind(report: Report) -> Iterator[Finding]:
     # Include the queried node itself: while it copies a peer's files, it may not know yet that it
     # is a member.
     members = [report["node"], *(status["members"] if status else ())]
-    late = {each["name"]: problem for each in members if (problem := _lateness(each))}
+    late = {each["name"]: problem for each in members if (problem := _describe_lag(each))}
     current = [name for name in quorum.voters if name not in late and name not in quorum.lost]
     for name, problem in late.items():
         stalls = name in quorum.voters and len(current) <= quorum.needed
@@ -206,7 +206,7 @@ def behind(report: Report) -> Iterator[Finding]:
         )
 
 
-def _lateness(member: Mapping[str, Any]) -> str:
+def _describe_lag(member: Mapping[str, Any]) -> str:
     if copy := member.get("copying"):
         return copy_text(
             copy["donor"], copy["done_bytes"], copy["total_bytes"], copy["seconds_left"]
@@ -234,7 +234,9 @@ def listeners(report: Report) -> Iterator[Finding]:
         # once it has caught up.
         is_arriving = member.get("awaits_promotion") and not is_needed
         if not member["listener"] and not is_arriving:
-            address = member.get("stopped_listener") or _like_others(report, member["name"], taken)
+            address = member.get("stopped_listener") or _suggest_listener(
+                report, member["name"], taken
+            )
             user = member.get("listener_user") or next(iter(users), "USER")
             yield finding(
                 "listener-stopped",
@@ -248,7 +250,7 @@ def listeners(report: Report) -> Iterator[Finding]:
             )
 
 
-def _like_others(report: Report, name: str, taken: Sequence[str]) -> str:
+def _suggest_listener(report: Report, name: str, taken: Sequence[str]) -> str:
     """Suggest a listener address for a member that follows the pattern of the other members. Return
     "" if they have no common pattern.
     """

@@ -8,7 +8,7 @@ from typing import Final
 from kingbus.api_types import SeenReplicaData
 from kingbus.health import replica_states
 from kingbus.health.checks.finding import Finding, finding
-from kingbus.health.checks.warnings import of_members
+from kingbus.health.checks.warnings import member_problems
 from kingbus.health.report import Report, attached_replicas
 from kingbus.health.status_rows import member_rows, replica_names, sources_of
 from kingbus.health.summary import SOON_SECONDS, cut_off_in, duration, urgency
@@ -31,7 +31,7 @@ _REFUSALS: Final = {
     ),
 }
 """The cause and the advice for each reason for which the relay refuses a replica."""
-_ANY: Final = ("its Last_IO_Error has the reason", TABLE["replica-does-not-fit"].advice)
+_OTHER_REFUSAL: Final = ("its Last_IO_Error has the reason", TABLE["replica-does-not-fit"].advice)
 _SOON: Final = "will be cut off within the hour"
 
 
@@ -41,7 +41,7 @@ def refused(report: Report) -> Iterator[Finding]:
     found = [each for each in status["away"] if each.get("refusal")] if status else []
     counts = Counter(_state(report, replica) for replica in found)
     for replica in found:
-        cause, advice = _REFUSALS.get(replica["refusal"] or "", _ANY)
+        cause, advice = _REFUSALS.get(replica["refusal"] or "", _OTHER_REFUSAL)
         name = f"replica {names.of(replica)}"
         state = _state(report, replica)
         who = f"{name} is" if counts[state] == 1 else f"{counts[state]} replicas are"
@@ -54,15 +54,15 @@ def refused(report: Report) -> Iterator[Finding]:
             headline=f"{who} {how}",
             plural=f"are {how} (each because {cause})",
             cause=cause,
-            action=_rebuild(replica) if state == "cut off" else "",
-            advice=f"{advice}. {_if_gone(replica)}",
+            action=_rebuild_advice(replica) if state == "cut off" else "",
+            advice=f"{advice}. {_forget_advice(replica)}",
         )
 
 
 def lost(report: Report) -> Iterator[Finding]:
     """Report absent replicas whose last binlog file has been purged and is not in the archive."""
     names = replica_names(report)
-    for replica in _away(report):
+    for replica in _absent_replicas(report):
         if _state(report, replica) == "cut off":
             yield finding(
                 "replica-cut-off",
@@ -75,7 +75,8 @@ def lost(report: Report) -> Iterator[Finding]:
                 # rebuilding it.
                 action=TABLE["replica-away"].action,
                 advice="on the replica: `START REPLICA`. If that fails with error 1236, it lacks "
-                f"purged transactions. Then rebuild it: `{seed_command()}`. " + _if_gone(replica),
+                f"purged transactions. Then rebuild it: `{seed_command()}`. "
+                + _forget_advice(replica),
             )
 
 
@@ -83,8 +84,8 @@ def away(report: Report) -> Iterator[Finding]:
     """Report absent replicas that are neither refused nor cut off. This is only a warning unless
     most replicas are absent.
     """
-    names, most, unlisted = replica_names(report), _most_are_away(report), _if_unlisted(report)
-    for replica in _away(report):
+    names, most, unlisted = replica_names(report), _most_are_away(report), _unlisted_cause(report)
+    for replica in _absent_replicas(report):
         if _state(report, replica) == "cut off":
             continue
         name, left = f"replica {names.of(replica)}", replica["seconds_until_cut_off"]
@@ -101,7 +102,7 @@ def away(report: Report) -> Iterator[Finding]:
             plural="are away" + (f", and {_SOON}" if is_urgent else ""),
             cause=f"it was last attached at {replica['last_seen']}: it was stopped, got an error, "
             f"or cannot reach the members{unlisted}",
-            advice=f"{TABLE[code].advice}. {_if_gone(replica)}",
+            advice=f"{TABLE[code].advice}. {_forget_advice(replica)}",
         )
         yield _with_move(found, report, replica)
 
@@ -132,7 +133,7 @@ def _most_are_away(report: Report) -> str:
     Members that do not list all their replicas may be serving some of those that seem absent.
     """
     status = report["cluster_status"]
-    if status is None or any(each["code"] == "version-old" for _, each in of_members(report)):
+    if status is None or any(each["code"] == "version-old" for _, each in member_problems(report)):
         return ""
     known = len(status["away"]) + len(status["replicas"])
     count = len(status["away"]) - sum(each["replicas_left_out"] for each in status["members"])
@@ -144,7 +145,7 @@ def _most_are_away(report: Report) -> str:
     return f"{max(count, 1)} of {known} replicas {'are' if count > 1 else 'is'} away"
 
 
-def _if_unlisted(report: Report) -> str:
+def _unlisted_cause(report: Report) -> str:
     """Return a further possible cause of a replica's absence: it may be attached to a member that
     does not answer.
     """
@@ -156,18 +157,18 @@ def _forget(replica: SeenReplicaData) -> str:
     return f"kingbus replica forget {shell_arguments(replica['uuid'], channel=replica['channel'])}"
 
 
-def _if_gone(replica: SeenReplicaData) -> str:
+def _forget_advice(replica: SeenReplicaData) -> str:
     return f"If it is gone for good, or has a new server_uuid: `{_forget(replica)}`"
 
 
-def _rebuild(replica: SeenReplicaData) -> str:
+def _rebuild_advice(replica: SeenReplicaData) -> str:
     """Return the advice to rebuild a replica and forget its old UUID, which would otherwise be
     reported as absent for a day.
     """
     return f"{TABLE['replica-cut-off'].action}; if its server_uuid changes: {_forget(replica)}"
 
 
-def _away(report: Report) -> list[SeenReplicaData]:
+def _absent_replicas(report: Report) -> list[SeenReplicaData]:
     """List the absent replicas that were not refused, those that will be cut off soonest first."""
     status = report["cluster_status"]
     found = status["away"] if status else ()

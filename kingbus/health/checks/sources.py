@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
-from kingbus.health.checks.finding import Finding, finding, raised
-from kingbus.health.checks.warnings import of_members
+from kingbus.health.checks.finding import Finding, finding, finding_from_member
+from kingbus.health.checks.warnings import member_problems
 from kingbus.health.quorum import Quorum
 from kingbus.health.released_texts import error_code_of
 from kingbus.health.report import Report
@@ -44,17 +44,17 @@ def servers(report: Report) -> Iterator[Finding]:
             what = "source" if problem["subject"] == source.get("current_addr") else "server"
             subject = f"{what} {problem['subject']}" + (f" of channel {channel}" if channel else "")
             text = problem["text"]
-            found = raised(problem, subject, is_mild=False, text=text, headline=text)
+            found = finding_from_member(problem, subject, is_mild=False, text=text, headline=text)
             is_cause = what == "source" and problem["code"] == error_code_of(source)
             if is_cause and source["status"] != "running":
                 found = _with_outage(found, source)
             yield found.of_channel(channel)
 
 
-def pulling(report: Report) -> Iterator[Finding]:
+def check_receivers(report: Report) -> Iterator[Finding]:
     """Report sources from which the relay receives nothing."""
     lacks_room = any(
-        problem["code"] in {"disk-full", "reserve-full"} for _, problem in of_members(report)
+        problem["code"] in {"disk-full", "reserve-full"} for _, problem in member_problems(report)
     )
     for channel, source in sources_of(report).items():
         if source["status"] == "running":
@@ -174,7 +174,7 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
     return _with_outage(found, source)
 
 
-def following(report: Report) -> Iterator[Finding]:
+def check_running_sources(report: Report) -> Iterator[Finding]:
     """Report problems of sources from which the relay is pulling: lag, a wrong role or setting, or
     inactive semi-sync.
     """
@@ -206,7 +206,7 @@ def _while_running(source: SyncerStatusData, name: str) -> Iterator[Finding]:
         )
 
 
-def keeping(report: Report) -> Iterator[Finding]:
+def check_source_retention(report: Report) -> Iterator[Finding]:
     """Report sources that will soon purge transactions that the relay lacks, as of
     `report["now"]`.
     """

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.api_types import ProblemData
-from kingbus.health.checks.finding import Finding, measures_of, raised
+from kingbus.health.checks.finding import Finding, finding_from_member, measures_of
 from kingbus.health.released_texts import problems_of
 from kingbus.health.report import Report
 from kingbus.problems import NO_TAKEOVER
@@ -23,7 +23,7 @@ members.
 """
 
 
-def of_members(report: Report) -> list[tuple[str, ProblemData]]:
+def member_problems(report: Report) -> list[tuple[str, ProblemData]]:
     """List all problems that members have reported, each with the member's name."""
     status = report["cluster_status"]
     if status is None:
@@ -31,9 +31,9 @@ def of_members(report: Report) -> list[tuple[str, ProblemData]]:
     return [(member["name"], each) for member in status["members"] for each in problems_of(member)]
 
 
-def warned(report: Report) -> Iterator[Finding]:
+def check_member_problems(report: Report) -> Iterator[Finding]:
     """Yield one finding for each problem that a member reports."""
-    status, found = report["cluster_status"], of_members(report)
+    status, found = report["cluster_status"], member_problems(report)
     # While all known replicas are attached, a refused login comes from an unknown client, which is
     # only a warning.
     is_stranger = status is not None and bool(status["replicas"]) and not status["away"]
@@ -48,7 +48,7 @@ def warned(report: Report) -> Iterator[Finding]:
         if code == NO_TAKEOVER and is_source_away:
             continue  # every voter would repeat the receiver's problem
         names = ", ".join(dict.fromkeys(name for name, each in found if each["code"] == code))
-        yield raised(
+        yield finding_from_member(
             problem,
             name,
             is_mild=is_stranger and code == "replicas-login",

@@ -13,7 +13,7 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.adoption.survey import Survey
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.shared.channels import Channel, Origin
-from kingbus.procedures.shared.sets import beyond, short
+from kingbus.procedures.shared.sets import gtids_beyond, short
 from kingbus.procedures.shared.upstreams import feeding_links
 from kingbus.state.choice import written_by
 from kingbus.statements.statement import Table
@@ -46,7 +46,7 @@ def check_all(
     if channel is not None and channel.origin is Origin.INDIRECT:
         _check_intermediates(survey, channel)
     if not (stays and channel is not None and channel.link.receives == "Yes"):
-        _check_relay_has_the_rest(survey, channel)
+        _check_relay_can_send_missing(survey, channel)
     _check_strict_mode(survey)
     if survey.foreign and may_promote:
         raise KingbusError(
@@ -61,7 +61,7 @@ def _check_restored(survey: Survey) -> None:
     source, or follows a diverged copy.
     """
     facts, known = survey.facts, survey.history.gtids
-    had = _applied(survey)
+    had = _applied_gtids(survey)
     if known and not had.overlaps(known):
         if survey.channels or survey.foreign:
             raise KingbusError(
@@ -193,8 +193,8 @@ def _check_relay_is_current(survey: Survey, channel: Channel | None) -> None:
             f"{address} is replicating, but the relay's receiver is {relay.status}{why}",
             hint="kingbus source status",
         )
-    had = _applied(survey).union(channel.seen) if channel else _applied(survey)
-    if ahead := beyond(survey.facts, had.intersect(survey.history.gtids), relay.executed):
+    had = _applied_gtids(survey).union(channel.seen) if channel else _applied_gtids(survey)
+    if ahead := gtids_beyond(survey.facts, had.intersect(survey.history.gtids), relay.executed):
         raise NotYetError(
             f"the relay has not yet received what {address} has: {short(ahead)}",
             hint="kingbus source status",
@@ -205,7 +205,7 @@ def _check_intermediates(survey: Survey, channel: Channel) -> None:
     """Refuse a replica whose intermediate primary filters, delays or adds transactions."""
     address, link = survey.facts.address, channel.link
     between = [each for each in channel.upstreams if each.facts.uuid not in survey.history.source]
-    own_filters = _normalized([*link.filters, *survey.facts.filters])
+    own_filters = _filter_pairs([*link.filters, *survey.facts.filters])
     semi_sync = between[0].facts.semi_sync if between else None
     is_awaited = semi_sync and semi_sync.is_enabled and semi_sync.clients == semi_sync.needed
     if is_awaited and survey.acknowledges and link.receives == "Yes":
@@ -217,7 +217,7 @@ def _check_intermediates(survey: Survey, channel: Channel) -> None:
         facts, feeding = upstream.facts, feeding_links(upstream.facts, survey.history)
         filters = [each for one in feeding for each in one.filters] or list(facts.filters)
         filters += [f"{name}={value}" for name, value in (facts.binlog_filters or {}).items()]
-        if filters and not _normalized(filters) <= own_filters:
+        if filters and not _filter_pairs(filters) <= own_filters:
             raise KingbusError(
                 f"{address} replicates through {facts.address}, which leaves changes out: "
                 f"{plain(', '.join(filters), _NAMES_MAX)}. The relay would send them all",
@@ -235,7 +235,7 @@ def _check_intermediates(survey: Survey, channel: Channel) -> None:
         error = NotYetError if _is_catching_up(channel) else KingbusError
         raise error(
             f"{address} lacks tables of the source, and {link.address} cannot be asked whether it "
-            f"filters them out: {_named(missing)}",
+            f"filters them out: {_format_tables(missing)}",
             hint=f"let this user log in at {link.address}, or let {address} catch up",
         )
     _check_nothing_is_cut_off(survey, channel)
@@ -255,25 +255,25 @@ def _check_nothing_is_cut_off(survey: Survey, channel: Channel) -> None:
         name = f" --for-channel {shell_word(channel.link.name)}" if channel.link.name else ""
         raise KingbusError(
             f"the {channel.label} of {survey.facts.address} also brings transactions that the "
-            f"relay lacks, and these tables would no longer be updated: {_named(extra)}",
+            f"relay lacks, and these tables would no longer be updated: {_format_tables(extra)}",
             hint=f"{_LEAVE_IT}. If it does not need them, stop the channel, and run there what "
             f"`kingbus replica sql --user USER{name}` prints; then repeat the command",
         )
 
 
-def _check_relay_has_the_rest(survey: Survey, channel: Channel | None) -> None:
+def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> None:
     """Refuse the move unless the relay can send every transaction that the server has not applied.
 
     Transactions in the server's relay log do not count, because a change of source or a restart may
     discard that log.
     """
-    facts, applied = survey.facts, _applied(survey)
+    facts, applied = survey.facts, _applied_gtids(survey)
     if must_drain(survey, channel):
         return  # the move checks again, once the position is known
-    if lost := beyond(facts, written_by(facts.uuid, survey.relay.executed), applied):
+    if lost := gtids_beyond(facts, written_by(facts.uuid, survey.relay.executed), applied):
         # A replica skips events with its own server id, so it would never get these.
         raise InexactRewindError(f"it has lost transactions that it wrote: {short(lost)}")
-    missing = beyond(facts, survey.purged, applied)
+    missing = gtids_beyond(facts, survey.purged, applied)
     if channel is None:
         if missing:
             raise InexactRewindError(f"the relay no longer has {short(missing)}, which it lacks")
@@ -308,7 +308,7 @@ def _unknown_position(survey: Survey) -> str:
     )
 
 
-def _applied(survey: Survey) -> GtidSet:
+def _applied_gtids(survey: Survey) -> GtidSet:
     """Return the GTIDs that the server counts as applied when it requests transactions from a
     source.
     """
@@ -321,7 +321,7 @@ def _is_catching_up(channel: Channel) -> bool:
     return channel.link.applies and not channel.link.delay
 
 
-def _normalized(filters: Collection[str]) -> set[tuple[str, str]]:
+def _filter_pairs(filters: Collection[str]) -> set[tuple[str, str]]:
     """Split filters into pairs of kind and name, so that two servers' filters can be compared."""
     pairs = (each.lower().partition("=") for each in filters)
     return {
@@ -331,5 +331,5 @@ def _normalized(filters: Collection[str]) -> set[tuple[str, str]]:
     }
 
 
-def _named(tables: Collection[Table]) -> str:
+def _format_tables(tables: Collection[Table]) -> str:
     return plain(", ".join(sorted(map(str, tables))), _NAMES_MAX)

@@ -62,11 +62,11 @@ class Move:
     def stop(self, link: ReplicaStatus, thread: str = "") -> None:
         """Stop a channel, or one of its threads."""
         self._undo.callback(self._restore_threads, link)
-        self._on(self._dialect.stop, link.name, thread)
+        self._run_on_channel(self._dialect.stop, link.name, thread)
 
     def start(self, link: ReplicaStatus) -> None:
         self._undo.callback(self._restore_threads, link)
-        self._on(self._dialect.start, link.name)
+        self._run_on_channel(self._dialect.start, link.name)
 
     def halt(self, plan: Plan) -> None:
         """Stop only those threads of the planned channel that must stop before its source can
@@ -85,7 +85,7 @@ class Move:
             self._drain(link.name)
         # MySQL keeps the relay log, and with it a delayed backlog, while the applier runs.
         if self._dialect.is_mariadb or not link.is_by_gtid:
-            self._on(self._dialect.stop, link.name)
+            self._run_on_channel(self._dialect.stop, link.name)
 
     def _drain(self, name: str) -> None:
         deadline = time.monotonic() + DRAIN_SECONDS_MAX
@@ -119,7 +119,7 @@ class Move:
                         hint="repeat the command while that channel is stopped or has caught up",
                     )
                 resume.callback(self._restore_threads, link)
-                self._on(self._dialect.stop, link.name)
+                self._run_on_channel(self._dialect.stop, link.name)
             position = Position({**present().last, **ours})
             self._server.ask(f"SET GLOBAL gtid_slave_pos = {quoted(str(position))}")
 
@@ -142,17 +142,17 @@ class Move:
         password = settings.password_of(server, name) if old and login else None
         if moves:
             self._replace_source_list(halted, route, group_name)
-        server.ask(settings.changing(dialect, name, new), seconds=STOP_SECONDS_MAX)
+        server.ask(settings.change_source_statement(dialect, name, new), seconds=STOP_SECONDS_MAX)
         if not old:
-            self._undo.callback(self._perform, statements.detaching(dialect, [name]))
+            self._undo.callback(self._perform, statements.detach_statements(dialect, [name]))
         elif login and password is None:
             self.is_final = True
         else:
-            back = settings.restoring(dialect, old, new, halted.executed_until)
+            back = settings.restore_options(dialect, old, new, halted.executed_until)
             self._undo.callback(
                 self._point_back, halted, back | ({"PASSWORD": password} if password else {})
             )
-        self._on(dialect.start, name)
+        self._run_on_channel(dialect.start, name)
 
     def finish(self, name: str) -> bool:
         """Switch the channel's automatic failover between nodes on or off. Return False if `point`
@@ -164,17 +164,19 @@ class Move:
         if not self._postponed:
             return False
         try:
-            self._on(self._dialect.stop, name)
-            self._perform([settings.changing(self._dialect, name, self._postponed)])
+            self._run_on_channel(self._dialect.stop, name)
+            self._perform([settings.change_source_statement(self._dialect, name, self._postponed)])
         finally:
-            self._on(self._dialect.start, name)
+            self._run_on_channel(self._dialect.start, name)
         return True
 
     def _point_back(self, halted: ReplicaStatus, options: settings.Options) -> None:
         dialect, name = self._dialect, halted.name
         keeps_applier = halted.applies and halted.is_by_gtid
-        self._on(dialect.stop, name, "IO_THREAD" if keeps_applier else "")
-        self._server.ask(settings.changing(dialect, name, options), seconds=STOP_SECONDS_MAX)
+        self._run_on_channel(dialect.stop, name, "IO_THREAD" if keeps_applier else "")
+        self._server.ask(
+            settings.change_source_statement(dialect, name, options), seconds=STOP_SECONDS_MAX
+        )
 
     def _replace_source_list(self, halted: ReplicaStatus, route: Route, group_name: str) -> None:
         """Make the relay the only entry in the channel's failover source list. An old entry would
@@ -194,9 +196,9 @@ class Move:
                 server.ask,
                 f"SELECT asynchronous_connection_failover_add_source({source}, {weight})",
             )
-        server.attempt(statements.unlisting(name, group_name))
+        server.attempt(statements.remove_source_list_statement(name, group_name))
         for group, configuration in groups:
-            server.attempt(statements.unlisting(name, str(group)))
+            server.attempt(statements.remove_source_list_statement(name, str(group)))
             weights = json.loads(str(configuration))
             listing = attachment.listing(
                 name,
@@ -206,7 +208,9 @@ class Move:
             )
             self._undo.callback(server.ask, listing)
         server.ask(attachment.listing(name, group_name, route.node))
-        self._undo.callback(server.attempt, statements.unlisting(name, group_name))
+        self._undo.callback(
+            server.attempt, statements.remove_source_list_statement(name, group_name)
+        )
 
     def _restore_threads(self, before: ReplicaStatus) -> None:
         """Start and stop a channel's threads, so that the same ones run as `before`."""
@@ -214,16 +218,16 @@ class Move:
         receives = before.receives != "No" or self.is_final
         applies = before.applies or self.is_final
         if receives and applies:
-            self._on(dialect.start, before.name)
+            self._run_on_channel(dialect.start, before.name)
             return
         for thread, wanted, runs in (
             ("SQL_THREAD", applies, now.applies),
             ("IO_THREAD", receives, now.receives != "No"),
         ):
             if wanted != runs:
-                self._on(dialect.start if wanted else dialect.stop, before.name, thread)
+                self._run_on_channel(dialect.start if wanted else dialect.stop, before.name, thread)
 
-    def _on(self, verb: str, name: str, thread: str = "") -> None:
+    def _run_on_channel(self, verb: str, name: str, thread: str = "") -> None:
         self._perform([self._dialect.on_channel(verb, name, thread)])
 
     def _perform(self, sql: list[str]) -> None:

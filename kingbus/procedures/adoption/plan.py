@@ -41,7 +41,7 @@ class Step(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wish:
+class AdoptionRequest:
     """The options that the operator gave to `instance add`. `command` is the command line, for use
     in hints.
     """
@@ -77,7 +77,9 @@ class Plan:
         return self.channel.link if self.channel else None
 
 
-def plan(survey: Survey, entry: Instance, wish: Wish, *, has_events: bool = False) -> Plan:
+def plan(
+    survey: Survey, entry: Instance, wish: AdoptionRequest, *, has_events: bool = False
+) -> Plan:
     """Plan the move of a server, or raise KingbusError to refuse it.
 
     `entry` is the server's record, and `has_events` says whether it has enabled scheduled events.
@@ -134,7 +136,11 @@ def _is_former_source(survey: Survey, entry: Instance, channel: Channel | None) 
 
 
 def _changes(
-    facts: Facts, channel: Channel | None, duplicates: Sequence[Channel], name: str, wish: Wish
+    facts: Facts,
+    channel: Channel | None,
+    duplicates: Sequence[Channel],
+    name: str,
+    wish: AdoptionRequest,
 ) -> Iterator[tuple[Step, str]]:
     if facts.semi_sync is not None and (facts.semi_sync.is_enabled or facts.persisted_semi_sync):
         yield Step.SEMI_SYNC_OFF, "switch semi-sync off there, so that its applier never waits"
@@ -164,7 +170,7 @@ def _stays_read_only(facts: Facts) -> bool:
     return "super_read_only" in facts.guards and is_lasting
 
 
-def _must_be_pointed(channel: Channel, wish: Wish) -> bool:
+def _must_be_pointed(channel: Channel, wish: AdoptionRequest) -> bool:
     """Tell whether a channel leads elsewhere, or reaches the relay in a way that must change."""
     if channel.origin is not Origin.RELAY:
         return True

@@ -67,7 +67,7 @@ class Probe:
 
     def nodes(self) -> list[Address]:
         """List the addresses at which a replica may reach the relay, the best first."""
-        members = attachment.best_first(self._relay.sources)
+        members = attachment.nodes_by_preference(self._relay.sources)
         nodes = [Address(host=each["host"], port=each["port"]) for each in members]
         if not nodes:
             raise KingbusError("no member listens for replicas", hint="kingbus server start")
@@ -146,12 +146,14 @@ class Probe:
         options = {name: value for name, value in options.items() if value != "''"}
         remove_leftover(server)
         try:
-            server.ask(settings.changing(dialect, name, options | _NO_FILE))
+            server.ask(settings.change_source_statement(dialect, name, options | _NO_FILE))
             server.ask(dialect.on_channel(dialect.start, name, "IO_THREAD"))
             return self._watch(server, facts, name)
         finally:
             if any(each.name == name for each in server.replica_status()):
-                server.perform(statements.detaching(dialect, [name]), seconds=STOP_SECONDS_MAX)
+                server.perform(
+                    statements.detach_statements(dialect, [name]), seconds=STOP_SECONDS_MAX
+                )
 
     def _try_in_place(
         self,
@@ -181,7 +183,9 @@ class Probe:
                 return self._watch(server, facts, "")
             finally:
                 server.ask(stop, seconds=STOP_SECONDS_MAX)
-                server.ask(dialect.change_source(settings.restoring(dialect, old, new, position)))
+                server.ask(
+                    dialect.change_source(settings.restore_options(dialect, old, new, position))
+                )
         finally:
             if link.receives != "No":
                 server.ask(start)
@@ -216,7 +220,7 @@ class Probe:
 def remove_leftover(server: Server) -> None:
     """Remove the temporary channel of a command that was killed."""
     names = [link.name for link in server.replica_status() if link.name == PROBE_CHANNEL]
-    server.perform(statements.detaching(server.dialect(), names), seconds=STOP_SECONDS_MAX)
+    server.perform(statements.detach_statements(server.dialect(), names), seconds=STOP_SECONDS_MAX)
 
 
 def _advice(failures: str) -> str:

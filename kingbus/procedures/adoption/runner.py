@@ -19,7 +19,7 @@ from kingbus.errors import KingbusError
 from kingbus.procedures import contents, roles
 from kingbus.procedures.adoption.checks import NotYetError, check_all
 from kingbus.procedures.adoption.move import Move
-from kingbus.procedures.adoption.plan import Plan, Step, Wish, plan
+from kingbus.procedures.adoption.plan import AdoptionRequest, Plan, Step, plan
 from kingbus.procedures.adoption.probe import Probe, Route, remove_leftover
 from kingbus.procedures.adoption.semi_sync_replicas import receivers_paused
 from kingbus.procedures.adoption.survey import Survey, Surveyor
@@ -40,7 +40,7 @@ from kingbus.procedures.shared import events, relay_users, statements
 from kingbus.procedures.shared.catching_up import catch_up
 from kingbus.procedures.shared.channels import Origin, peer_of
 from kingbus.procedures.shared.next_source import Request
-from kingbus.procedures.shared.observations import Before, is_temporary
+from kingbus.procedures.shared.observations import SettingsBeforeFence, is_temporary
 from kingbus.procedures.shared.relay import Relay
 from kingbus.procedures.shared.rights import check
 from kingbus.servers.errors import ServerError, ServerRefusedError
@@ -84,7 +84,7 @@ class Adoption:
         self._surveyor = Surveyor(member, self._relay, options.account, options.channel)
         self._probe = Probe(self._relay, user=options.replica_user, listeners=options.listeners)
         self._server = options.account.at(options.address)
-        self._wish = Wish(
+        self._wish = AdoptionRequest(
             command=f"kingbus instance add {shell_word(options.address)} "
             f"--as {shell_word(options.account.user)}",
             may_promote=bool(options.may_promote),
@@ -109,7 +109,7 @@ class Adoption:
         """Attach and record the server. A dry run only reports the changes that it would make."""
         with closing(self._server):
             entry = self._entry()
-            with self._refusing():
+            with self._explaining_refusals():
                 survey, planned = self._check(entry, is_dry=is_dry)
                 route = self._prove(survey, planned, is_dry=is_dry)
             self.notes += planned.notes
@@ -130,7 +130,7 @@ class Adoption:
     # -- the checks -------------------------------------------------------------------------
 
     @contextmanager
-    def _refusing(self) -> Iterator[None]:
+    def _explaining_refusals(self) -> Iterator[None]:
         """Complete the errors raised in the block: add "Nothing was changed" to a refusal, or the
         way to rebuild a server that needs a new copy.
         """
@@ -167,7 +167,7 @@ class Adoption:
         with suppress(InexactRewindError) if may_differ else nullcontext():
             Comparison(self._member, self._request, self._options.account).check_rows_agree()
         if self._wish.may_promote:
-            with nullcontext() if is_dry else self._marking():
+            with nullcontext() if is_dry else self._marking_partial_copy():
                 self._check_tables(survey, planned)
         return survey, planned
 
@@ -212,9 +212,9 @@ class Adoption:
                 self.notes.append(f"its tables were not compared with the source's: {error}")
             is_running = link and link.applies and link.receives == "Yes"
             if self._suspects and (is_running or not facts.lacks(look(source).executed)):
-                self._check_suspects()
+                self._recheck_missing_tables()
 
-    def _check_suspects(self) -> None:
+    def _recheck_missing_tables(self) -> None:
         """Let the server catch up, and refuse it if it still lacks the suspected tables."""
         with self._source() as source:
             catch_up(self._member, self._server, look(source).executed, self._report)
@@ -264,8 +264,8 @@ class Adoption:
         rejoin.run()
         self.notes += rejoin.notes
         if self._suspects:
-            with self._marking():
-                self._check_suspects()
+            with self._marking_partial_copy():
+                self._recheck_missing_tables()
 
     def _change(self, survey: Survey, planned: Plan, route: Route | None) -> None:
         facts, steps, undo = survey.facts, planned.changes, ExitStack()
@@ -285,11 +285,11 @@ class Adoption:
                 move.start(planned.channel.link)
             self._await_replication(planned.name, facts)
             if self._suspects:
-                with self._marking():
-                    self._check_suspects()
+                with self._marking_partial_copy():
+                    self._recheck_missing_tables()
             self._record(facts, move.status(planned.name).tls)
         except BaseException as error:
-            outcome = self._take_back(undo, move)
+            outcome = self._roll_back(undo, move)
             if isinstance(error, KingbusError):
                 error.args = (f"{error}. {outcome}",)
             else:
@@ -299,7 +299,7 @@ class Adoption:
             self._await_replication(planned.name, facts)
         self._finish(facts, planned)
 
-    def _take_back(self, undo: ExitStack, move: Move) -> str:
+    def _roll_back(self, undo: ExitStack, move: Move) -> str:
         """Undo the changes, and return a sentence that describes the server's resulting state."""
         self._server.close()  # the failure may have interrupted a statement
         try:
@@ -311,7 +311,7 @@ class Adoption:
         return f"{self._address} is as it was before"
 
     @contextmanager
-    def _marking(self) -> Iterator[None]:
+    def _marking_partial_copy(self) -> Iterator[None]:
         """Mark a recorded server as wiped if the block finds that it lacks tables, so that no guard
         promotes it.
         """
@@ -336,7 +336,11 @@ class Adoption:
         for at most a second.
         """
         server = self._server
-        undo.callback(lambda: server.perform(statements.restoring(look(server), Before.of(facts))))
+        undo.callback(
+            lambda: server.perform(
+                statements.unfence_statements(look(server), SettingsBeforeFence.of(facts))
+            )
+        )
         for _ in range(READ_ONLY_TRIES):
             try:
                 server.perform(
@@ -471,7 +475,7 @@ class Adoption:
         names += [
             e.name for e in server.replica_status() if is_temporary(e) and e.name != planned.name
         ]
-        server.perform(statements.detaching(dialect, names), seconds=STOP_SECONDS_MAX)
+        server.perform(statements.detach_statements(dialect, names), seconds=STOP_SECONDS_MAX)
         for duplicate in planned.duplicates:
             self._report(f"removed the {duplicate.label}, which brought the same transactions")
         if Step.SEMI_SYNC_OFF in planned.changes:

@@ -129,7 +129,7 @@ def to_relay(
     return options
 
 
-def restoring(
+def restore_options(
     dialect: Dialect, old: Mapping[str, str], new: Mapping[str, str], position: tuple[str, int]
 ) -> Options:
     """Return the options that revert the `new` options to the `old` values. A channel that
@@ -144,6 +144,6 @@ def restoring(
     return options
 
 
-def changing(dialect: Dialect, name: str, options: Mapping[str, str]) -> str:
+def change_source_statement(dialect: Dialect, name: str, options: Mapping[str, str]) -> str:
     """Write the statement that sets these options of a channel."""
     return dialect.for_channel(dialect.change_source(options), name)

@@ -16,7 +16,7 @@ from kingbus.procedures.rejoin.sets import split_mariadb
 from kingbus.procedures.shared.channels import Channel, History, Origin, main_channel
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import Relay
-from kingbus.procedures.shared.sets import beyond
+from kingbus.procedures.shared.sets import gtids_beyond
 from kingbus.procedures.shared.upstreams import (
     LOGIN_SECONDS,
     channels_at,
@@ -139,7 +139,7 @@ class Surveyor:
     def _await_relay(self, facts: Facts, gtids: GtidSet, relay: RelayState) -> RelayState:
         """Wait a moment until the relay has these transactions of its source."""
         deadline = time.monotonic() + RELAY_SECONDS_MAX
-        while beyond(facts, gtids, relay.executed) and time.monotonic() < deadline:
+        while gtids_beyond(facts, gtids, relay.executed) and time.monotonic() < deadline:
             if relay.status != "running":
                 break
             time.sleep(_POLL_SECONDS)

@@ -12,10 +12,10 @@ from typing import Final
 
 from kingbus.api_types import GuardViewData
 from kingbus.procedures.shared import read_only, relay_users
-from kingbus.procedures.shared.sets import beyond
+from kingbus.procedures.shared.sets import gtids_beyond
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.semi_sync import loopholes
+from kingbus.servers.semi_sync import unsafe_settings
 from kingbus.source.choice.fitness import Judgement, leads_to, ranked
 from kingbus.state.choice import written_by_others
 from kingbus.state.instances import FORMER_SOURCE, SEEDING, SOURCE, Instance
@@ -146,15 +146,15 @@ def tend(
     if record and is_promoting and entry.address in {view["source"], record["candidate"]}:
         return Do.WATCH
     if entry.role == SOURCE:
-        do = _tend_source(view, entry, facts) if entry.address == view["source"] else Do.WATCH
+        do = _decide_for_source(view, entry, facts) if entry.address == view["source"] else Do.WATCH
     elif entry.awaits_rejoin and not entry.held:
-        do = _tend_lost_source(entry, facts)
+        do = _decide_for_lost_source(entry, facts)
     elif before is not None and _was_reset(before, facts):
         do = Do.NOTE_WIPE
     elif facts.loading:
         do = Do.WATCH
     else:
-        do = _tend_replica(entry, facts, ours)
+        do = _decide_for_replica(entry, facts, ours)
         # Move a replica only while the source is healthy, so that the move cannot delay a failover.
         may_move = view["reach"] == "heard" and not (is_promoting or entry.held)
         links = [link for link in stuck_links(facts) if link.address != view["source"]]
@@ -165,7 +165,7 @@ def tend(
     return do
 
 
-def _tend_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do:
+def _decide_for_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do:
     if view.get("lost_commits"):
         is_reloaded = facts.loading or facts.executed == facts.purged
         is_allowed = "read_only" in facts.set_by_hand or not view["semi_sync"]
@@ -175,11 +175,11 @@ def _tend_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do:
         return Do.WATCH
     # A source that a guard sees for the first time keeps its settings if it is already in use.
     is_found_in_use = facts.is_writable and not entry.started
-    if view.get("semi_sync") and not is_found_in_use and _lacks_protection(facts):
+    if view.get("semi_sync") and not is_found_in_use and _needs_semi_sync(facts):
         return Do.PROTECT
     if view["reach"] != "heard":  # the relay pulls only from a source that has lost no commits
         return Do.WATCH
-    if facts.is_writable or read_only.is_operators(entry, facts):
+    if facts.is_writable or read_only.is_read_only_by_operator(entry, facts):
         return Do.NOTE_START if is_new_start else Do.WATCH
     if entry.suspect:  # the server may have lost rows in a crash, although it has all GTIDs
         return Do.WATCH
@@ -197,7 +197,7 @@ def _is_standby(view: GuardViewData, facts: Facts) -> bool:
     return evidence == "standby" or bool(facts.links)
 
 
-def _tend_lost_source(entry: Instance, facts: Facts) -> Do:
+def _decide_for_lost_source(entry: Instance, facts: Facts) -> Do:
     if entry.started not in {0, facts.started}:
         # An empty GTID set after a restart means a wipe. A rewind also empties the set for a
         # moment, but records the start time first.
@@ -208,7 +208,7 @@ def _tend_lost_source(entry: Instance, facts: Facts) -> Do:
     return Do.FENCE if is_in_use else Do.REJOIN
 
 
-def _tend_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
+def _decide_for_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
     """Decide on a replica, or on a former source that is left to an operator."""
     links = [link for link in facts.links if leads_to(link, ours)]
     is_former = entry.role == FORMER_SOURCE
@@ -251,7 +251,7 @@ def _was_reset(before: Facts, facts: Facts) -> bool:
     """
     if (before.uuid, before.started) != (facts.uuid, facts.started):
         return False
-    if beyond(facts, before.executed, facts.executed):  # a rewind removes only its own
+    if gtids_beyond(facts, before.executed, facts.executed):  # a rewind removes only its own
         had, has = (written_by_others(each.uuid, each.executed) for each in (before, facts))
         return has < had or not facts.executed
     # Loading a dump resets and sets the GTIDs in quick succession, so no poll may have seen them
@@ -261,7 +261,7 @@ def _was_reset(before: Facts, facts: Facts) -> bool:
     return is_stopped and is_set and "super_read_only" not in facts.guards
 
 
-def _lacks_protection(facts: Facts) -> bool:
+def _needs_semi_sync(facts: Facts) -> bool:
     if (semi_sync := facts.semi_sync) is None:
         return True
     if not semi_sync.is_enabled:
@@ -269,4 +269,4 @@ def _lacks_protection(facts: Facts) -> bool:
             semi_sync.variable("enabled") in facts.set_by_hand | facts.persisted_semi_sync
         )
         return not is_off_by_hand
-    return any(loopholes(semi_sync, is_in_group=False))
+    return any(unsafe_settings(semi_sync, is_in_group=False))

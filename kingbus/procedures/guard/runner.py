@@ -17,20 +17,20 @@ from kingbus.procedures.guard import rule
 from kingbus.procedures.guard.explanation import explaining
 from kingbus.procedures.guard.rule import Action, Do
 from kingbus.procedures.guard.steps import Steps, is_recorded
-from kingbus.procedures.guard.testimony_file import TestimonyFile
+from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
 from kingbus.procedures.guard.watcher import LOOK_SECONDS, Watcher
-from kingbus.procedures.member import Member, outlasts
+from kingbus.procedures.member import Member, should_retry
 from kingbus.procedures.promotion.call_off import call_off
 from kingbus.procedures.promotion.runner import Promotion, PromotionOptions
 from kingbus.procedures.rejoin.runner import RejoinOptions
-from kingbus.procedures.shared.observations import TakenError
+from kingbus.procedures.shared.observations import ConcurrentPromotionError
 from kingbus.servers.login_policy import UnapprovedAddressError
 from kingbus.source.choice.fitness import Judgement
 from kingbus.source.choice.reasons import reasons_for
 from kingbus.state.approvals import approve_command
 from kingbus.state.instances import FORMER_SOURCE, SOURCE, Instance
 from kingbus.state.promotion import OPEN
-from kingbus.texts import plain, unmarked
+from kingbus.texts import plain, without_backticks
 
 REPORT_SECONDS: Final = 0.2
 ANSWER_SECONDS_MAX: Final = 3.0
@@ -77,7 +77,7 @@ class Guard:
             rejoin=replace(options.rejoin, account=self._account),
         )
         self._watchers: dict[str, Watcher] = {}
-        self._testimony = TestimonyFile(options.rejoin.save_to, self._channel)
+        self._testimony = SemiSyncEvidenceFile(options.rejoin.save_to, self._channel)
         self._unrecorded = list(options.candidates)
         self._view: GuardViewData | None = None
         self._idle_until = 0.0
@@ -115,12 +115,16 @@ class Guard:
             self._follow(view)
             self._say("relay", "")
             candidate, why = self._readiness(view)
-            ready = f"would not fail over: {unmarked(why)}" if why else f"would promote {candidate}"
+            ready = (
+                f"would not fail over: {without_backticks(why)}"
+                if why
+                else f"would promote {candidate}"
+            )
             source = f"the source is {view['source']}; " if view["source"] else ""
             self._say("readiness", source + ready)
             if not view["is_guarded"]:
                 with suppress(AdminApiError):  # the view's obstacle says why
-                    self._expect(is_guarded=True)
+                    self._set_guard_expected(is_guarded=True)
             failed = [each for each, until in self._failed.items() if time.monotonic() < until]
             judgements = self._judgements(view)
             action = rule.decide(
@@ -137,15 +141,15 @@ class Guard:
                     self._perform(action, view)
             else:
                 self._perform(action, view)
-        except TakenError as error:
+        except ConcurrentPromotionError as error:
             self._say("action", str(error))
         except AdminApiError as error:
             if self._view is None and error.status in _NOT_ALLOWED:
                 raise
             self._lost = None  # the source may return while this guard cannot see it
             self._say("relay", f"the relay: {error.explain()}")
-            self._note_absence()
-            if error.status in _NOT_ALLOWED or not outlasts(self._member, error):
+            self._handle_relay_outage()
+            if error.status in _NOT_ALLOWED or not should_retry(self._member, error):
                 time.sleep(LOOK_SECONDS)
         except KingbusError as error:
             self._say("action", error.explain())
@@ -192,7 +196,7 @@ class Guard:
             watcher.is_relay_away = False
         doubt = self._testimony.about(source).doubt(now, view.get("seconds_since_outage"))
         if doubt and view.get("semi_sync", True):  # a leader of 0.3.0 omits this field
-            self._tell(view, doubt)
+            self._report_unsafe_commits(view, doubt)
             obstacle = view["obstacle"] or f"confirmed commits are not safe: {doubt}"
             return view | {"obstacle": obstacle}
         if not doubt:  # the relay is up, so `semi-sync off` can notify it directly
@@ -201,7 +205,7 @@ class Guard:
             self._testimony.change(source, lambda each: each.settled(now))
         return view
 
-    def _tell(self, view: GuardViewData, doubt: str) -> None:
+    def _report_unsafe_commits(self, view: GuardViewData, doubt: str) -> None:
         """Record in the relay's log why commits may not be safe, and then clear the guard's own
         copy of that reason. Any thread may call this method.
         """
@@ -220,7 +224,7 @@ class Guard:
                 return
         self._testimony.change(source, lambda each: each.settled(now))
 
-    def _note_absence(self) -> None:
+    def _handle_relay_outage(self) -> None:
         """Tell the watchers that the relay is unreachable, and save any evidence of unsafe commits
         so that it survives a restart of the guard.
         """
@@ -296,7 +300,9 @@ class Guard:
                     due_at, last = time.monotonic() + pause, news
                     seen = self._testimony.about(entry.address).seen
                     if seen and view["reach"] == "lost" and not watcher.is_relay_away:
-                        self._tell(view, seen)  # the main thread may be busy with a promotion
+                        self._report_unsafe_commits(
+                            view, seen
+                        )  # the main thread may be busy with a promotion
         except Exception as error:  # noqa: BLE001 - raised by `run`
             self._crash = error
 
@@ -379,7 +385,10 @@ class Guard:
                 self._show(notes)
             case Do.WATCH:
                 self._say("loss", "")
-                kept = f"{view['source']} is lost, and is not replaced: {unmarked(action.why)}"
+                kept = (
+                    f"{view['source']} is lost, and is not replaced: "
+                    f"{without_backticks(action.why)}"
+                )
                 self._say("action", kept if action.why else "")
 
     def _promote(self, address: str, view: GuardViewData) -> None:
@@ -398,7 +407,7 @@ class Guard:
         promotion = Promotion(self._member, options, self._report)
         try:
             promotion.run()
-        except TakenError:
+        except ConcurrentPromotionError:
             # A competing promotion would be in the log by now, so a slow step must be holding the
             # candidate's lock. Try another candidate.
             if not is_begun and self._lost_seconds(view) > self._options.patience + RETRY_SECONDS:
@@ -425,7 +434,7 @@ class Guard:
             self._report(text)
         self._said[topic] = text
 
-    def _expect(self, *, is_guarded: bool) -> None:
+    def _set_guard_expected(self, *, is_guarded: bool) -> None:
         self._member.api.put_binlog_syncer_guard(
             {"is_guarded": is_guarded}, channel=self._channel, seconds=ANSWER_SECONDS_MAX
         )
@@ -437,4 +446,4 @@ class Guard:
         self._ended.set()
         with suppress(KingbusError):
             if not self._ask(is_leaving=True)["guards"]:
-                self._expect(is_guarded=False)
+                self._set_guard_expected(is_guarded=False)

@@ -19,7 +19,7 @@ from kingbus.procedures.rejoin.errors import MaybeConfirmedError, RebuildError
 from kingbus.procedures.rejoin.runner import LOCK as REJOIN_LOCK
 from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX, Rejoin, RejoinOptions, fence
 from kingbus.procedures.shared import events, statements
-from kingbus.procedures.shared.observations import PromotionError, TakenError
+from kingbus.procedures.shared.observations import ConcurrentPromotionError, PromotionError
 from kingbus.procedures.shared.old_source import OldSource, in_background
 from kingbus.procedures.shared.record import schedule_body, schedule_of
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
@@ -33,7 +33,7 @@ from kingbus.texts import plain
 RETRY_SECONDS_MAX: Final = 15.0
 MOVE_SECONDS: Final = 5.0
 """The pause between two moves of a replica, which may be unable to reach any node."""
-_UNDONE: Final = {
+_STEP_DESCRIPTIONS: Final = {
     Do.PROTECT: "protected by semi-sync",
     Do.OPEN: "made writable",
     Do.FENCE: "made read-only",
@@ -47,7 +47,7 @@ def is_recorded(view: GuardViewData, entry: Instance) -> bool:
     return any(row["address"] == entry.address for row in rows)
 
 
-def _holding(server: Server, work: Callable[[], None]) -> None:
+def _run_keeping_lock_alive(server: Server, work: Callable[[], None]) -> None:
     """Run `work` while keeping the session that holds the server's named lock from timing out.
     `work` uses other sessions.
     """
@@ -90,13 +90,13 @@ class Steps:
             return False
         try:
             self._perform(do, view, entry, facts)
-        except (ServerLostError, TakenError):
+        except (ServerLostError, ConcurrentPromotionError):
             return False
         except KingbusError as error:
             if isinstance(error, ServerRefusedError) and error.is_full:
                 return False  # a connection may be free at the next poll
             if error.explain() != self._failure[1]:
-                undone = _UNDONE.get(do, "recorded")
+                undone = _STEP_DESCRIPTIONS.get(do, "recorded")
                 self.report(f"{entry.address} is not {undone}: {error.explain()}")
             self._failure = attempt, error.explain()
             self._pause = min(4 * self._pause or 1.0, RETRY_SECONDS_MAX)
@@ -124,16 +124,18 @@ class Steps:
             elif entry.role == SOURCE:
                 self._change_source(do, server, view, entry, facts.started)
             elif do is Do.FENCE:
-                _holding(server, lambda: self._fence(facts))
+                _run_keeping_lock_alive(server, lambda: self._fence(facts))
             else:
-                _holding(server, lambda: self._rejoin(view, entry, facts))
+                _run_keeping_lock_alive(server, lambda: self._rejoin(view, entry, facts))
 
     @contextmanager
     def _locked(self) -> Iterator[Server]:
         """Open a session that keeps the server from being promoted in the middle of a step."""
         with closing(self.options.account.at(self.options.address)) as server:
             if not server.holds(LOCK):
-                raise TakenError(f"another command or a guard is at work at {server.address}")
+                raise ConcurrentPromotionError(
+                    f"another command or a guard is at work at {server.address}"
+                )
             yield server
 
     def _move(self, view: GuardViewData, facts: Facts) -> None:
@@ -147,7 +149,7 @@ class Steps:
         with self._locked() as server:
             for link in stuck_links(look(server)):  # the channel may have changed since
                 if (node := nodes.get(link.address)) and self.may_act(view):
-                    stop, change, start = attachment.moving(facts.dialect, link.name, node)
+                    stop, change, start = attachment.move_statements(facts.dialect, link.name, node)
                     try:
                         server.perform([stop, change], seconds=STOP_SECONDS_MAX)
                     finally:
@@ -181,10 +183,10 @@ class Steps:
             with closing(OldSource(server, report=self.report)) as source:
                 source.shut()
         elif do is Do.PROTECT and status["semi_sync"]:
-            semi_sync.protect(server)
+            semi_sync.enable_safe_semi_sync(server)
             self.report(f"{entry.address} has restarted; semi-sync is on again")
         elif do is Do.OPEN and status["status"] == "running":
-            server.perform(statements.opening(facts))
+            server.perform(statements.make_writable_statements(facts))
             self.report(f"{entry.address} has restarted with all commits, and is writable again")
             schedule = schedule_of(view["schedule"])
             if schedule is not None and schedule.events:

@@ -11,8 +11,8 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
 from kingbus.procedures.guard.backlog import Backlog
 from kingbus.procedures.guard.steps import Steps, is_recorded
-from kingbus.procedures.guard.testimony_file import TestimonyFile
-from kingbus.procedures.guard.witness import Testimony
+from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
+from kingbus.procedures.guard.witness import SemiSyncEvidence
 from kingbus.procedures.shared import exit_notice, sightings
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import RelayState
@@ -43,7 +43,7 @@ _SETTINGS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Sight:
+class PollResult:
     """The result of one poll of a server, valid until the time `until`. If the poll failed, `facts`
     is None and `error` says why.
     """
@@ -89,12 +89,12 @@ class Watcher:
     again, and set `is_relay_away` while the relay does not answer.
     """
 
-    def __init__(self, steps: Steps, testimony: TestimonyFile) -> None:
+    def __init__(self, steps: Steps, testimony: SemiSyncEvidenceFile) -> None:
         self.is_relay_away = False
         self._testimony = testimony
         self._backlog = Backlog()
-        self._reporter = sightings.Reporter(steps.member, steps.options.channel)
-        self.sight = Sight()
+        self._reporter = sightings.SightingReporter(steps.member, steps.options.channel)
+        self.sight = PollResult()
         self.is_doubted = False
         self.steps = steps
         self.server = steps.options.account.at(steps.options.address, login_seconds=LOGIN_SECONDS)
@@ -112,9 +112,9 @@ class Watcher:
         began, is_source = time.monotonic(), entry.role == SOURCE
         is_dead = view["reach"] == "lost" and not view.get("lost_commits")
         if is_source and (is_dead or self.is_relay_away or not self.steps.may_act(view)):
-            return self._witness(entry)
+            return self._observe_source_only(entry)
         try:
-            facts = self._look_at_source(view, entry) if is_source else self._look(view, entry)
+            facts = self._poll_source(view, entry) if is_source else self._poll_replica(view, entry)
         except AdminApiError:
             return LOOK_SECONDS  # the main loop reports API errors
         except KingbusError as error:
@@ -125,7 +125,7 @@ class Watcher:
                 pause = self._refused_pause = min(4 * self._refused_pause, REFUSED_SECONDS)
             elif is_source and time.monotonic() - began >= LOGIN_SECONDS:
                 pause = SESSION_SECONDS
-            self.sight = Sight(time.monotonic() + pause + FRESH_SECONDS, error=error.explain())
+            self.sight = PollResult(time.monotonic() + pause + FRESH_SECONDS, error=error.explain())
             return pause
         self._refused_pause = LOOK_SECONDS
         if facts.is_full:
@@ -147,7 +147,7 @@ class Watcher:
         if is_withheld and error.explain() != self.sight.error:
             self.steps.report(error.explain())
 
-    def _witness(self, entry: Instance) -> float:
+    def _observe_source_only(self, entry: Instance) -> float:
         """Observe semi-sync at a source that the relay does not reach, without taking any step; see
         `witness`.
 
@@ -160,7 +160,7 @@ class Watcher:
         try:
             self.server.known_grants = None
             facts = look(self.server, is_brief=True)
-            self._testify(entry, facts, is_heard=False)
+            self._record_semi_sync_state(entry, facts, is_heard=False)
         except KingbusError as error:
             self.server.close()
             if isinstance(error, ServerLostError) and error.is_down:
@@ -172,7 +172,7 @@ class Watcher:
             self.server.close()  # `semi-sync off` may need the reserved connection
         return LOOK_SECONDS if facts.is_full else WITNESS_SECONDS
 
-    def _testify(self, entry: Instance, facts: Facts, *, is_heard: bool) -> None:
+    def _record_semi_sync_state(self, entry: Instance, facts: Facts, *, is_heard: bool) -> None:
         """Update the guard's record of the source's semi-sync from one poll.
 
         While the relay reaches the source (`is_heard`), the relay sees the settings itself, so only
@@ -183,32 +183,32 @@ class Watcher:
         has_notice = bool(self.server.rows(exit_notice.IS_GIVEN)[0][0])
         now = time.time()
 
-        def change(before: Testimony) -> Testimony:
-            after = before.after_look(facts, now, has_notice=has_notice)
+        def change(before: SemiSyncEvidence) -> SemiSyncEvidence:
+            after = before.after_poll(facts, now, has_notice=has_notice)
             return before if is_heard and after.seen and not has_notice else after
 
         self._testimony.change(entry.address, change)
 
-    def _look_at_source(self, view: GuardViewData, entry: Instance) -> Facts:
+    def _poll_source(self, view: GuardViewData, entry: Instance) -> Facts:
         """Poll the source with as few queries as possible, since commits that wait for the relay
         block some queries.
         """
         self.server.known_grants = None
         facts = look(self.server, is_brief=True)
-        self._testify(entry, facts, is_heard=view["reach"] == "heard")
+        self._record_semi_sync_state(entry, facts, is_heard=view["reach"] == "heard")
         is_well = view["reach"] == "heard" and not view["obstacle"] and not facts.is_full
         if facts.started != entry.started or entry.awaits_opening or view.get("lost_commits"):
             facts = look(self.server)
         elif is_well and time.monotonic() >= self._renew_at:
-            self._renew()
+            self._renew_connection()
             self.steps.keep_schedule(self.server, view)
         suspect = self._report_sighting(entry, facts, frozenset())
-        self.sight = Sight(time.monotonic() + FRESH_SECONDS, facts, suspect=suspect)
+        self.sight = PollResult(time.monotonic() + FRESH_SECONDS, facts, suspect=suspect)
         return facts
 
-    def _look(self, view: GuardViewData, entry: Instance) -> Facts:
+    def _poll_replica(self, view: GuardViewData, entry: Instance) -> Facts:
         if is_due := time.monotonic() >= self._renew_at:
-            self._renew()
+            self._renew_connection()
         # Avoid asking the relay about a promotable server, because the relay's leader may freeze
         # together with the source.
         is_amiss = is_due and not self.sight.judged(entry).is_promotable
@@ -221,7 +221,7 @@ class Watcher:
         backlog = self._backlog.seconds(facts, time.monotonic())
         ours = self._known.own | self._known.upstream
         suspect = self._report_sighting(entry, facts, ours)
-        self.sight = Sight(
+        self.sight = PollResult(
             until, facts, decision=decision, ours=ours, backlog=backlog, suspect=suspect
         )
         return facts
@@ -238,7 +238,7 @@ class Watcher:
             self.steps.report(f"{entry.address} is suspect: {suspect}")
         return suspect
 
-    def _renew(self) -> None:
+    def _renew_connection(self) -> None:
         self.server.close()  # a session sees changed privileges only after a new login
         self._renew_at = time.monotonic() + SESSION_SECONDS
 

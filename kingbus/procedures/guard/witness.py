@@ -23,7 +23,7 @@ UNWATCHED: Final = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Testimony:
+class SemiSyncEvidence:
     """What one guard has observed about semi-sync at the source with the address `source`.
 
     Up to the time `safe_until`, the source has confirmed no commit without the relay; 0 means that
@@ -36,7 +36,7 @@ class Testimony:
     started: int = 0
     seen: str = ""
 
-    def after_look(self, facts: Facts, now: float, *, has_notice: bool) -> "Testimony":
+    def after_poll(self, facts: Facts, now: float, *, has_notice: bool) -> "SemiSyncEvidence":
         """Return the testimony updated with a poll of the source. `has_notice` means that
         `semi-sync off` is running there.
         """
@@ -49,7 +49,7 @@ class Testimony:
             return replace(self, safe_until=now, started=facts.started)
         return self
 
-    def after_refusal(self, now: float) -> "Testimony":
+    def after_refusal(self, now: float) -> "SemiSyncEvidence":
         """Return the testimony updated with the observation that nothing listens at the source's
         address.
         """
@@ -63,7 +63,7 @@ class Testimony:
             return self.seen
         return UNWATCHED if self.safe_until + NOTICE_SECONDS < now - seconds_since_outage else ""
 
-    def settled(self, now: float) -> "Testimony":
+    def settled(self, now: float) -> "SemiSyncEvidence":
         """Return a testimony that starts afresh at `now`, for use once the relay knows everything
         that this guard has observed.
         """

@@ -11,7 +11,7 @@ from typing import Final
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.exact_rows import ABSENT
 
-ROUNDED: Final = frozenset(("float", "double", "json", "vector"))
+INEXACT_DUMP_TYPES: Final = frozenset(("float", "double", "json", "vector"))
 """The types that a logical backup writes as text, which may not restore to the same bytes."""
 _HASHED: Final = "/*hashed*/"
 _STRING_BYTES_MAX: Final = 4000
@@ -55,7 +55,7 @@ def fingerprint(column: ExactColumn, value: str) -> str:
             power = f"FLOOR(LOG10(ABS({value})+1e-50))"
             return f"CONCAT(CAST({value}*POW(10,5-{power}) AS SIGNED),'e',CAST({power} AS SIGNED))"
         case "json":
-            return f"SHA2(CAST({_dumped(value)} AS BINARY),224)"
+            return f"SHA2(CAST({_json_round_trip(value)} AS BINARY),224)"
     return f"SHA2({column.exact(value)},224)"
 
 
@@ -67,8 +67,8 @@ def is_like(column: ExactColumn, literal: str) -> str:
     same = f"{fingerprint(column, name)} <=> {fingerprint(column, literal)}"
     if column.type == "float":
         return f"({same} OR ABS({name} - {literal}) <= ABS({literal}) * 6e-6)"
-    return f"({same} OR {name} = {_dumped(literal)})" if column.type == "json" else same
+    return f"({same} OR {name} = {_json_round_trip(literal)})" if column.type == "json" else same
 
 
-def _dumped(document: str) -> str:
+def _json_round_trip(document: str) -> str:
     return f"CAST(CAST({document} AS CHAR) AS JSON)"

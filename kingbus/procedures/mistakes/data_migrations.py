@@ -22,7 +22,7 @@ from kingbus.procedures.mistakes.log.found import Found, is_after
 from kingbus.procedures.mistakes.log.later_updates import BULK_ROWS, LaterUpdates
 from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.statements.alterations import alteration_of
-from kingbus.statements.course import Course, Lineage, Step, lineages
+from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, column_histories
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 from kingbus.texts import plain, shell_word
 
@@ -83,7 +83,7 @@ class DataMigrations:
         self._first = first
         self._names: dict[tuple[int, bytes], Sequence[str]] = {}
 
-    def find(self, course: Course, first: Found) -> list[DataMigration]:
+    def find(self, course: SchemaHistory, first: Found) -> list[DataMigration]:
         """Find the data migrations of a table in which the mistake deleted or updated rows.
 
         `first` is the mistake's first transaction that changed the table, and the schema history
@@ -91,18 +91,18 @@ class DataMigrations:
         """
         drops = {
             column.old: self._drop_of(course, column.displaced_by.point)
-            for column in sorted(lineages(course.steps), key=_dropped_at)
+            for column in sorted(column_histories(course.steps), key=_dropped_at)
             if column.old and column.displaced_by and not column.new
         }
         found = list(self._updates(course, first, drops))
         if not any(each.is_dependent for each in found):
-            found += islice(self._moves(course, first, drops), 1)
+            found += islice(self._copies_to_other_tables(course, first, drops), 1)
         return found
 
     # -- updates of the table itself ----------------------------------------------------------
 
     def _updates(
-        self, course: Course, first: Found, drops: Mapping[str, Found]
+        self, course: SchemaHistory, first: Found, drops: Mapping[str, Found]
     ) -> Iterator[DataMigration]:
         """Yield the first transactions that look like a backfill, or change rows in bulk."""
         table, names = course.table, patterns_for(course.names)
@@ -137,11 +137,15 @@ class DataMigrations:
         for result in filter(None, telling):
             hit, columns = kept[result[0]], result[1]
             listed = plain(", ".join(columns)) or "rows"
-            text = f"{_named(hit)} updated {listed} of {table} in {BULK_ROWS} rows or more"
+            text = (
+                f"{_describe_transaction(hit)} updated {listed} of "
+                f"{table} in {BULK_ROWS} rows or more"
+            )
             if result is not updates.bulk:
                 verb = "filled or rewrote" if updates.backfill else "may have filled"
                 text = (
-                    f"{_named(hit)} {verb} column {listed} of {table}, which was changed by "
+                    f"{_describe_transaction(hit)} {verb} column {listed} of {table}, which "
+                    "was changed by "
                     f"{steps[columns[0]]}"
                 )
             sources = [name for name, drop in drops.items() if is_after(drop, hit)]
@@ -160,7 +164,7 @@ class DataMigrations:
         for hit in islice(deletes, 1):
             # REPLACE, or DELETE and INSERT, fills columns as an UPDATE does.
             columns = sorted(steps) if hit["changes"].get(INSERT, 0) >= BULK_ROWS else []
-            text = f"{_named(hit)} deleted {BULK_ROWS} rows or more from {table}"
+            text = f"{_describe_transaction(hit)} deleted {BULK_ROWS} rows or more from {table}"
             if columns:
                 text += f", and may have inserted them again to fill column {', '.join(columns)}"
             yield DataMigration(
@@ -187,8 +191,8 @@ class DataMigrations:
 
     # -- values that may have moved to other tables -------------------------------------------
 
-    def _moves(
-        self, course: Course, first: Found, drops: Mapping[str, Found]
+    def _copies_to_other_tables(
+        self, course: SchemaHistory, first: Found, drops: Mapping[str, Found]
     ) -> Iterator[DataMigration]:
         """Yield the writes that may have copied the table's values elsewhere, the most likely
         first.
@@ -200,7 +204,7 @@ class DataMigrations:
         table, drop = course.table, [None, *drops.values()][-1]
 
         def move(hit: Found, *, is_dependent: bool) -> DataMigration:
-            text = f"{_named(hit)} wrote to {plain(', '.join(hit['tables']), 200)}"
+            text = f"{_describe_transaction(hit)} wrote to {plain(', '.join(hit['tables']), 200)}"
             if drop and is_after(drop, hit):
                 text += f" before {table} lost column {plain(', '.join(drops))} by {drop['gtid']}"
             text += f"; if that copied from {table}, the mistake's rows were missing or wrong then"
@@ -212,7 +216,7 @@ class DataMigrations:
                 is_dependent=is_dependent,
             )
 
-        places = list(self._new_places(course, first))
+        places = list(self._migration_targets(course, first))
         for since, conditions in places if drop else ():
             hits = self._between(since, drop, BULK_ROWS, **conditions)
             if 0 < len(hits) < BULK_ROWS:
@@ -226,12 +230,14 @@ class DataMigrations:
             yield from (move(hit, is_dependent=False) for hit in hits)
         written = Counter[str]()
         for hit in self._between(first, drop, _COUNTED_MAX) if drop else ():
-            for name in filter(_is_lasting, hit["tables"]):
+            for name in filter(_is_application_table, hit["tables"]):
                 written[name] += hit["changes"].get(INSERT, 0) + hit["changes"].get(UPDATE, 0)
                 if written[name] >= BULK_ROWS or written.total() >= _COUNTED_MAX // 2:
                     yield move(hit, is_dependent=False)
 
-    def _new_places(self, course: Course, first: Found) -> Iterator[tuple[Found, dict[str, str]]]:
+    def _migration_targets(
+        self, course: SchemaHistory, first: Found
+    ) -> Iterator[tuple[Found, dict[str, str]]]:
         """Yield a search for each new table, or other table with new columns, that a migration may
         fill.
 
@@ -249,7 +255,7 @@ class DataMigrations:
         for ddl in (*earlier, *self._timeline.ddl[self._timeline.start :]):
             statement, since = ddl.statement, ddl.found if is_after(ddl.found, first) else first
             for table in statement.tables[:1] if statement.object == "TABLE" else ():
-                if table in course.names or not _is_lasting(str(table)):
+                if table in course.names or not _is_application_table(str(table)):
                     continue
                 kind = INSERT if statement.verb == "CREATE" else UPDATE
                 conditions = {"table": patterns_for([table]), "kind": kind}
@@ -268,7 +274,7 @@ class DataMigrations:
         hits = self._history.after(since, self._others, page=limit, **conditions)
         return list(islice(takewhile(lambda hit: not until or is_after(until, hit), hits), limit))
 
-    def _drop_of(self, course: Course, point: int) -> Found:
+    def _drop_of(self, course: SchemaHistory, point: int) -> Found:
         """Return the transaction that dropped a column at `point`, or the swap if a shadow table
         lost it.
         """
@@ -276,11 +282,11 @@ class DataMigrations:
         return self._timeline.ddl[max([point, *swaps])].found
 
 
-def _dropped_at(column: Lineage) -> int:
+def _dropped_at(column: ColumnHistory) -> int:
     return column.displaced_by.point if column.displaced_by else 0
 
 
-def _changed_columns(course: Course) -> dict[str, Step]:
+def _changed_columns(course: SchemaHistory) -> dict[str, Step]:
     """Map the current name of each added, redefined or renamed column to the DDL step that changed
     it.
     """
@@ -290,15 +296,15 @@ def _changed_columns(course: Course) -> dict[str, Step]:
             for step in reversed(course.steps)
             if any(each.new == column.new for each in step.alteration.columns)
         )
-        for column in lineages(course.steps)
+        for column in column_histories(course.steps)
         if column.new
     }
 
 
-def _reads(hit: Found, course: Course, column: str) -> bool:
+def _reads(hit: Found, course: SchemaHistory, column: str) -> bool:
     """Tell whether a transaction's logged text reads the column, and writes to another table."""
     words = set(re.findall(r"\w+", (hit["statement"] or "").lower()))
-    others = set(filter(_is_lasting, hit["tables"])) - set(map(str, course.names))
+    others = set(filter(_is_application_table, hit["tables"])) - set(map(str, course.names))
     return (
         bool(others)
         and column.lower() in words
@@ -306,12 +312,12 @@ def _reads(hit: Found, course: Course, column: str) -> bool:
     )
 
 
-def _is_lasting(name: str) -> bool:
+def _is_application_table(name: str) -> bool:
     """Tell whether a table belongs to the application rather than to an online schema change."""
     table = name.partition(".")[2]
     return not (is_working_copy(table) or table.endswith(("_ghc", "_chkpnt")))
 
 
-def _named(hit: Found) -> str:
+def _describe_transaction(hit: Found) -> str:
     text = hit["statement"]
     return f"{hit['gtid']} ({plain(text, 120)})" if text else str(hit["gtid"])

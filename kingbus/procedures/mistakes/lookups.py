@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from kingbus.procedures.mistakes.comparison import ROUNDED, fingerprint, is_like
-from kingbus.procedures.mistakes.shapes import Shape, in_sql, quoted
+from kingbus.procedures.mistakes.comparison import INEXACT_DUMP_TYPES, fingerprint, is_like
+from kingbus.procedures.mistakes.shapes import TableStructure, in_sql, quoted
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.exact_rows import ABSENT, Image
 from kingbus.rows.sessions import NULL
@@ -29,26 +29,28 @@ class TouchedRow(NamedTuple):
     """The number of equal rows that the server must have."""
 
 
-def key_places(shape: Shape) -> list[int]:
+def lookup_column_indexes(shape: TableStructure) -> list[int]:
     """Return the indexes of the columns by which rows are looked up, or none if a scan is
     needed.
     """
-    places = places_of(shape, shape.key)
-    return [] if any(shape.columns[at].type in ROUNDED for at in places) else places
+    places = column_indexes(shape, shape.key)
+    return [] if any(shape.columns[at].type in INEXACT_DUMP_TYPES for at in places) else places
 
 
-def places_of(shape: Shape, names: tuple[str, ...]) -> list[int]:
+def column_indexes(shape: TableStructure, names: tuple[str, ...]) -> list[int]:
     return list(map([column.name.lower() for column in shape.columns].index, names))
 
 
 class Lookup:
     """Looks up rows in one table. `ask` runs a query, which may scan the table."""
 
-    def __init__(self, ask: Callable[[str], Sequence[tuple[Any, ...]]], shape: Shape) -> None:
+    def __init__(
+        self, ask: Callable[[str], Sequence[tuple[Any, ...]]], shape: TableStructure
+    ) -> None:
         self._ask = ask
         self._shape = shape
         self._columns = [ExactColumn(each) for each in shape.columns if not each.is_hidden]
-        self._key = key_places(shape)
+        self._key = lookup_column_indexes(shape)
         self._compared = [
             at
             for at, column in enumerate(self._columns)
@@ -70,7 +72,10 @@ class Lookup:
                 if not row.former:
                     if count:
                         yield row
-                elif count < row.copies and not self._ask(f"SELECT {self._is_right(row)}")[0][0]:
+                elif (
+                    count < row.copies
+                    and not self._ask(f"SELECT {self._is_restored_sql(row)}")[0][0]
+                ):
                     yield row
 
     def without_parent(self, rows: Sequence[TouchedRow], key: ForeignKey) -> Iterator[str]:
@@ -80,18 +85,22 @@ class Lookup:
         """
         pairs = list[tuple[Image, Image]]()
         if key.child == self._shape.table:
-            places = places_of(self._shape, key.columns)
-            pairs += ((_at(row.former, places), _at(row.left, places)) for row in rows)
+            places = column_indexes(self._shape, key.columns)
+            pairs += (
+                (_values_at(row.former, places), _values_at(row.left, places)) for row in rows
+            )
         if key.parent == self._shape.table:
-            places = places_of(self._shape, key.referenced)
-            pairs += ((_at(row.left, places), _at(row.former, places)) for row in rows)
+            places = column_indexes(self._shape, key.referenced)
+            pairs += (
+                (_values_at(row.left, places), _values_at(row.former, places)) for row in rows
+            )
         values = {tuple(own) for own, other in pairs if own != other and _refers(own)}
         if not values:
             return
         columns = [f"c.{quoted(name)}" for name in key.columns]
         for found in self._ask(
             f"SELECT {', '.join(columns)} FROM {in_sql(key.child)} c"
-            f" WHERE {_among(columns, values)}"
+            f" WHERE {_in_list_sql(columns, values)}"
             f" AND NOT {_exists(key.parent, key.referenced, columns)} LIMIT 1"
         ):
             yield plain(", ".join(map(str, found)), 100)
@@ -103,9 +112,11 @@ class Lookup:
         images, names = [row.former or row.left for row in rows], [c.quoted for c in self._columns]
         digests, own = list(self._digests(places, images)), self._digest(places, names)
         if self._key and set(places).issuperset(self._key):
-            where = _among(_at(names, self._key), (_at(image, self._key) for image in images))
+            where = _in_list_sql(
+                _values_at(names, self._key), (_values_at(image, self._key) for image in images)
+            )
         else:
-            where = _among([own], ([f"'{digest}'"] for digest in digests))
+            where = _in_list_sql([own], ([f"'{digest}'"] for digest in digests))
         query = f"SELECT {own}, COUNT(*) FROM {in_sql(self._shape.table)} WHERE {where} GROUP BY 1"
         counts = Counter(dict(self._ask(query)))
         return [counts[digest] for digest in digests]
@@ -124,7 +135,7 @@ class Lookup:
         terms = ",".join(f"IFNULL(CONCAT({each}),'-')" for each in parts)
         return f"LEFT(SHA2(CONCAT_WS(',',{terms or 0}),224),24)"
 
-    def _is_right(self, row: TouchedRow) -> str:
+    def _is_restored_sql(self, row: TouchedRow) -> str:
         """Build the SQL condition that a row has its former values, or was changed only by a
         cascade.
 
@@ -139,14 +150,14 @@ class Lookup:
         }
         excuses = []
         for key in shape.parents:
-            places = places_of(shape, key.columns)
-            values = _at(former, places)
+            places = column_indexes(shape, key.columns)
+            values = _values_at(former, places)
             is_moved = key.on_update and not set(places).isdisjoint(self._key)
-            if values != _at(left, places) or not _refers(values) or is_moved:
+            if values != _values_at(left, places) or not _refers(values) or is_moved:
                 continue
             is_gone = f"NOT {_exists(key.parent, key.referenced, values)}"
             if key.on_delete not in {"", "SET NULL"}:
-                is_there = _exists(shape.table, shape.key, _at(former, self._key))
+                is_there = _exists(shape.table, shape.key, _values_at(former, self._key))
                 excuses.append(f"{is_gone} AND NOT {is_there}")
             for at in terms.keys() & places:
                 terms[at] = f"({terms[at]} OR {is_gone})"
@@ -156,7 +167,7 @@ class Lookup:
         return " OR ".join([f"{count} >= {row.copies}", *excuses])
 
 
-def _at(image: Sequence[str], places: Sequence[int]) -> list[str]:
+def _values_at(image: Sequence[str], places: Sequence[int]) -> list[str]:
     return [image[at] for at in places] if image else []
 
 
@@ -164,7 +175,7 @@ def _refers(values: Sequence[str]) -> bool:
     return bool(values) and NULL not in values and ABSENT not in values
 
 
-def _among(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+def _in_list_sql(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     listed = ",".join(f"({','.join(row)})" for row in rows)
     return f"({','.join(columns)}) IN ({listed})"
 

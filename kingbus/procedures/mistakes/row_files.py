@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from kingbus.procedures.mistakes.data_migrations import DataMigration
-from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.shapes import TableStructure
 
 
 def write_rows(purpose: str, rows: Iterable[Mapping[str, object]]) -> str:
@@ -26,7 +26,7 @@ def write_rows(purpose: str, rows: Iterable[Mapping[str, object]]) -> str:
 
 
 def backfill_rows(
-    shape: Shape, migrations: Iterable[DataMigration], rows: Iterable[Mapping[str, str]]
+    shape: TableStructure, migrations: Iterable[DataMigration], rows: Iterable[Mapping[str, str]]
 ) -> Iterator[dict[str, object]]:
     """Yield a record for each row of a table that data migrations have missed, if there were any.
 

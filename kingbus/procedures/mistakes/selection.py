@@ -29,13 +29,13 @@ _SET_CHARS_MAX: Final = 16_000
 """The maximum length of the GTID set in one request, because a node limits the length of URLs."""
 _GROUP_CHARS: Final = 70
 _CONNECTIONS_MAX: Final = 100
-_EVER: Final = "1970-01-01T00:00:00Z"
-_KEPT: Final = ("gtid", "position", "size", "time", "server_id")
-_HARMLESS: Final = frozenset({Code.XA_ROLLED_BACK, Code.XA_PREPARED, Code.NOT_LOGGED})
+_EARLIEST_TIME: Final = "1970-01-01T00:00:00Z"
+_KEPT_FIELDS: Final = ("gtid", "position", "size", "time", "server_id")
+_HARMLESS_WARNINGS: Final = frozenset({Code.XA_ROLLED_BACK, Code.XA_PREPARED, Code.NOT_LOGGED})
 """The search warnings that do not make a selection uncertain. Each XA transaction reports its own
 outcome, and `NOT_LOGGED` is only a hint.
 """
-_LOOK: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
+_FIND_HINT: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
 _HINTS: Final[Mapping[str, str]] = {
     Code.BEHIND: CATCH_UP,
     Code.BEFORE_LOG: "if the mistake began later than that, give the time at which it began",
@@ -60,32 +60,37 @@ class Selection:
 
 
 def select(api: AdminClient, channel: str, selection: Selection, summary: Summary) -> list[Found]:
-    """Find all selected transactions, oldest first, each with its file and the fields in `_KEPT`.
+    """Find all selected transactions, oldest first, each with its file and the fields in
+    `_KEPT_FIELDS`.
 
     Raises KingbusError unless the result is certainly complete. `summary` is filled in even then,
     provided that the search reached its end.
     """
     gtids, given = selection.gtids, dict(selection.conditions)
     assert gtids or given, "nothing would select everything"
-    collected = _Collected(selection)
+    collected = _SearchResults(selection)
     if gtids is None:
         # With a start time, the node warns if its log begins too late.
-        given.setdefault("from", _EVER)
-    parts = [given] if gtids is None else [given | {"gtid": text} for text in _texts(gtids)]
+        given.setdefault("from", _EARLIEST_TIME)
+    parts = (
+        [given]
+        if gtids is None
+        else [given | {"gtid": text} for text in _split_for_requests(gtids)]
+    )
     lasts = [search(api, channel, part, collected.take) for part in parts]
     if any(last["is_cut"] for last in lasts):
-        raise _too_many(collected.count - 1)
+        raise _too_many_error(collected.count - 1)
     collected.sum_up(summary)
     found = collected.found
     if gtids is not None and not given and len(found) < gtids.count():
         missing = gtids.subtract(gtids_of(found))
         why = next(filter(None, (last["warning"] for last in lasts)), "")
-        raise KingbusError(why or f"{next(each_gtid(missing))} is not in the log", hint=_LOOK)
+        raise KingbusError(why or f"{next(each_gtid(missing))} is not in the log", hint=_FIND_HINT)
     for last in lasts if given else ():
-        _check_whole(last, selection)
+        _check_search_complete(last, selection)
     if not found:
         why = lasts[-1]["warning"]
-        raise KingbusError("no transaction matches" + (f": {why}" if why else ""), hint=_LOOK)
+        raise KingbusError("no transaction matches" + (f": {why}" if why else ""), hint=_FIND_HINT)
     _check_seconds(found, given)
     if len(parts) > 1:
         files = _files_in_order(api, channel, found)
@@ -93,7 +98,7 @@ def select(api: AdminClient, channel: str, selection: Selection, summary: Summar
     return found
 
 
-def _check_whole(last: Mapping[str, Any], selection: Selection) -> None:
+def _check_search_complete(last: Mapping[str, Any], selection: Selection) -> None:
     """Raise KingbusError if a search's warning, even of an unknown kind, makes the selection
     uncertain.
     """
@@ -101,13 +106,13 @@ def _check_whole(last: Mapping[str, Any], selection: Selection) -> None:
     for warning in last.get("warnings", uncoded):
         code = warning["code"]
         # If the search needed the missing archive, there is also a `BEFORE_LOG` warning.
-        if code in _HARMLESS or code == Code.NO_ARCHIVE:
+        if code in _HARMLESS_WARNINGS or code == Code.NO_ARCHIVE:
             continue
         if code == Code.BEHIND and selection.is_received:
             continue
         raise KingbusError(
             f"the selection is not certain: {warning['text']}",
-            hint=_HINTS.get(code, _LOOK),
+            hint=_HINTS.get(code, _FIND_HINT),
         )
 
 
@@ -131,14 +136,14 @@ def _check_seconds(found: Sequence[Found], given: Mapping[str, str]) -> None:
             )
 
 
-def _too_many(most: int) -> KingbusError:
+def _too_many_error(most: int) -> KingbusError:
     return KingbusError(
         f"more than {most:,} transactions match, which are too many at once",
         hint="choose a shorter time; an undo can take the parts one by one, the newest first",
     )
 
 
-def _texts(gtids: GtidSet) -> Iterator[str]:
+def _split_for_requests(gtids: GtidSet) -> Iterator[str]:
     """Split a GTID set into strings that each fit into one request."""
     part, room, group = GtidSet(), _SET_CHARS_MAX, None
     for uuid, tag, first, last in gtids.runs():
@@ -174,7 +179,7 @@ def _files_in_order(api: AdminClient, channel: str, found: list[Found]) -> dict[
     return files
 
 
-class _Collected:
+class _SearchResults:
     """Collects the results of a search, keeping only a few fields because there may be very
     many.
     """
@@ -194,11 +199,13 @@ class _Collected:
             return
         self.count += 1
         if self.count > SELECTED_MAX:
-            raise _too_many(SELECTED_MAX)
+            raise _too_many_error(SELECTED_MAX)
         if self._is_searched and hit["xa"] == ROLLED_BACK:
             return
         self._check(hit)
-        self.found.append({"file": sys.intern(hit["file"]), **{key: hit[key] for key in _KEPT}})
+        self.found.append(
+            {"file": sys.intern(hit["file"]), **{key: hit[key] for key in _KEPT_FIELDS}}
+        )
         self._connections[hit["server_id"], hit.get("connection")] += 1
         for table in hit["tables"]:
             self._tables[table] += 1

@@ -66,7 +66,7 @@ class Trigger:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shape:
+class TableStructure:
     """The current definition of a table. The column names in its keys are in lower case."""
 
     table: Table
@@ -104,7 +104,7 @@ class Catalogue:
         self.grants = grants
         self.foreign_keys = keys_of(ask(KEYS, ()), ask(RULES, ()))
 
-    def shape(self, table: Table) -> Shape | None:
+    def shape(self, table: Table) -> TableStructure | None:
         """Read a table's definition, and raise RefusedError if changes to the table cannot be
         undone.
 
@@ -122,11 +122,11 @@ class Catalogue:
             raise RefusedError(
                 f"{table} ({engine or type_}) has no transactions, so an undo could stop halfway"
             )
-        return self.any_shape(table)
+        return self.read_any_table(table)
 
     def check_unversioned(self, table: Table) -> None:
         """Raise RefusedError for a system-versioned table."""
-        if self._is_mariadb and "SYSTEM VERSIONED" in self._listed(table).values():
+        if self._is_mariadb and "SYSTEM VERSIONED" in self._table_types(table).values():
             raise RefusedError(
                 f"{table} is system-versioned, and its history cannot be rewritten",
                 hint="a query with FOR SYSTEM_TIME ALL shows its former rows",
@@ -134,9 +134,11 @@ class Catalogue:
 
     def is_readable(self, table: Table) -> bool:
         """Tell whether `table` is an ordinary table that this user may read."""
-        return self.grants.allow("SELECT", table) and "BASE TABLE" in self._listed(table).values()
+        return (
+            self.grants.allow("SELECT", table) and "BASE TABLE" in self._table_types(table).values()
+        )
 
-    def any_shape(self, table: Table) -> Shape:
+    def read_any_table(self, table: Table) -> TableStructure:
         """Read the definition of an existing table, whatever its engine. Raises InexactError."""
         names = (table.schema, table.name)
         parts = self._ask(
@@ -157,7 +159,7 @@ class Catalogue:
         columns = self.columns(table)
         stored = {each.name for each in columns if not each.is_generated}
         computed = {index for index, name, _, prefix in parts if prefix or name not in stored}
-        return Shape(
+        return TableStructure(
             table=table,
             columns=columns,
             key=unique.get(key_index, ()),
@@ -184,19 +186,19 @@ class Catalogue:
         )
         return {name.lower() for (name,) in found if name}
 
-    def doubt_of_reading(self, name: Table) -> str:
+    def why_reading_may_write(self, name: Table) -> str:
         """Return why reading from `name` may change rows, or an empty string if it cannot.
 
         The text is a clause that can follow "NAME, " in a message.
         """
-        return self._doubt_of_view(name, self._listed(name))
+        return self._why_may_be_view(name, self._table_types(name))
 
-    def doubt_of_writing(self, name: Table) -> str:
+    def why_writing_may_spread(self, name: Table) -> str:
         """Return why writing to this table may change other tables, or an empty string if it
         cannot.
         """
-        listed = self._listed(name)
-        if doubt := self._doubt_of_view(name, listed):
+        listed = self._table_types(name)
+        if doubt := self._why_may_be_view(name, listed):
             return doubt
         for table in listed:
             if not self.grants.allow("TRIGGER", table):
@@ -206,7 +208,7 @@ class Catalogue:
                     return f"whose trigger {trigger.name} may change other tables"
         return ""
 
-    def doubt_of_calling(self, name: Table) -> str:
+    def why_calling_may_write(self, name: Table) -> str:
         """Return why calling this function may change rows, or an empty string if it cannot.
 
         A function that the server does not list is suspect, because it may only be hidden from this
@@ -220,7 +222,7 @@ class Catalogue:
         is_harmless = bodies and not any(may_write(body) for (body,) in bodies)
         return "" if is_harmless else "which may be a stored function that changes rows"
 
-    def doubt_of_rollback(self, table: Table, kinds: Collection[str]) -> str:
+    def rollback_risk(self, table: Table, kinds: Collection[str]) -> str:
         """Return why a rollback may not revert what triggers write for these changes, or an empty
         string.
         """
@@ -269,7 +271,7 @@ class Catalogue:
             (table.schema, table.name),
         )
 
-    def _listed(self, name: Table) -> dict[Table, str]:
+    def _table_types(self, name: Table) -> dict[Table, str]:
         """Return the type of the table or view with this name, keyed by the server's spelling of
         the name.
         """
@@ -280,7 +282,7 @@ class Catalogue:
         )
         return {Table(schema, table): type_ for schema, table, type_ in found}
 
-    def _doubt_of_view(self, name: Table, listed: Mapping[Table, str]) -> str:
+    def _why_may_be_view(self, name: Table, listed: Mapping[Table, str]) -> str:
         if "VIEW" in listed.values():
             return "which is a view"
         # If the user can see the whole schema, an unlisted name is a temporary table or an alias.

@@ -14,11 +14,11 @@ from kingbus.procedures.member import Member
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import (
-    Before,
+    ConcurrentPromotionError,
     PromotionError,
-    Record,
+    PromotionRecord,
     RelayState,
-    TakenError,
+    SettingsBeforeFence,
     is_temporary,
 )
 from kingbus.procedures.shared.read_only import has_started_read_only, would_reopen_unprotected
@@ -64,8 +64,8 @@ def call_off(
         )
     with closing(account.at(record.candidate, login_seconds=LOGIN_SECONDS)) as candidate:
         relay = Relay(member, Request(to=record.candidate, channel=channel))
-        if only_if_abandoned and record.state == BEGUN and _may_be_at_work(candidate, relay):
-            raise TakenError(f"somebody may be promoting {record.candidate}")
+        if only_if_abandoned and record.state == BEGUN and _may_still_be_running(candidate, relay):
+            raise ConcurrentPromotionError(f"somebody may be promoting {record.candidate}")
         records = Records(member, channel)
         record = records.advance(record, CALLING_OFF)
         confirm = partial(records.confirm_last, record)
@@ -86,18 +86,18 @@ def call_off(
     return notes
 
 
-def _may_be_at_work(candidate: Server, relay: Relay) -> bool:
+def _may_still_be_running(candidate: Server, relay: Relay) -> bool:
     """Return whether a command may still be running the promotion. If the candidate answers the
     relay but not this host, assume so.
     """
     try:
         return not candidate.holds(LOCK)
     except ServerLostError:
-        return relay.hears(candidate.address)
+        return relay.can_reach(candidate.address)
 
 
 def restore(
-    record: Record,
+    record: PromotionRecord,
     relay: RelayState,
     account: Account,
     candidate: Server,
@@ -123,12 +123,12 @@ def restore(
             notes.append(f"{before.address} stays read-only: it has lost transactions")
             continue
         with closing(account.at(before.address, login_seconds=LOGIN_SECONDS)) as server:
-            obstacles = _reopen(server, before, relay, report, confirm, suspect)
+            obstacles = _unfence(server, before, relay, report, confirm, suspect)
         if not obstacles and "read_only" not in before.were_on:
             reopened(before.address)
         notes += obstacles
     try:
-        _claim(candidate, confirm)
+        _lock_for_call_off(candidate, confirm)
         _resume(candidate, record, relay, report)
     except ServerError as error:
         rejoin = account.command("rejoin", record.candidate)
@@ -136,20 +136,22 @@ def restore(
     return notes
 
 
-def _claim(server: Server, confirm: Callable[[], None]) -> None:
+def _lock_for_call_off(server: Server, confirm: Callable[[], None]) -> None:
     """Take the call-off lock at the server, and check that no later promotion has begun.
 
     This keeps a caller that was suspended from undoing a later promotion. While the caller holds
     the lock, nobody else completes the call-off, and a long suspension ends the caller's session.
     """
     if not server.holds(_RESTORE_LOCK, seconds=_RESTORE_WAIT_SECONDS):
-        raise TakenError(f"somebody else is calling the promotion off at {server.address}")
+        raise ConcurrentPromotionError(
+            f"somebody else is calling the promotion off at {server.address}"
+        )
     confirm()
 
 
-def _reopen(
+def _unfence(
     server: Server,
-    before: Before,
+    before: SettingsBeforeFence,
     relay: RelayState,
     report: Callable[[str], None],
     confirm: Callable[[], None],
@@ -157,11 +159,11 @@ def _reopen(
 ) -> list[str]:
     identity = relay.former_uuid if before.address == relay.former else ""
     try:
-        _claim(server, confirm)
+        _lock_for_call_off(server, confirm)
         facts = look(server)
         if identity not in {"", facts.uuid}:
             return [f"{before.address} leads to another server now, which is left as it is"]
-        restoring = statements.restoring(facts, before)
+        restoring = statements.unfence_statements(facts, before)
         if has_started_read_only(facts) and (reason := suspect(server, facts)):
             return [f"{before.address} stays read-only, because it is suspect: {reason}"]
         if would_reopen_unprotected(relay, before, facts):
@@ -178,7 +180,7 @@ def _reopen(
 
 
 def _resume(
-    candidate: Server, record: Record, relay: RelayState, report: Callable[[str], None]
+    candidate: Server, record: PromotionRecord, relay: RelayState, report: Callable[[str], None]
 ) -> None:
     """Return the candidate to its work as a replica. A temporary channel that was added for
     catching up is kept.

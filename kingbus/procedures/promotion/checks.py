@@ -6,20 +6,20 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.procedures.promotion.scene import (
-    Scene,
-    doubtful_links,
+    PromotionSnapshot,
     former_names,
     is_fenced,
     is_in_use,
-    is_written_off,
     links_to,
+    needs_no_fence,
     our_links,
     required_semi_sync,
+    unclassified_links,
 )
 from kingbus.procedures.shared import rights
 from kingbus.procedures.shared.observations import (
     PromotionError,
-    Reach,
+    Reachability,
 )
 from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.servers.privileges import SEE_REPLICATION
@@ -34,7 +34,7 @@ _MAKE_REACHABLE: Final = (
 )
 
 
-def check(scene: Scene) -> None:
+def check(scene: PromotionSnapshot) -> None:
     """Raise PromotionError if the promotion must not go on."""
     old, relay = scene.old, scene.relay
     check_candidate(scene)
@@ -44,7 +44,7 @@ def check(scene: Scene) -> None:
     is_back = relay.status == "running" and not (relay.is_changed or is_given_up)
     # A source that is back, even read-only, is better than a candidate that may need minutes to
     # catch up, since a guard makes the source writable.
-    if scene.by_guard and is_back and old.state is not None and not _stays_closed(scene):
+    if scene.by_guard and is_back and old.state is not None and not _stays_read_only(scene):
         raise PromotionError(f"the relay reaches {relay.source} again")
     if _would_hide_restart(scene):
         raise PromotionError(
@@ -58,12 +58,16 @@ def check(scene: Scene) -> None:
             )
     if scene.accepts_loss:
         return
-    if old.reach is Reach.HIDDEN and not (relay.is_changed or is_written_off(scene)):
+    if old.reach is Reachability.HIDDEN and not (relay.is_changed or needs_no_fence(scene)):
         raise PromotionError(
             f"the old source is alive, but cannot be made read-only from here: {old.why}",
             hint=_MAKE_REACHABLE,
         )
-    if relay.known_loss and old.reach not in {Reach.ANSWERS, Reach.FULL} and not relay.is_changed:
+    if (
+        relay.known_loss
+        and old.reach not in {Reachability.ANSWERS, Reachability.FULL}
+        and not relay.is_changed
+    ):
         raise PromotionError(
             f"{relay.former} is lost, and may have confirmed commits that the relay lacks: "
             + relay.known_loss,
@@ -73,14 +77,14 @@ def check(scene: Scene) -> None:
     _check_upstreams(scene)
 
 
-def _stays_closed(scene: Scene) -> bool:
+def _stays_read_only(scene: PromotionSnapshot) -> bool:
     """Return whether the old source is read-only and suspect, so that no guard would make it
     writable.
     """
     return scene.is_old_suspect and scene.old.state is not None and not scene.old.state.is_writable
 
 
-def _would_hide_restart(scene: Scene) -> bool:
+def _would_hide_restart(scene: PromotionSnapshot) -> bool:
     """Return whether a fence would let a later call-off make a suspect source writable.
 
     This happens if the record says that the source was writable, but the source has since restarted
@@ -95,7 +99,7 @@ def _would_hide_restart(scene: Scene) -> bool:
     return was_writable and has_started_read_only(old.state) and not is_fenced(scene, old)
 
 
-def check_candidate(scene: Scene) -> None:
+def check_candidate(scene: PromotionSnapshot) -> None:
     """Raise PromotionError if the candidate is unfit, regardless of the old source's state."""
     new = scene.new
     if new.unlogged and scene.upstreams and not is_in_use(scene):
@@ -107,12 +111,12 @@ def check_candidate(scene: Scene) -> None:
     entry = Instance(
         address=new.address, identity=new.uuid, may_promote=True, suspect=scene.suspect
     )
-    found = judge(entry, new, scene.verdict, ours=ours, waived=set(_waived(scene)))
+    found = judge(entry, new, scene.verdict, ours=ours, waived=set(_waived_flaws(scene)))
     if found.verdict == "unfit":
         raise PromotionError(found.reason, hint=found.hint)
 
 
-def _waived(scene: Scene) -> Iterator[Flaw]:
+def _waived_flaws(scene: PromotionSnapshot) -> Iterator[Flaw]:
     """Yield the candidate's flaws that do not block this promotion, because the run repairs them,
     waits for them to pass, or is unaffected.
     """
@@ -133,12 +137,12 @@ def _waived(scene: Scene) -> Iterator[Flaw]:
         yield from (Flaw.FILTERS, Flaw.LOG_FILTERS, Flaw.SKIPS, Flaw.DELAYED)
 
 
-def _check_upstreams(scene: Scene) -> None:
+def _check_upstreams(scene: PromotionSnapshot) -> None:
     """Refuse if a primary from which the candidate gets its data would stay writable."""
     new, relay = scene.new, scene.relay
     for old in scene.upstreams:
         is_heard = any(link.receives == "Yes" for link in links_to(scene, old))
-        if old.reach is Reach.HIDDEN or (old.reach is Reach.LOST and is_heard):
+        if old.reach is Reachability.HIDDEN or (old.reach is Reachability.LOST and is_heard):
             raise PromotionError(
                 f"{new.address} replicates from {old.address}, which is alive, but cannot be "
                 f"made read-only from here: {old.why}",
@@ -146,7 +150,7 @@ def _check_upstreams(scene: Scene) -> None:
             )
     known = {new.address, new.uuid, *relay.own, *former_names(relay)}
     known |= {old.address for old in scene.upstreams}
-    further = [(new.address, link) for link in doubtful_links(scene)]
+    further = [(new.address, link) for link in unclassified_links(scene)]
     states = [old.state for old in scene.upstreams if old.state]
     further += [(state.address, link) for state in states for link in state.links]
     for address, link in further:

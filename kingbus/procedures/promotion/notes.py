@@ -2,15 +2,15 @@
 I/O.
 """
 
-from kingbus.procedures.promotion.scene import Scene, other_links
-from kingbus.procedures.shared.observations import Old, Reach
-from kingbus.procedures.shared.sets import beyond, short
+from kingbus.procedures.promotion.scene import PromotionSnapshot, other_links
+from kingbus.procedures.shared.observations import OldSourceState, Reachability
+from kingbus.procedures.shared.sets import gtids_beyond, short
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Account
 from kingbus.source.choice.fitness import named
 
 
-def after_restart(new: Facts, origin: str | None) -> list[str]:
+def restart_notes(new: Facts, origin: str | None) -> list[str]:
     """Return a note if the new source would be read-only again after a restart.
 
     `origin` names the file that sets `read_only`, if known. A persisted value takes precedence over
@@ -23,7 +23,7 @@ def after_restart(new: Facts, origin: str | None) -> list[str]:
     return [f"after a restart, {setting} makes {new.address} read-only again. {guard}"]
 
 
-def at_the_end(scene: Scene, account: Account) -> list[str]:
+def final_notes(scene: PromotionSnapshot, account: Account) -> list[str]:
     """Return the final notes about the candidate's other channels and about the servers that it has
     replaced.
     """
@@ -34,12 +34,14 @@ def at_the_end(scene: Scene, account: Account) -> list[str]:
     ]
     for old in (scene.old, *scene.upstreams):
         is_left_to_guard = scene.by_guard and scene.is_cut_off and old is scene.old
-        if old.reach is not Reach.GONE and (old.reach is Reach.HIDDEN or not is_left_to_guard):
-            notes += _of_old_source(scene, old, account)
+        if old.reach is not Reachability.GONE and (
+            old.reach is Reachability.HIDDEN or not is_left_to_guard
+        ):
+            notes += _old_source_notes(scene, old, account)
     return notes
 
 
-def _of_old_source(scene: Scene, old: Old, account: Account) -> list[str]:
+def _old_source_notes(scene: PromotionSnapshot, old: OldSourceState, account: Account) -> list[str]:
     state = old.state
     rejoin = f"`{account.command('rejoin', old.address)}` makes the old source a replica"
     if (semi_sync := scene.new.semi_sync) is not None and semi_sync.is_enabled:
@@ -58,7 +60,7 @@ def _of_old_source(scene: Scene, old: Old, account: Account) -> list[str]:
         return notes
     notes = []
     had = scene.relay.executed.union(scene.new.executed)
-    if not state.links and (left := beyond(state, state.executed, had)):
+    if not state.links and (left := gtids_beyond(state, state.executed, had)):
         notes.append(f"{old.address} has transactions that the relay lacks: {short(left)}")
     if state.binlog_filters:
         filters = named(state.binlog_filters)

@@ -75,7 +75,7 @@ class RelayFailover:
     def _turn(self) -> str | None:
         found = self._compare()
         before, self._missing = self._missing, found["missing_gtid_set"] or ""
-        if _is_due(found, before=before):
+        if _should_switch(found, before=before):
             try:
                 # The candidate may already be the source, if the relay switched by itself or this
                 # request is a retry.
@@ -93,7 +93,7 @@ class RelayFailover:
         if self._attach is not None and not self._has_attached and _is_detached(found):
             self._attach()
             self._has_attached = True
-        return self._described(found)
+        return self._describe_candidate(found)
 
     def _compare(self) -> CandidateData:
         """Ask the relay to compare the candidate with its log. Raises KingbusError if the candidate
@@ -104,11 +104,11 @@ class RelayFailover:
             raise KingbusError(found["reason"], hint=found["hint"])
         return found
 
-    def _described(self, found: CandidateData) -> str:
+    def _describe_candidate(self, found: CandidateData) -> str:
         to = self._request.to
         if found["verdict"] == "unreachable":
             return f"{to} does not answer: {found['reason']}"
-        if _is_undrained(found):
+        if _would_lose_transactions(found):
             return found["reason"] + (f" ({found['hint']})" if found["hint"] else "")
         behind = found["seconds_behind"]
         late = f", {behind} s behind the relay" if behind is not None else ""
@@ -143,19 +143,19 @@ def _is_detached(found: CandidateData) -> bool:
     return is_behind and not found["is_replica"]
 
 
-def _is_undrained(found: CandidateData) -> bool:
+def _would_lose_transactions(found: CandidateData) -> bool:
     """Return whether the old source still has transactions that a failover would lose."""
     return found.get("code") == "undrained"
 
 
-def _is_due(found: CandidateData, *, before: str) -> bool:
+def _should_switch(found: CandidateData, *, before: str) -> bool:
     """Return whether to switch to the candidate now, because it has all transactions or soon will.
 
     While clients write to the old source, a replica always lags a little. `before` is the GTID set
     that the candidate lacked at the previous poll. If that set has not changed, the candidate is
     not catching up, and the receiver should not wait for it.
     """
-    if found["verdict"] == "unreachable" or _is_undrained(found):
+    if found["verdict"] == "unreachable" or _would_lose_transactions(found):
         return False
     if found["verdict"] != "behind":
         return True

@@ -18,8 +18,8 @@ from kingbus.procedures.member import Member
 from kingbus.procedures.promotion import notes, steps
 from kingbus.procedures.promotion.call_off import LOCK, restore
 from kingbus.procedures.promotion.scene import (
-    Kind,
-    Scene,
+    PromotionSnapshot,
+    StepKind,
     is_in_use,
     is_wiped,
     our_links,
@@ -33,27 +33,27 @@ from kingbus.procedures.promotion.steps import Step
 from kingbus.procedures.shared import events, old_source, relay_users, rights, statements
 from kingbus.procedures.shared.next_source import CONFLICT, SOURCE_REFUSED, Request
 from kingbus.procedures.shared.observations import (
-    Before,
-    Old,
+    ConcurrentPromotionError,
+    OldSourceState,
     PromotionError,
-    Reach,
-    Record,
+    PromotionRecord,
+    Reachability,
     RelayState,
-    TakenError,
+    SettingsBeforeFence,
 )
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.shared.plugin import install_semi_sync
 from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.procedures.shared.record import Records
 from kingbus.procedures.shared.relay import Relay
-from kingbus.procedures.shared.sets import beyond
-from kingbus.procedures.shared.sightings import Reporter, sighting_of
+from kingbus.procedures.shared.sets import gtids_beyond
+from kingbus.procedures.shared.sightings import SightingReporter, sighting_of
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Account
-from kingbus.source.choice.fitness import Judgement, leads_to, newer_than
+from kingbus.source.choice.fitness import Judgement, leads_to, newer_version_warning
 from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, DONE, OPEN, SWITCHED
 from kingbus.texts import add_command
 
@@ -80,7 +80,7 @@ RATE_SECONDS: Final = 2.0
 """The time over which the candidate's progress is measured."""
 
 
-class _OutageError(TakenError):
+class _OutageError(ConcurrentPromotionError):
     """A guard suspends its promotion without undoing it, because the relay is down.
 
     An operator may run `semi-sync off` meanwhile. Only the guard's main loop checks for evidence of
@@ -121,9 +121,9 @@ class Promotion:
         self._to = options.request.to
         self._relay = Relay(member, options.request)
         self._records = Records(member, options.request.channel)
-        self._record: Record | None = None
-        self._new_reporter = Reporter(member, options.request.channel)
-        self._old_reporter = Reporter(member, options.request.channel)
+        self._record: PromotionRecord | None = None
+        self._new_reporter = SightingReporter(member, options.request.channel)
+        self._old_reporter = SightingReporter(member, options.request.channel)
         self._new = options.account.at(self._to, seconds=ANSWER_SECONDS_MAX)
         self._olds: dict[str, OldSource] = {}
         """The servers to be fenced, by address: the relay's former source and the candidate's
@@ -131,8 +131,8 @@ class Promotion:
         """
         self._former = ""
         self._upstreams: list[str] = []
-        self._scene: Scene | None = None
-        self._done: set[tuple[Kind, str]] = set()
+        self._scene: PromotionSnapshot | None = None
+        self._done: set[tuple[StepKind, str]] = set()
         self._undo: list[str] = []
         """The statements that restore the candidate's earlier state."""
         self._may_be_changed = False
@@ -161,7 +161,7 @@ class Promotion:
         After a KingbusError, `notes` say in which state the servers are.
         """
         try:
-            self._take_turns()
+            self._run_loop()
         except _OutageError:
             raise
         except (KingbusError, KeyboardInterrupt):
@@ -176,7 +176,7 @@ class Promotion:
         for old in self._olds.values():
             old.close()
 
-    def _take_turns(self) -> None:
+    def _run_loop(self) -> None:
         try:
             self._loop.run(self._turn)
         except TimeIsOverError as error:
@@ -195,7 +195,7 @@ class Promotion:
             if not self._new.holds(LOCK):
                 taken = f"another command or a guard is promoting {self._to}"
                 if self._options.by_guard:
-                    raise TakenError(taken)
+                    raise ConcurrentPromotionError(taken)
                 return taken
             scene = self._scene = self._observe()
             self._observed_at, self._relay_lost_at = time.monotonic(), None
@@ -203,10 +203,10 @@ class Promotion:
             if self._record is None and self._begin(scene).is_cut_off != scene.is_cut_off:
                 scene = self._scene = replace(scene, is_cut_off=not scene.is_cut_off)
                 step = steps.next_step(scene)
-            if step.kind is Kind.DONE:
+            if step.kind is StepKind.DONE:
                 self._finish(scene)
                 return None
-            if step.kind is not Kind.WAIT:
+            if step.kind is not StepKind.WAIT:
                 return self._take(step, scene)
             self._check_progress(scene, step.why)
             return step.why
@@ -221,7 +221,7 @@ class Promotion:
                 raise  # the guard can try another candidate
             return str(error)
 
-    def _check_progress(self, scene: Scene, why: str) -> None:
+    def _check_progress(self, scene: PromotionSnapshot, why: str) -> None:
         """Raise PromotionError if a guard's candidate makes no progress, so that the guard can try
         the next candidate.
         """
@@ -237,13 +237,13 @@ class Promotion:
 
     # -- the record -------------------------------------------------------------------------
 
-    def _begin(self, scene: Scene) -> Record:
+    def _begin(self, scene: PromotionSnapshot) -> PromotionRecord:
         """Record the promotion in the relay's log, before anything is changed at a server."""
         relay, last = scene.relay, scene.relay.promotion
         if is_in_use(scene) and (last is None or last.state not in OPEN):
             # The candidate is already in use as the source, so only the old source remains to be
             # handled.
-            self._record = Record(state=DONE, replaces=relay.former, candidate=self._to)
+            self._record = PromotionRecord(state=DONE, replaces=relay.former, candidate=self._to)
             return self._record
         versions = {
             at: row.get("version") or "" for at, row in self._relay.instances(relay).items()
@@ -251,10 +251,12 @@ class Promotion:
         if scene.old.state is not None:
             versions[scene.old.address] = scene.old.state.version
         versions.pop(self._to, None)
-        if warning := newer_than(versions, self._to, scene.new.version):
+        if warning := newer_version_warning(versions, self._to, scene.new.version):
             self.notes.append(warning)
         semi_sync = scene.new.semi_sync
-        is_lost = scene.old.state is None if scene.abandons else scene.old.reach is Reach.LOST
+        is_lost = (
+            scene.old.state is None if scene.abandons else scene.old.reach is Reachability.LOST
+        )
         self._record = self._records.begin(
             relay,
             self._to,
@@ -265,7 +267,7 @@ class Promotion:
         )
         return self._record
 
-    def _follow(self, last: Record | None) -> None:
+    def _follow(self, last: PromotionRecord | None) -> None:
         """Adopt the promotion's latest record from the relay's log. Raises PromotionError if
         somebody else has called this promotion off.
         """
@@ -290,7 +292,7 @@ class Promotion:
 
     # -- observing --------------------------------------------------------------------------
 
-    def _observe(self) -> Scene:
+    def _observe(self) -> PromotionSnapshot:
         relay, new = self._relay.state(), look(self._new)
         self._follow(relay.promotion)
         if self._scene is None:
@@ -306,9 +308,9 @@ class Promotion:
         verdict = self._verdict(relay, new)
         old = self._observe_old(self._former, new)
         if self._record is None:
-            self._abandons = self._is_unopened(relay, old)
+            self._abandons = self._is_earlier_promotion_stuck(relay, old)
         if old.state is not None and self._is_cut_off(relay) and is_wiped(relay, old.state):
-            old = Old(reach=Reach.GONE, address=old.address)
+            old = OldSourceState(reach=Reachability.GONE, address=old.address)
         if old.state is not None and self._was_unprotected is None:  # a fence may alter semi-sync
             entry = self._relay.instances(relay).get(old.address)
             started = entry.get("started", 0) if entry else 0
@@ -318,7 +320,7 @@ class Promotion:
         progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
         if progress != self._progress or not (verdict.missing or relay.is_changed):
             self._progress, self._progress_at = progress, now
-        return Scene(
+        return PromotionSnapshot(
             relay=relay,
             verdict=verdict,
             old=old,
@@ -340,7 +342,7 @@ class Promotion:
             is_old_suspect=self._is_suspect(relay, old),
         )
 
-    def _is_suspect(self, relay: RelayState, old: Old) -> bool:
+    def _is_suspect(self, relay: RelayState, old: OldSourceState) -> bool:
         """Tell whether the source that has come back during the promotion is suspect."""
         if old.state is None or relay.is_changed:
             return False
@@ -349,7 +351,7 @@ class Promotion:
         server = self._olds[old.address].server
         return bool(self._old_reporter.suspect(server, sighting_of(old.state, frozenset())))
 
-    def _is_unopened(self, relay: RelayState, old: Old) -> bool:
+    def _is_earlier_promotion_stuck(self, relay: RelayState, old: OldSourceState) -> bool:
         """Return whether an earlier promotion switched the relay to another candidate, but failed
         to make that server writable.
         """
@@ -391,7 +393,7 @@ class Promotion:
         an error.
         """
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
-        if self._scene is None or is_amiss or beyond(new, relay.executed, new.executed):
+        if self._scene is None or is_amiss or gtids_beyond(new, relay.executed, new.executed):
             return self._relay.verdict(with_old_source=self._was_refused and not relay.is_changed)
         return Judgement(verdict="ready")
 
@@ -411,14 +413,14 @@ class Promotion:
                         seconds=old_source.ANSWER_SECONDS,
                     ),
                     uuid=relay.former_uuid if address == relay.former else "",
-                    is_heard=partial(self._relay.hears, address),
+                    is_heard=partial(self._relay.can_reach, address),
                     report=self._report,
                 )
             self._olds[address].begin_observing()
 
-    def _observe_old(self, address: str, new: Facts) -> Old:
+    def _observe_old(self, address: str, new: Facts) -> OldSourceState:
         if not address:
-            return Old(reach=Reach.GONE)
+            return OldSourceState(reach=Reachability.GONE)
         old = self._olds[address].observe(candidate=new.uuid)
         before = () if self._scene is None else (self._scene.old, *self._scene.upstreams)
         if old.why and (address, old.reach) not in {(e.address, e.reach) for e in before}:
@@ -432,7 +434,7 @@ class Promotion:
 
     # -- steps ------------------------------------------------------------------------------
 
-    def _take(self, step: Step, scene: Scene) -> str:
+    def _take(self, step: Step, scene: PromotionSnapshot) -> str:
         """Perform a step. Return "" on success, or a description of what to wait for."""
         names = [link.name for link in step.links] or [step.old.address if step.old else ""]
         marks = {(step.kind, name) for name in names}
@@ -443,46 +445,48 @@ class Promotion:
             self._loop.wait(repeated)
         why = self._perform(step, scene)
         if not why:
-            if step.kind is Kind.ATTACH or not marks <= self._done:
+            if step.kind is StepKind.ATTACH or not marks <= self._done:
                 self._progress_at = time.monotonic()
             self._done |= marks
             self._loop.note_step()
         return why
 
-    def _perform(self, step: Step, scene: Scene) -> str:
+    def _perform(self, step: Step, scene: PromotionSnapshot) -> str:
         new, to = scene.new, self._to
         match step.kind:
-            case Kind.FENCE | Kind.EXPEL:
+            case StepKind.FENCE | StepKind.EXPEL:
                 return self._stop_old_source(step, scene)
-            case Kind.CHANGE:
+            case StepKind.CHANGE:
                 return self._change()
-            case Kind.INSTALL:
+            case StepKind.INSTALL:
                 install_semi_sync(self._new, new)
                 self._report(f"installed the semi-sync plugin at {to}")
-            case Kind.APPLY:
+            case StepKind.APPLY:
                 self._run(statements.applying(new, step.links[0]), f"{to} applies its relay log")
-            case Kind.START:
-                self._run(statements.starting(new, step.links[0]), f"started replication at {to}")
-            case Kind.ATTACH:
+            case StepKind.START:
+                self._run(
+                    statements.start_statements(new, step.links[0]), f"started replication at {to}"
+                )
+            case StepKind.ATTACH:
                 self._attach(scene, step.links)
-            case Kind.RELEASE:
+            case StepKind.RELEASE:
                 message = f"switched semi-sync off at {to}, whose applier waited for it"
                 self._run(statements.switching_off(new), message)
-            case Kind.CUT:
+            case StepKind.CUT:
                 message = f"{to} receives nothing more from the old source"
-                self._run(statements.cutting(new.dialect, step.links), message)
-            case Kind.SEMI_SYNC:
+                self._run(statements.stop_receiving_statements(new.dialect, step.links), message)
+            case StepKind.SEMI_SYNC:
                 self._switch_on(scene)
-            case Kind.DETACH:
+            case StepKind.DETACH:
                 self._pass_point_of_no_return()
                 if scene.relay.keeps_instances and to_relay(scene):
                     self._relay.keep_tls(tls_of(scene))
                 self._detach(new, step.links)
             case _:
                 self._pass_point_of_no_return()
-                self._run(statements.opening(new), f"{to} is writable")
+                self._run(statements.make_writable_statements(new), f"{to} is writable")
                 if not scene.by_guard:  # a guard makes the source writable after each restart
-                    self.notes += notes.after_restart(new, self._origin)
+                    self.notes += notes.restart_notes(new, self._origin)
         return ""
 
     def _run(self, each: Iterable[str] | statements.Undoable, message: str) -> None:
@@ -502,13 +506,13 @@ class Promotion:
                 raise
         self._report(message)
 
-    def _stop_old_source(self, step: Step, scene: Scene) -> str:
+    def _stop_old_source(self, step: Step, scene: PromotionSnapshot) -> str:
         old = step.old
         assert old is not None, "the step names it"
         assert old.state is not None, "it has answered"
         source = self._olds[old.address]
-        if step.kind is Kind.EXPEL:
-            source.expel()
+        if step.kind is StepKind.EXPEL:
+            source.kill_blocked_writers()
             self._report(f"ended the sessions that still wrote at {old.address}")
             return ""
         self._note_fence(
@@ -527,7 +531,7 @@ class Promotion:
         return ""
 
     def _note_fence(
-        self, source: OldSource, state: Facts, scene: Scene, *, is_primary: bool
+        self, source: OldSource, state: Facts, scene: PromotionSnapshot, *, is_primary: bool
     ) -> None:
         """Record the server's settings before it is fenced, and the scheduled events that must run
         at the candidate.
@@ -547,9 +551,11 @@ class Promotion:
         if state.address == scene.relay.source:
             self._relay.note_fence(scene.relay, state)
         if is_first:
-            self._record = self._records.note_fence(self._record, Before.of(state), schedule)
+            self._record = self._records.note_fence(
+                self._record, SettingsBeforeFence.of(state), schedule
+            )
 
-    def _attach(self, scene: Scene, links: Sequence[ReplicaStatus]) -> None:
+    def _attach(self, scene: PromotionSnapshot, links: Sequence[ReplicaStatus]) -> None:
         new, turn = scene.new, self._attachments
         if self._options.attach is not None and not turn:
             self._attachments += 1
@@ -588,11 +594,11 @@ class Promotion:
             f"attached {self._to} to the relay at {node}, as {user}",
         )
 
-    def _switch_on(self, scene: Scene) -> None:
+    def _switch_on(self, scene: PromotionSnapshot) -> None:
         new, required = scene.new, required_semi_sync(scene)
         assert new.semi_sync is not None, "the plugin is installed"
         assert required is not None, "the step is due"
-        settings = statements.fitting(
+        settings = statements.candidate_settings(
             required, new.semi_sync, is_pulled_from=scene.relay.is_changed
         )
         now = {**new.semi_sync.settings, **settings}
@@ -638,14 +644,16 @@ class Promotion:
 
     def _detach(self, new: Facts, links: Sequence[ReplicaStatus]) -> None:
         names = [link.name for link in links]
-        self._run(statements.detaching(new.dialect, names), f"detached {self._to}")
+        self._run(statements.detach_statements(new.dialect, names), f"detached {self._to}")
         if new.dialect.has_source_lists:
             for name in names:
-                self._new.attempt(statements.unlisting(name, self._relay.group_name))
+                self._new.attempt(
+                    statements.remove_source_list_statement(name, self._relay.group_name)
+                )
 
     # -- the end ----------------------------------------------------------------------------
 
-    def _finish(self, scene: Scene) -> None:
+    def _finish(self, scene: PromotionSnapshot) -> None:
         assert self._record is not None, "it begins before the first step"
         schedule = self._record.schedule
         if schedule is not None and schedule.events:
@@ -662,7 +670,7 @@ class Promotion:
         self._retire_events(scene)
         if user := self._relay.drop_user(relay_users.PROMOTION, scene.new.server_id):
             self._report(f"dropped the relay's user {user}")
-        self.notes += notes.at_the_end(scene, self._options.account)
+        self.notes += notes.final_notes(scene, self._options.account)
 
     def _unknown_events(self, new: Facts) -> list[str]:
         if not new.grants.allow("EVENT"):
@@ -672,7 +680,7 @@ class Promotion:
         unknown = f"only the old source knows which scheduled events ran: {events.named(found)}"
         return [f"{unknown}. Enable those at {self._to}: ALTER DEFINER = ... EVENT ... ENABLE"]
 
-    def _retire_events(self, scene: Scene) -> None:
+    def _retire_events(self, scene: PromotionSnapshot) -> None:
         assert self._record is not None, "it begins before the first step"
         before = {each.address: each.were_on for each in self._record.fenced}
         for old in (scene.old, *scene.upstreams):
@@ -730,16 +738,16 @@ class Promotion:
             )
             if is_recorded:
                 self._records.advance(record, CALLED_OFF)
-        except TakenError as error:
+        except ConcurrentPromotionError as error:
             return [f"{error}: kingbus source status"]
         except KingbusError as error:
             return [f"{error}; the old source may still be read-only: {call_off}"]
         found.append(f"the promotion is called off; the relay's source is {scene.relay.source}")
         if record.id and not is_recorded:
             found.append(f"if `kingbus status` says that it has not ended: {call_off}")
-        return found + self._left_at_candidate(scene.new)
+        return found + self._candidate_cleanup_notes(scene.new)
 
-    def _was_called_off(self, record: Record) -> bool:
+    def _was_called_off(self, record: PromotionRecord) -> bool:
         """Return whether somebody else has called off this promotion, possibly before this run's
         last step.
         """
@@ -750,7 +758,7 @@ class Promotion:
             return is_over and relay.source == record.replaces
         return False
 
-    def _left_at_candidate(self, new: Facts) -> list[str]:
+    def _candidate_cleanup_notes(self, new: Facts) -> list[str]:
         found = []
         if self._undo:
             undo = "; ".join(dict.fromkeys(self._undo))

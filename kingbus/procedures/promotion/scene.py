@@ -7,15 +7,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from kingbus.procedures.shared.observations import Old, RelayState, is_temporary
-from kingbus.procedures.shared.sets import beyond
+from kingbus.procedures.shared.observations import OldSourceState, RelayState, is_temporary
+from kingbus.procedures.shared.sets import gtids_beyond
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import SAFE_SETTINGS, TIMEOUT_SECONDS_MIN, waits_longer
 from kingbus.source.choice.fitness import Judgement, leads_to
 
 
-class Kind(Enum):
+class StepKind(Enum):
     INSTALL = auto()
     APPLY = auto()
     START = auto()
@@ -33,7 +33,7 @@ class Kind(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scene:
+class PromotionSnapshot:
     """All observations from which a promotion decides its next step.
 
     `done` holds the steps that this run has taken, each with the name of its channel or server, or
@@ -44,11 +44,11 @@ class Scene:
 
     relay: RelayState
     verdict: Judgement
-    old: Old
+    old: OldSourceState
     new: Facts
-    upstreams: tuple[Old, ...] = ()
+    upstreams: tuple[OldSourceState, ...] = ()
     accepts_loss: bool = False
-    done: frozenset[tuple[Kind, str]] = frozenset()
+    done: frozenset[tuple[StepKind, str]] = frozenset()
     is_starved: bool = False
     is_late: bool = False
     seconds_left: float = math.inf
@@ -68,14 +68,14 @@ class Scene:
     """
 
 
-def is_in_use(scene: Scene) -> bool:
+def is_in_use(scene: PromotionSnapshot) -> bool:
     """Return whether the candidate is already promoted, so that applications may be writing
     there.
     """
     return scene.relay.is_changed and not scene.new.guards and not our_links(scene)
 
 
-def is_written_off(scene: Scene) -> bool:
+def needs_no_fence(scene: PromotionSnapshot) -> bool:
     """Return whether the old source needs no fence, because it was never made writable or no longer
     exists.
     """
@@ -95,10 +95,10 @@ def is_wiped(relay: RelayState, old: Facts) -> bool:
     if old.semi_sync is not None and old.semi_sync.waiting:
         return False  # the relay may have a waiting commit that the server has not finished
     is_new = bool(old.loading) or not old.executed.subtract(old.purged)
-    return is_new and not old.links and bool(beyond(old, relay.executed, old.executed))
+    return is_new and not old.links and bool(gtids_beyond(old, relay.executed, old.executed))
 
 
-def holds_only_unconfirmed(scene: Scene) -> bool:
+def holds_only_unconfirmed(scene: PromotionSnapshot) -> bool:
     """Return whether all commits that only the old source has are still unconfirmed to their
     clients.
 
@@ -112,7 +112,7 @@ def holds_only_unconfirmed(scene: Scene) -> bool:
     return scene.is_cut_off and not is_drained and semi_sync is not None and semi_sync.holds_commits
 
 
-def is_fenced(scene: Scene, old: Old) -> bool:
+def is_fenced(scene: PromotionSnapshot, old: OldSourceState) -> bool:
     if old.state is None:
         return False
     if not old.state.dialect.is_mariadb:
@@ -123,7 +123,7 @@ def is_fenced(scene: Scene, old: Old) -> bool:
     return "read_only" in old.state.guards and (old.is_locked or is_replica)
 
 
-def required_semi_sync(scene: Scene) -> Mapping[str, str] | None:
+def required_semi_sync(scene: PromotionSnapshot) -> Mapping[str, str] | None:
     """Return the semi-sync settings that the candidate needs: the old source's, as far as they are
     known.
 
@@ -167,11 +167,11 @@ def upstream_links(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
     return () if may_be_left else (links[0],)
 
 
-def doubtful_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
+def unclassified_links(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
     """Return the candidate's channels for which it is unclear whether they lead to its primary or
     to an unrelated source.
     """
-    if our_links(scene) or any(kind is Kind.DETACH for kind, _ in scene.done):
+    if our_links(scene) or any(kind is StepKind.DETACH for kind, _ in scene.done):
         return ()
     is_promoted = is_in_use(scene) and bool(scene.relay.former)
     return tuple(link for link in scene.new.links if not (is_promoted and link.name))
@@ -185,20 +185,20 @@ def _is_relayed(relay: RelayState, link: ReplicaStatus) -> bool:
     return is_temporary(link) or leads_to(link, relay.own)
 
 
-def to_relay(scene: Scene) -> tuple[ReplicaStatus, ...]:
+def to_relay(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
     return tuple(link for link in scene.new.links if _is_relayed(scene.relay, link))
 
 
-def tls_of(scene: Scene) -> Mapping[str, str]:
+def tls_of(scene: PromotionSnapshot) -> Mapping[str, str]:
     """Return the TLS settings with which the candidate connects to the relay."""
     return next((link.tls for link in sorted(to_relay(scene), key=is_temporary) if link.tls), {})
 
 
-def links_to(scene: Scene, old: Old) -> tuple[ReplicaStatus, ...]:
+def links_to(scene: PromotionSnapshot, old: OldSourceState) -> tuple[ReplicaStatus, ...]:
     return tuple(link for link in scene.new.links if link.address == old.address)
 
 
-def direct_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
+def direct_links(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
     relayed = to_relay(scene)
     upstream = scene.relay.upstream | {old.address for old in scene.upstreams}
     return tuple(
@@ -206,11 +206,11 @@ def direct_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
     )
 
 
-def our_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
+def our_links(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
     return (*to_relay(scene), *direct_links(scene))
 
 
-def other_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
+def other_links(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
     """Return the candidate's channels that lead neither to the relay nor to one of its sources. A
     promotion leaves them unchanged.
     """

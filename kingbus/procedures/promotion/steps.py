@@ -14,8 +14,8 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.procedures.promotion.checks import check
 from kingbus.procedures.promotion.scene import (
-    Kind,
-    Scene,
+    PromotionSnapshot,
+    StepKind,
     direct_links,
     holds_only_unconfirmed,
     is_fenced,
@@ -25,8 +25,13 @@ from kingbus.procedures.promotion.scene import (
     required_semi_sync,
     to_relay,
 )
-from kingbus.procedures.shared.observations import Old, PromotionError, Reach, is_temporary
-from kingbus.procedures.shared.sets import beyond, short
+from kingbus.procedures.shared.observations import (
+    OldSourceState,
+    PromotionError,
+    Reachability,
+    is_temporary,
+)
+from kingbus.procedures.shared.sets import gtids_beyond, short
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.source.choice.fitness import CLOSE_SECONDS
@@ -44,106 +49,117 @@ class Step:
     channels and the old source that the step acts on.
     """
 
-    kind: Kind
+    kind: StepKind
     why: str = ""
     links: tuple[ReplicaStatus, ...] = ()
-    old: Old | None = None
+    old: OldSourceState | None = None
 
 
-def next_step(scene: Scene) -> Step:
+def next_step(scene: PromotionSnapshot) -> Step:
     """Decide what a promotion does next. Raises PromotionError if waiting would not help."""
     check(scene)
     # After the change of source, a running receiver proves that the candidate is reachable, and may
     # occupy the account's only connection.
     if scene.verdict.verdict == "unreachable" and not _is_pulled_from(scene):
-        return Step(Kind.WAIT, f"the relay cannot ask the candidate: {scene.verdict.reason}")
+        return Step(StepKind.WAIT, f"the relay cannot ask the candidate: {scene.verdict.reason}")
     for old in scene.upstreams if scene.abandons else (scene.old, *scene.upstreams):
-        if old.reach is Reach.FULL and not (scene.accepts_loss or scene.relay.is_changed):
-            return Step(Kind.WAIT, old.why)
+        if old.reach is Reachability.FULL and not (scene.accepts_loss or scene.relay.is_changed):
+            return Step(StepKind.WAIT, old.why)
     if required_semi_sync(scene) is not None and scene.new.semi_sync is None:
         # A binlog dump uses semi-sync only if the plugin was installed when the dump began.
-        return Step(Kind.INSTALL)
+        return Step(StepKind.INSTALL)
     return _after_change(scene) if scene.relay.is_changed else _before_change(scene)
 
 
-def _is_pulled_from(scene: Scene) -> bool:
+def _is_pulled_from(scene: PromotionSnapshot) -> bool:
     return scene.relay.is_changed and scene.relay.status == "running"
 
 
-def _before_change(scene: Scene) -> Step:
+def _before_change(scene: PromotionSnapshot) -> Step:
     relay, direct = scene.relay, direct_links(scene)
     is_fed = any(link.receives == "Yes" for link in direct)
-    if relay.status in {"stopped", "error"} and not is_fed and _undrained(scene):
+    if relay.status in {"stopped", "error"} and not is_fed and _unrelayed_gtids(scene):
         raise PromotionError(
             f"the relay lacks transactions of {scene.old.address}, and does not pull from it: "
             + (relay.error or "the receiver is stopped"),
             hint="add --accept-loss to go on without them, or: kingbus source start",
         )
-    step = _applying_own_log(scene) or _supplying(scene) or _fencing(scene) or _draining(scene)
-    if step := step or _draining_upstreams(scene):
+    step = (
+        _apply_relay_log_step(scene)
+        or _catch_up_step(scene)
+        or _fence_step_when_ready(scene)
+        or _drain_step(scene)
+    )
+    if step := step or _upstream_drain_step(scene):
         return step
     # An old source that wakes up could still have a commit acknowledged by the candidate.
     receiving = tuple(link for link in direct if link.receives != "No")
-    if receiving and not (scene.verdict.missing and _is_supplied(scene)):
-        return Step(Kind.CUT, links=receiving)
-    if scene.verdict.missing or any(_has_unique(scene, link) for link in direct):
-        return _lagging(scene)
+    if receiving and not (scene.verdict.missing and _has_live_upstream(scene)):
+        return Step(StepKind.CUT, links=receiving)
+    if scene.verdict.missing or any(_has_unrelayed_backlog(scene, link) for link in direct):
+        return _lag_wait_step(scene)
     if scene.verdict.verdict == "behind":
-        return Step(Kind.WAIT, scene.verdict.reason)
+        return Step(StepKind.WAIT, scene.verdict.reason)
     # Enable semi-sync only now, because earlier the candidate's applier would wait for an
     # acknowledgement.
-    return _switching_on(scene) or Step(Kind.CHANGE)
+    return _enable_semi_sync_step(scene) or Step(StepKind.CHANGE)
 
 
-def _after_change(scene: Scene) -> Step:
+def _after_change(scene: PromotionSnapshot) -> Step:
     new, relay = scene.new, scene.relay
     direct = direct_links(scene)
-    if step := _stopping_old_source(scene) or _applying_own_log(scene) or _supplying(scene):
+    if (
+        step := _old_source_fence_step(scene)
+        or _apply_relay_log_step(scene)
+        or _catch_up_step(scene)
+    ):
         return step
-    if step := _draining_upstreams(scene):
+    if step := _upstream_drain_step(scene):
         return step
-    if not is_in_use(scene) and (step := _draining_after_change(scene)):
+    if not is_in_use(scene) and (step := _drain_step_after_change(scene)):
         return step
     if receiving := tuple(link for link in direct if link.receives != "No"):
-        return Step(Kind.CUT, links=receiving)
-    if scene.verdict.missing or any(_has_unique(scene, link) for link in direct):
-        return _lagging(scene)
-    if step := _switching_on(scene):
+        return Step(StepKind.CUT, links=receiving)
+    if scene.verdict.missing or any(_has_unrelayed_backlog(scene, link) for link in direct):
+        return _lag_wait_step(scene)
+    if step := _enable_semi_sync_step(scene):
         return step
     if links := (*to_relay(scene), *direct):
-        return Step(Kind.DETACH, links=links)
+        return Step(StepKind.DETACH, links=links)
     if relay.status != "running":
         why = f": {relay.error}" if relay.error else ""
-        return Step(Kind.WAIT, f"the relay does not pull from {new.address} yet{why}")
+        return Step(StepKind.WAIT, f"the relay does not pull from {new.address} yet{why}")
     is_active = relay.is_semi_sync_active and new.semi_sync is not None and new.semi_sync.is_waiting
     if required_semi_sync(scene) is not None and not is_active:
-        return Step(Kind.WAIT, f"semi-sync between {new.address} and the relay is not active yet")
-    return Step(Kind.OPEN if new.guards or new.persisted else Kind.DONE)
+        return Step(
+            StepKind.WAIT, f"semi-sync between {new.address} and the relay is not active yet"
+        )
+    return Step(StepKind.OPEN if new.guards or new.persisted else StepKind.DONE)
 
 
 # -- the old source -------------------------------------------------------------------------
 
 
-def _is_supplied(scene: Scene) -> bool:
+def _has_live_upstream(scene: PromotionSnapshot) -> bool:
     """Return whether an old source still answers, so that the candidate's direct channel to it may
     deliver more transactions.
     """
-    return any(old.reach is Reach.ANSWERS for old in (scene.old, *scene.upstreams))
+    return any(old.reach is Reachability.ANSWERS for old in (scene.old, *scene.upstreams))
 
 
-def _stopping(scene: Scene, old: Old) -> Step | None:
+def _fence_step(scene: PromotionSnapshot, old: OldSourceState) -> Step | None:
     if old.state is None:
         return None
     if not is_fenced(scene, old):
-        return Step(Kind.FENCE, old=old)
-    return Step(Kind.EXPEL, old=old) if old.has_writers else None
+        return Step(StepKind.FENCE, old=old)
+    return Step(StepKind.EXPEL, old=old) if old.has_writers else None
 
 
-def _stopping_old_source(scene: Scene) -> Step | None:
-    return _stopping(scene, scene.old)
+def _old_source_fence_step(scene: PromotionSnapshot) -> Step | None:
+    return _fence_step(scene, scene.old)
 
 
-def _draining_upstreams(scene: Scene) -> Step | None:
+def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
     """Return the next step to fence the candidate's upstream servers and collect their last
     transactions, or None if that is done.
 
@@ -154,35 +170,35 @@ def _draining_upstreams(scene: Scene) -> Step | None:
     for old in scene.upstreams:
         if old.state is None:
             continue
-        stopping = _stopping(scene, old)
-        left = GtidSet() if scene.accepts_loss else beyond(old.state, old.state.executed, had)
+        stopping = _fence_step(scene, old)
+        left = GtidSet() if scene.accepts_loss else gtids_beyond(old.state, old.state.executed, had)
         if not left:
             if stopping is not None:
                 return stopping
             continue
         why = f"{old.address} has transactions that {scene.new.address} lacks: {short(left)}"
         link = next(iter(links_to(scene, old)), None)
-        if link is None or (link.receives == "No" and (Kind.START, link.name) in scene.done):
+        if link is None or (link.receives == "No" and (StepKind.START, link.name) in scene.done):
             raise PromotionError(
                 f"{why}; {(link and link.receive_error) or 'it does not receive them'}",
                 hint="let it replicate them and repeat; --accept-loss goes on without them",
             )
         if not link.applies or link.receives == "No":
-            return _once(scene, Kind.START, link)
+            return _start_channel_once(scene, StepKind.START, link)
         is_close = link.seconds_behind <= CLOSE_SECONDS or (scene.is_late and not scene.is_starved)
         is_close = is_close and _applies_soon(scene, _count(old.state, left, had))
         if stopping is not None and link.receives == "Yes" and is_close:
             return stopping
         why += f"; {link.receive_error}" if link.receive_error else ""
-        return Step(Kind.WAIT, f"{why} (--accept-loss goes on without them)")
+        return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without them)")
     return None
 
 
-def _fencing(scene: Scene) -> Step | None:
-    step = _stopping_old_source(scene)
-    if step is None or step.kind is not Kind.FENCE:
+def _fence_step_when_ready(scene: PromotionSnapshot) -> Step | None:
+    step = _old_source_fence_step(scene)
+    if step is None or step.kind is not StepKind.FENCE:
         return step
-    if first := _draining_upstreams(scene):
+    if first := _upstream_drain_step(scene):
         return first  # the relay's source may replicate from them, which a fence would block
     verdict = scene.verdict
     if verdict.missing:
@@ -191,11 +207,11 @@ def _fencing(scene: Scene) -> Step | None:
         # A candidate that is slower than the source only catches up once the writes have stopped.
         is_due = is_close or (scene.is_late and not scene.is_starved)
         if not (flows and is_due and _applies_soon(scene, verdict.missing)):
-            return _lagging(scene)
+            return _lag_wait_step(scene)
     return step
 
 
-def _applies_soon(scene: Scene, transactions: int) -> bool:
+def _applies_soon(scene: PromotionSnapshot, transactions: int) -> bool:
     """Return whether the candidate, at its measured rate, would apply this many transactions within
     an acceptable outage.
     """
@@ -205,14 +221,16 @@ def _applies_soon(scene: Scene, transactions: int) -> bool:
 
 
 def _count(server: Facts, left: GtidSet, had: GtidSet) -> int:
-    """Count the transactions in `left`, which is the result of `beyond` with the set `had`."""
+    """Count the transactions in `left`, which is the result of `gtids_beyond` with the set
+    `had`.
+    """
     if not server.dialect.is_mariadb:
         return left.count()
     ends = Position.of(had)
     return sum(last - ends.end_of(key) for key, _, _, last in left.runs())
 
 
-def _undrained(scene: Scene) -> GtidSet:
+def _unrelayed_gtids(scene: PromotionSnapshot) -> GtidSet:
     """Return the transactions that only the old source has. The relay checks this too, but may be
     unable to reach that server.
     """
@@ -221,34 +239,34 @@ def _undrained(scene: Scene) -> GtidSet:
         return GtidSet()
     if scene.is_cut_off and scene.relay.is_rolled_back:
         return GtidSet()  # the old source has reused GTIDs, so the relay cannot pull from it
-    return beyond(old, old.executed, scene.relay.executed.union(scene.new.executed))
+    return gtids_beyond(old, old.executed, scene.relay.executed.union(scene.new.executed))
 
 
-def _draining(scene: Scene) -> Step | None:
-    left = _undrained(scene)
+def _drain_step(scene: PromotionSnapshot) -> Step | None:
+    left = _unrelayed_gtids(scene)
     if not left:
         return None
     why = f"{scene.old.address} has transactions that the relay lacks: {short(left)}"
     if scene.relay.status != "running":
         why += f"; the receiver: {scene.relay.error or scene.relay.status}"
-    return Step(Kind.WAIT, f"{why} (--accept-loss goes on without them)")
+    return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without them)")
 
 
-def _draining_after_change(scene: Scene) -> Step | None:
+def _drain_step_after_change(scene: PromotionSnapshot) -> Step | None:
     """Return the next step to fetch the old source's last transactions after the relay has
     switched, or None if there are none.
 
     At this point only the candidate's own channel can still fetch them.
     """
-    waiting = _draining(scene)
+    waiting = _drain_step(scene)
     if waiting is None:
         return None
     for link in direct_links(scene):
         is_on = link.applies and link.receives != "No"
-        return waiting if is_on else _once(scene, Kind.START, link)
+        return waiting if is_on else _start_channel_once(scene, StepKind.START, link)
     raise PromotionError(
         f"{scene.old.address} has transactions that {scene.new.address} and the relay lack: "
-        + short(_undrained(scene)),
+        + short(_unrelayed_gtids(scene)),
         hint="add --accept-loss to go on without them, or get them first: "
         f"kingbus source failover --to {shell_word(scene.old.address)}",
     )
@@ -257,29 +275,31 @@ def _draining_after_change(scene: Scene) -> Step | None:
 # -- the candidate's channels ---------------------------------------------------------------
 
 
-def _has_backlog(scene: Scene, link: ReplicaStatus) -> bool:
+def _has_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> bool:
     if link.received is None:
         return link.has_backlog
-    return bool(beyond(scene.new, link.received, scene.new.executed))
+    return bool(gtids_beyond(scene.new, link.received, scene.new.executed))
 
 
-def _has_unique(scene: Scene, link: ReplicaStatus) -> bool:
+def _has_unrelayed_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> bool:
     """Return whether a channel's relay log may hold transactions that the relay lacks and the
     candidate has not applied. Clients may have seen those commits confirmed.
     """
     if link.received is None:
         return link.has_backlog
-    return bool(beyond(scene.new, link.received, scene.relay.executed.union(scene.new.executed)))
+    return bool(
+        gtids_beyond(scene.new, link.received, scene.relay.executed.union(scene.new.executed))
+    )
 
 
-def _applying_own_log(scene: Scene) -> Step | None:
+def _apply_relay_log_step(scene: PromotionSnapshot) -> Step | None:
     for link in direct_links(scene):
-        if not link.applies and _has_unique(scene, link):
-            return _once(scene, Kind.APPLY, link)
+        if not link.applies and _has_unrelayed_backlog(scene, link):
+            return _start_channel_once(scene, StepKind.APPLY, link)
     return None
 
 
-def _once(scene: Scene, kind: Kind, link: ReplicaStatus) -> Step:
+def _start_channel_once(scene: PromotionSnapshot, kind: StepKind, link: ReplicaStatus) -> Step:
     """Return the step that starts a channel. Raises PromotionError if this run has already started
     the channel and it has stopped again.
     """
@@ -292,7 +312,7 @@ def _once(scene: Scene, kind: Kind, link: ReplicaStatus) -> Step:
     )
 
 
-def _supplying(scene: Scene) -> Step | None:
+def _catch_up_step(scene: PromotionSnapshot) -> Step | None:
     """Return the step that gets a lagging candidate its missing transactions, or None if they are
     already on their way.
     """
@@ -300,17 +320,19 @@ def _supplying(scene: Scene) -> Step | None:
         return None
     own = scene.new.semi_sync
     if own is not None and own.is_enabled and own.waiting and not own.clients:
-        return Step(Kind.RELEASE)
+        return Step(StepKind.RELEASE)
     if any(link.applies and _has_backlog(scene, link) for link in our_links(scene)):
         return None
     usable = [link for link in to_relay(scene) if is_temporary(link)] or [*to_relay(scene)]
-    if not usable and _is_supplied(scene):
+    if not usable and _has_live_upstream(scene):
         usable = [*direct_links(scene)]
     if not usable:
-        return _attaching(scene)
+        return _attach_step(scene)
     link = usable[0]
-    if not link.applies or (link.receives == "No" and (Kind.START, link.name) not in scene.done):
-        return _once(scene, Kind.START, link)
+    if not link.applies or (
+        link.receives == "No" and (StepKind.START, link.name) not in scene.done
+    ):
+        return _start_channel_once(scene, StepKind.START, link)
     if link.receives == "No" and is_temporary(link):
         raise PromotionError(
             f"{scene.new.address} cannot get what it lacks from the relay: {link.receive_error}",
@@ -318,41 +340,41 @@ def _supplying(scene: Scene) -> Step | None:
             + seed_command(scene.new.address),
         )
     if link.receives == "No" or scene.is_starved:
-        return _attaching(scene)
+        return _attach_step(scene)
     return None
 
 
-def _attaching(scene: Scene) -> Step:
+def _attach_step(scene: PromotionSnapshot) -> Step:
     new = scene.new
-    has_all = not beyond(new, scene.relay.executed, new.executed)
+    has_all = not gtids_beyond(new, scene.relay.executed, new.executed)
     if new.dialect.is_mariadb and has_all and scene.is_starved:
         raise PromotionError(
             f"{new.address} has applied all that the relay has, but its binary log lacks the end",
             hint=scene.verdict.hint or "let it replicate a new transaction, or promote another",
         )
-    return Step(Kind.ATTACH, links=our_links(scene))
+    return Step(StepKind.ATTACH, links=our_links(scene))
 
 
-def _lagging(scene: Scene) -> Step:
+def _lag_wait_step(scene: PromotionSnapshot) -> Step:
     verdict, address = scene.verdict, scene.new.address
     if not verdict.missing:
-        return Step(Kind.WAIT, f"{address} applies what it has received from the old source")
+        return Step(StepKind.WAIT, f"{address} applies what it has received from the old source")
     parts = [f"{address} lacks {verdict.missing:,} transactions"]
     if verdict.seconds_behind:
         parts[0] += f", {verdict.seconds_behind} s behind the relay"
     for link in our_links(scene):
         parts += [f"it applies with a delay of {link.delay} s"] if link.delay else []
         parts += [str(link.receive_error)] if link.receive_error else []
-    return Step(Kind.WAIT, "; ".join(parts))
+    return Step(StepKind.WAIT, "; ".join(parts))
 
 
 # -- semi-sync ------------------------------------------------------------------------------
 
 
-def _switching_on(scene: Scene) -> Step | None:
+def _enable_semi_sync_step(scene: PromotionSnapshot) -> Step | None:
     new = scene.new
     if required_semi_sync(scene) is None or new.semi_sync is None:
         return None
     # The settings of a source that is in use may have been changed on purpose.
-    is_set = is_in_use(scene) or (Kind.SEMI_SYNC, "") in scene.done
-    return None if is_set and new.semi_sync.is_enabled else Step(Kind.SEMI_SYNC)
+    is_set = is_in_use(scene) or (StepKind.SEMI_SYNC, "") in scene.done
+    return None if is_set and new.semi_sync.is_enabled else Step(StepKind.SEMI_SYNC)

@@ -19,11 +19,11 @@ from kingbus.state.instances import REPLICA, Instance
 from kingbus.texts import shell_word
 
 ANSWER_SECONDS_MAX: Final = 3.0
-_PASSING: Final = frozenset({Flaw.STOPPED, Flaw.LOCKED, Flaw.BLOCKED})
+_TRANSIENT_FLAWS: Final = frozenset({Flaw.STOPPED, Flaw.LOCKED, Flaw.BLOCKED})
 """The flaws that cause no warning, because they end by themselves or a promotion repairs them."""
 
 
-def about_candidates(member: Member, channel: str, account: Account) -> list[str]:
+def candidate_warnings(member: Member, channel: str, account: Account) -> list[str]:
     """Return a note for each obstacle to the promotion of any recorded candidate."""
     entries: list[Instance] = []
     with suppress(KingbusError):
@@ -32,7 +32,7 @@ def about_candidates(member: Member, channel: str, account: Account) -> list[str
     return [note for e in candidates for note in _notes(member, channel, account, e.address, e)]
 
 
-def about_server(member: Member, channel: str, account: Account, address: str) -> list[str]:
+def server_warnings(member: Member, channel: str, account: Account, address: str) -> list[str]:
     """Return a note for each obstacle to the promotion of one server, which need not be
     recorded.
     """
@@ -58,5 +58,5 @@ def _notes(
         yield f"it is unknown whether {address} could be promoted: {error}. To check: {doctor}"
         return
     for flaw, reason, _ in obstacles_to_promotion(entry, facts, relay.own | relay.upstream):
-        if flaw not in _PASSING:
+        if flaw not in _TRANSIENT_FLAWS:
             yield f"a promotion would be refused: {reason}. For the remedy: {doctor}"

@@ -28,7 +28,7 @@ from kingbus.servers.server import Account
 from kingbus.servers.server_info import GTID, POSITION
 from kingbus.state.instances import SOURCE
 
-AT_ONCE: Final = 8
+PARALLEL_INSPECTIONS: Final = 8
 COMPARE_SECONDS_MAX: Final = 60.0
 
 
@@ -115,11 +115,13 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
             ]
         else:
             if is_source:
-                shortfalls = server_rules.of_source(found, row, status)
+                shortfalls = server_rules.source_shortfalls(found, row, status)
             elif is_candidate:
-                shortfalls = server_rules.of_candidate(found, row, relay.own | relay.upstream)
+                shortfalls = server_rules.candidate_shortfalls(
+                    found, row, relay.own | relay.upstream
+                )
             else:
-                shortfalls = server_rules.of_other_replica(found)
+                shortfalls = server_rules.other_replica_shortfalls(found)
             version, remedies = found.facts.version, remedies_for(found, shortfalls)
         return ServerReadiness(
             address=address,
@@ -130,14 +132,14 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
             remedies=remedies,
         )
 
-    with ThreadPoolExecutor(AT_ONCE) as threads:
+    with ThreadPoolExecutor(PARALLEL_INSPECTIONS) as threads:
         servers = list(threads.map(check_server, sorted(rows, key=lambda e: e["role"] != SOURCE)))
     sources = [each for each in servers if each.role == SOURCE]
     of_source = [shortfall for each in sources for shortfall in each.shortfalls]
     candidates = {each.address: each.shortfalls for each in servers if each.is_candidate}
     of_site = [
         each
-        for each in site_rules.of_site(
+        for each in site_rules.site_shortfalls(
             status, has_candidates=bool(candidates), is_by_position=is_by_position
         )
         if all(each.text != other.text for other in of_source)

@@ -16,21 +16,27 @@ from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.undo import rights as undo_rights
 from kingbus.servers import reserved_connection
 from kingbus.servers.facts import Facts
-from kingbus.servers.privileges import EVERYWHERE, SEE_REPLICATION, Need, Needs
+from kingbus.servers.privileges import EVERYWHERE, SEE_REPLICATION, Needs, PrivilegeNeed
 from kingbus.servers.reader import LOGS_APPLIED
-from kingbus.servers.semi_sync import SAFE_SETTINGS, breach
+from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
 from kingbus.source.choice.advice import ERROR, WARNING, Check
-from kingbus.source.choice.fitness import Flaw, Obstacle, judge, on_record, suspicion
+from kingbus.source.choice.fitness import (
+    Flaw,
+    Obstacle,
+    judge,
+    recorded_obstacles,
+    suspect_obstacle,
+)
 from kingbus.state.approvals import approve_command
 from kingbus.state.instances import Instance
 from kingbus.statements.statement import Table
-from kingbus.texts import add_command, reseeded_command, unmarked
+from kingbus.texts import add_command, reseeded_command, without_backticks
 
-OF_THE_LOGIN: Final = frozenset({Flaw.PRIVILEGES.value, Flaw.PLUGIN.value})
+LOGIN_FLAWS: Final = frozenset({Flaw.PRIVILEGES.value, Flaw.PLUGIN.value})
 """The codes of flaws that concern the privileges of the promoting user, not the server itself."""
 
 _SEE_ACCOUNTS: Final[Needs] = (
-    Need(purpose="see other accounts", both=("SELECT",), on=Table("mysql", "")),
+    PrivilegeNeed(purpose="see other accounts", both=("SELECT",), on=Table("mysql", "")),
 )
 _FLUSHING: Final = ("sync_binlog", "innodb_flush_log_at_trx_commit")
 _STEP_OF_CHECK: Final = {
@@ -53,7 +59,9 @@ other code judges them better.
 """
 
 
-def of_source(found: Inspection, row: InstanceData, status: SyncerStatusData) -> list[Shortfall]:
+def source_shortfalls(
+    found: Inspection, row: InstanceData, status: SyncerStatusData
+) -> list[Shortfall]:
     """List the requirements that the source does not meet."""
     facts = found.facts
     switching = rights.SWITCH + (rights.INSTALL if facts.semi_sync is None else ())
@@ -61,36 +69,40 @@ def of_source(found: Inspection, row: InstanceData, status: SyncerStatusData) ->
     if any(each.name == "binlog_format" and each.verdict == WARNING for each in found.checks):
         undoing += undo_rights.SET_FORMAT
     shortfalls = [
-        *_of_settings(found, is_source=True),
-        *_of_read_only_source(facts),
-        *_of_acknowledgements(found, status),
-        *_of_thread_pool(found, is_source=True),
-        *_of_approval(row),
-        *_of_privileges(facts, Step.SEMI_SYNC, switching, rights.END_COMMITS + rights.END_SESSIONS),
-        *_of_failover_privileges(facts),
-        *_of_privileges(facts, Step.UNDO, undoing, undo_rights.SEE_TRIGGERS),
+        *_check_settings(found, is_source=True),
+        *_check_source_is_writable(facts),
+        *_check_acknowledgements(found, status),
+        *_check_thread_pool(found, is_source=True),
+        *_check_address_approved(row),
+        *_check_privileges(
+            facts, Step.SEMI_SYNC, switching, rights.END_COMMITS + rights.END_SESSIONS
+        ),
+        *_check_failover_privileges(facts),
+        *_check_privileges(facts, Step.UNDO, undoing, undo_rights.SEE_TRIGGERS),
     ]
     if (entry := Instance.of(row)).suspect:
         action = f"to accept its rows as they are: {reseeded_command(facts.uuid)}"
         shortfalls.append(
-            Shortfall(step=Step.FAILOVER, text=suspicion(entry).reason, action=action)
+            Shortfall(step=Step.FAILOVER, text=suspect_obstacle(entry).reason, action=action)
         )
     if status["semi_sync"]:
-        shortfalls += [*_of_semi_sync_after_restart(found), *_of_read_only_after_restart(found)]
+        shortfalls += [*_check_semi_sync_persists(found), *_check_starts_read_only(found)]
     return shortfalls
 
 
-def of_candidate(found: Inspection, row: InstanceData, ours: frozenset[str]) -> list[Shortfall]:
+def candidate_shortfalls(
+    found: Inspection, row: InstanceData, ours: frozenset[str]
+) -> list[Shortfall]:
     """List the requirements that a promotion candidate does not meet.
 
     `ours` are the addresses and identities of the relay and its sources.
     """
     facts = found.facts
     flaws = obstacles_to_promotion(Instance.of(row), facts, ours)
-    shortfalls = [_of_flaw(each, found) for each in flaws]
+    shortfalls = [_flaw_to_shortfall(each, found) for each in flaws]
     known = {each.flaw.value for each in flaws}
     if not facts.grants.meet(rights.ALWAYS, facts.dialect):
-        known |= OF_THE_LOGIN
+        known |= LOGIN_FLAWS
     # The leader has compared the server's history with the relay's, and knows the guards' login.
     if row["verdict"] in {"unfit", "unreachable"} and row["code"] not in known:
         text = f"the relay reports: {row['reason']}"
@@ -98,24 +110,24 @@ def of_candidate(found: Inspection, row: InstanceData, ours: frozenset[str]) -> 
     explained = {name for each in shortfalls for name in each.options} | _LOG_FILTERS
     return [
         *shortfalls,
-        *_of_settings(
+        *_check_settings(
             replace(found, checks=[each for each in found.checks if each.name not in explained]),
             is_source=False,
         ),
-        *_of_thread_pool(found, is_source=False),
-        *_of_waiting_applier(facts),
-        *_of_approval(row),
-        *_of_failover_privileges(facts),
-        *_of_read_only_after_restart(found),
+        *_check_thread_pool(found, is_source=False),
+        *_check_waiting_applier(facts),
+        *_check_address_approved(row),
+        *_check_failover_privileges(facts),
+        *_check_starts_read_only(found),
     ]
 
 
-def of_other_replica(found: Inspection) -> list[Shortfall]:
+def other_replica_shortfalls(found: Inspection) -> list[Shortfall]:
     """List advice for a server that is never promoted, but that guards keep replicating."""
     shortfalls = [
-        *_of_waiting_applier(found.facts),
-        *_of_privileges(found.facts, Step.FAILOVER, rejoin_rights.ALWAYS),
-        *_of_read_only_after_restart(found),
+        *_check_waiting_applier(found.facts),
+        *_check_privileges(found.facts, Step.FAILOVER, rejoin_rights.ALWAYS),
+        *_check_starts_read_only(found),
     ]
     return [replace(each, is_advice=True) for each in shortfalls]
 
@@ -124,8 +136,8 @@ def obstacles_to_promotion(
     entry: Instance | None, facts: Facts, ours: frozenset[str]
 ) -> list[Obstacle]:
     """List all obstacles to a server's promotion. A real promotion reports only the first."""
-    found = [] if entry is None else list(on_record(entry, facts.uuid))
-    waived = {Flaw(each) for each in OF_THE_LOGIN}
+    found = [] if entry is None else list(recorded_obstacles(entry, facts.uuid))
+    waived = {Flaw(each) for each in LOGIN_FLAWS}
     if not facts.grants.meet(SEE_REPLICATION, facts.dialect):
         waived.add(Flaw.STOPPED)  # this login does not see the server's channels
     while (judged := judge(None, facts, None, ours=ours, waived=waived)).verdict == "unfit":
@@ -134,7 +146,7 @@ def obstacles_to_promotion(
     return found
 
 
-def _of_flaw(obstacle: Obstacle, found: Inspection) -> Shortfall:
+def _flaw_to_shortfall(obstacle: Obstacle, found: Inspection) -> Shortfall:
     shortfall = Shortfall(step=Step.FAILOVER, text=obstacle.reason, action=obstacle.hint)
     if obstacle.flaw is Flaw.UNLOGGED:
         return replace(shortfall, options={found.facts.unlogged: "ON"})
@@ -144,7 +156,7 @@ def _of_flaw(obstacle: Obstacle, found: Inspection) -> Shortfall:
 # -- settings -------------------------------------------------------------------------------
 
 
-def _of_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
+def _check_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
     """Turn the results of `source check` into unmet requirements.
 
     A candidate's settings matter only once it is the source, so for a candidate most results are
@@ -152,7 +164,7 @@ def _of_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
     """
     lax = {each.partition("=")[0] for each in found.facts.lax_flushing}
     for check in found.checks:
-        step, text = _STEP_OF_CHECK.get(check.name, Step.RELAY), _described(check)
+        step, text = _STEP_OF_CHECK.get(check.name, Step.RELAY), _describe_check(check)
         is_advice = not (is_source and check.name in _NEEDED_AT_SOURCE)
         if check.verdict == ERROR:
             step, is_advice = Step.RELAY if is_source else Step.FAILOVER, False
@@ -175,15 +187,15 @@ def _of_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
         )
 
 
-def _described(check: Check) -> str:
+def _describe_check(check: Check) -> str:
     # A check that only gives advice has its reason in the hint, before the colon and the SQL
     # statement.
     return f"{check.name} is {check.value}: {check.problem or check.hint.partition(': ')[0]}"
 
 
-def _of_read_only_source(facts: Facts) -> Iterator[Shortfall]:
+def _check_source_is_writable(facts: Facts) -> Iterator[Shortfall]:
     if facts.guards:
-        opening = "; ".join(statements.opening(facts))
+        opening = "; ".join(statements.make_writable_statements(facts))
         action = f"if it is meant to be the primary, run there: {opening}"
         for step, what in (
             (Step.SEMI_SYNC, "confirms no commits"),
@@ -192,7 +204,7 @@ def _of_read_only_source(facts: Facts) -> Iterator[Shortfall]:
             yield Shortfall(step=step, text=f"the source is read-only, and {what}", action=action)
 
 
-def _of_read_only_after_restart(found: Inspection) -> Iterator[Shortfall]:
+def _check_starts_read_only(found: Inspection) -> Iterator[Shortfall]:
     """Advise `read_only = ON`, unless the server shows that it was started with that."""
     facts, configured = found.facts, {Origin.OPTION_FILE, Origin.COMMAND_LINE}
     if any(found.origin_of(name) in configured for name in facts.guards):
@@ -214,15 +226,17 @@ def _of_read_only_after_restart(found: Inspection) -> Iterator[Shortfall]:
 # -- semi-sync ------------------------------------------------------------------------------
 
 
-def _of_acknowledgements(found: Inspection, status: SyncerStatusData) -> Iterator[Shortfall]:
+def _check_acknowledgements(found: Inspection, status: SyncerStatusData) -> Iterator[Shortfall]:
     """Find what would keep the relay from logging in, or from acknowledging the commits."""
     facts, semi_sync = found.facts, found.facts.semi_sync
     # with semi-sync on, the relay reports this
     if semi_sync is not None and not status["semi_sync"]:
         settings = {**semi_sync.settings, "enabled": "ON"}
         waiting = replace(semi_sync, settings=settings, is_waiting=True)
-        if shared := breach(facts.address, waiting, others=semi_sync.clients):
-            yield Shortfall(step=Step.SEMI_SYNC, text=shared.cause, action=unmarked(shared.advice))
+        if shared := unsafe_commits_problem(facts.address, waiting, others=semi_sync.clients):
+            yield Shortfall(
+                step=Step.SEMI_SYNC, text=shared.cause, action=without_backticks(shared.advice)
+            )
     if not (found.relay_accounts or status["semi_sync"]):
         yield Shortfall(
             step=Step.SEMI_SYNC,
@@ -238,14 +252,14 @@ def _of_acknowledgements(found: Inspection, status: SyncerStatusData) -> Iterato
             yield Shortfall(
                 step=Step.SEMI_SYNC,
                 text=lockout.text,
-                action="" if is_harmless else unmarked(lockout.advice),
+                action="" if is_harmless else without_backticks(lockout.advice),
                 statements=reserved_connection.granting(grants.account, facts.dialect)
                 if is_harmless
                 else (),
             )
 
 
-def _of_thread_pool(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
+def _check_thread_pool(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
     if found.has_pool_without_extra_port:
         yield Shortfall(
             step=Step.SEMI_SYNC if is_source else Step.FAILOVER,
@@ -255,7 +269,7 @@ def _of_thread_pool(found: Inspection, *, is_source: bool) -> Iterator[Shortfall
         )
 
 
-def _of_semi_sync_after_restart(found: Inspection) -> Iterator[Shortfall]:
+def _check_semi_sync_persists(found: Inspection) -> Iterator[Shortfall]:
     """Advise putting the semi-sync options into `my.cnf` at a source that has no SET PERSIST."""
     semi_sync = found.facts.semi_sync
     if semi_sync is None or not semi_sync.is_enabled or found.facts.dialect.can_persist:
@@ -276,7 +290,7 @@ def _of_semi_sync_after_restart(found: Inspection) -> Iterator[Shortfall]:
         )
 
 
-def _of_waiting_applier(facts: Facts) -> Iterator[Shortfall]:
+def _check_waiting_applier(facts: Facts) -> Iterator[Shortfall]:
     if facts.semi_sync is not None and facts.semi_sync.lacks_acknowledger:
         yield Shortfall(
             step=Step.FAILOVER,
@@ -290,7 +304,7 @@ def _of_waiting_applier(facts: Facts) -> Iterator[Shortfall]:
 # -- logins ---------------------------------------------------------------------------------
 
 
-def _of_approval(row: InstanceData) -> Iterator[Shortfall]:
+def _check_address_approved(row: InstanceData) -> Iterator[Shortfall]:
     if not row.get("is_approved", True):
         yield Shortfall(
             step=Step.FAILOVER,
@@ -299,16 +313,16 @@ def _of_approval(row: InstanceData) -> Iterator[Shortfall]:
         )
 
 
-def _of_failover_privileges(facts: Facts) -> Iterator[Shortfall]:
+def _check_failover_privileges(facts: Facts) -> Iterator[Shortfall]:
     """Find the missing privileges for a failover. Every server needs the same privileges, since a
     failover swaps their roles.
     """
     always = rights.ALWAYS + rejoin_rights.ALWAYS
     always += rights.INSTALL if facts.semi_sync is None else ()
-    return _of_privileges(facts, Step.FAILOVER, always, rejoin_rights.SOMETIMES)
+    return _check_privileges(facts, Step.FAILOVER, always, rejoin_rights.SOMETIMES)
 
 
-def _of_privileges(
+def _check_privileges(
     facts: Facts, step: Step, always: Needs, sometimes: Needs = ()
 ) -> Iterator[Shortfall]:
     """Find the privileges that the login lacks for a step. Lacking a privilege in `always` blocks

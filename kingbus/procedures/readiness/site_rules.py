@@ -8,13 +8,13 @@ from typing import Final
 from kingbus.api_types import SyncerStatusData
 from kingbus.problems import LOCKOUT
 from kingbus.procedures.readiness.shortfalls import Shortfall, Step
-from kingbus.texts import shell_word, unmarked
+from kingbus.texts import shell_word, without_backticks
 
 _SEMI_SYNC_CODES: Final = ("semi-sync-", "commits-wait", LOCKOUT)
 """The prefixes of the receiver's problem codes that concern semi-sync."""
 
 
-def of_site(
+def site_shortfalls(
     status: SyncerStatusData, *, has_candidates: bool, is_by_position: bool
 ) -> Iterator[Shortfall]:
     """Yield the unmet requirements that can be seen in the relay's status, without logging in at
@@ -25,7 +25,7 @@ def of_site(
         yield Shortfall(step=Step.RELAY, text=text, action="kingbus source status")
     for problem in status.get("problems", ()):
         if problem["code"].startswith(_SEMI_SYNC_CODES):
-            action = problem.get("step") or unmarked(problem["action"])
+            action = problem.get("step") or without_backticks(problem["action"])
             yield Shortfall(step=Step.SEMI_SYNC, text=problem["text"], action=action)
     if is_by_position:
         for step in (Step.FAILOVER, Step.UNDO):
@@ -44,7 +44,7 @@ def of_site(
         )
     failover = status.get("failover")
     if failover and failover["is_guarded"] and not failover["candidate"]:
-        text = f"a guard would not fail over now: {unmarked(failover['obstacle'])}"
+        text = f"a guard would not fail over now: {without_backticks(failover['obstacle'])}"
         yield Shortfall(step=Step.FAILOVER, text=text)
 
 

@@ -13,10 +13,10 @@ from kingbus.procedures.mistakes.history import History
 from kingbus.procedures.mistakes.log.found import time_of
 from kingbus.procedures.rejoin import own_log
 from kingbus.procedures.rejoin.errors import InexactRewindError
-from kingbus.procedures.rejoin.sets import Split, split_mariadb, split_mysql
+from kingbus.procedures.rejoin.sets import GtidSplit, split_mariadb, split_mysql
 from kingbus.procedures.semi_sync import source_of
 from kingbus.procedures.shared.next_source import Request
-from kingbus.procedures.shared.sets import beyond, short
+from kingbus.procedures.shared.sets import gtids_beyond, short
 from kingbus.procedures.shared.upstreams import executed_at
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import Facts
@@ -37,7 +37,7 @@ class Comparison:
         self._request = request
         self._account = account
 
-    def split(self, server: Server, state: Facts) -> Split:
+    def split(self, server: Server, state: Facts) -> GtidSplit:
         """Split the server's transactions into those that it shares with the relay or source and
         those that only it has, by GTIDs alone.
         """
@@ -47,7 +47,7 @@ class Comparison:
         had = relayed.subtract(GtidSet.parse(status.get("given_up_gtid_set", "")))
         purged = GtidSet.parse(status["purged_gtid_set"])
 
-        def compared() -> Split:
+        def compared() -> GtidSplit:
             if state.dialect.is_mariadb:
                 return split_mariadb(executed, had, purged=purged, server_id=state.server_id)
             return split_mysql(executed, had)
@@ -63,7 +63,7 @@ class Comparison:
         if had and not split.kept.overlaps(had):
             raise InexactRewindError("it has no transaction in common with the source")
         # A replica skips events with its own server id, so it would never get these.
-        if lost := beyond(state, written_by(state.uuid, relayed), split.kept):
+        if lost := gtids_beyond(state, written_by(state.uuid, relayed), split.kept):
             raise InexactRewindError(f"it has lost transactions that it wrote: {short(lost)}")
         return split
 
@@ -75,7 +75,7 @@ class Comparison:
         if compared.get("code") in _OTHER_HISTORY:
             raise InexactRewindError(compared["reason"])
 
-    def check_history(self, server: Server, state: Facts, split: Split) -> None:
+    def check_history(self, server: Server, state: Facts, split: GtidSplit) -> None:
         """Check that the GTIDs that the server shares with the relay denote the same transactions.
 
         A server that lost the end of its binary log, or was restored, reuses GTIDs for other rows.

@@ -32,7 +32,7 @@ MySQL's GTID event.
 
 
 @dataclass(slots=True, kw_only=True)
-class Run:
+class ServerRun:
     """A summary of the unreplicated commits that a server logged between one start and the next.
     `times` are by the server's clock.
     """
@@ -49,13 +49,13 @@ class Run:
     groups: int = 0
 
 
-class Runs:
-    """Splits a dump of the binary log into one `Run` for each start of the server. The last item of
-    `all` is the current run.
+class ServerRunCollector:
+    """Splits a dump of the binary log into one `ServerRun` for each start of the server. The last
+    item of `all` is the current run.
     """
 
     def __init__(self) -> None:
-        self.all: list[Run] = []
+        self.all: list[ServerRun] = []
         self._is_rotated = False
         self._first_number = 0
         self._group = b""
@@ -67,7 +67,7 @@ class Runs:
             if not self._is_rotated:
                 # The server clears `created` if it leaves out the file's first transaction.
                 is_start = bool(self.all or FormatDescription.decode(event).created)
-                self.all.append(Run(was_relayed=not is_start))
+                self.all.append(ServerRun(was_relayed=not is_start))
                 self._sessions, self._group = set(), b""
             self._is_rotated, self._first_number = False, 0
         elif header.type == EventType.ROTATE:
@@ -79,7 +79,7 @@ class Runs:
             self._take_own(self.all[-1], header, event)
         self._previous_type = header.type
 
-    def _take_own(self, run: Run, header: EventHeader, event: bytes) -> None:
+    def _take_own(self, run: ServerRun, header: EventHeader, event: bytes) -> None:
         if header.type in GTID_TYPES:
             run.times.add(header.timestamp)
         if header.type == EventType.GTID_MARIADB:
@@ -100,7 +100,7 @@ class Runs:
             self._sessions.add(session)
 
 
-def doubts(runs: list[Run], facts: Facts, *, lost_at: float) -> Iterator[str]:
+def doubts(runs: list[ServerRun], facts: Facts, *, lost_at: float) -> Iterator[str]:
     """Yield the reasons why the server may have confirmed one of its unreplicated commits to a
     client.
 

@@ -15,7 +15,7 @@ class MaybeConfirmedError(OwnTransactionsError):
     """
 
 
-class StrangerError(KingbusError):
+class UnexpectedServerError(KingbusError):
     """A server other than the recorded instance answers at the address. That server was not
     changed.
     """

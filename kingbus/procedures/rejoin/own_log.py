@@ -21,11 +21,11 @@ from kingbus.durable_files import sync_directory
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.rejoin.confirmation import GTID_TYPES, Runs
-from kingbus.procedures.rejoin.sets import Split
+from kingbus.procedures.rejoin.confirmation import GTID_TYPES, ServerRunCollector
+from kingbus.procedures.rejoin.sets import GtidSplit
 from kingbus.servers.server import Server
 
-_OF_FILE: Final = frozenset(
+_FILE_LEVEL_EVENTS: Final = frozenset(
     {
         *(EventType.FORMAT_DESCRIPTION, EventType.ROTATE, EventType.STOP, EventType.PREVIOUS_GTIDS),
         *(EventType.GTID_LIST, EventType.BINLOG_CHECKPOINT, EventType.START_ENCRYPTION),
@@ -34,7 +34,7 @@ _OF_FILE: Final = frozenset(
 
 
 @dataclass(slots=True, kw_only=True)
-class OwnLog:
+class UnreplicatedLog:
     """The transactions that only a former source has, as read from its binary log.
 
     `inexact` says why they cannot be undone, or is empty. `mistake` holds their row changes up to
@@ -44,20 +44,20 @@ class OwnLog:
     file: Path
     mistake: Mistake
     gtids: GtidSet = field(default_factory=GtidSet)
-    runs: Runs = field(default_factory=Runs)
+    runs: ServerRunCollector = field(default_factory=ServerRunCollector)
     inexact: str = ""
 
 
-def read(server: Server, split: Split, directory: Path, spool: IO[bytes]) -> OwnLog:
+def read(server: Server, split: GtidSplit, directory: Path, spool: IO[bytes]) -> UnreplicatedLog:
     """Read the transactions that only this server has from its binary log, and save them in a file.
 
     The file is named after a hash of its events, so repeated attempts neither fill the disk nor
     replace a different file. Raises ServerError, and KingbusError if the file cannot be written.
     """
     name = "".join(each if each.isalnum() or each in ".-" else "_" for each in server.address)
-    found = OwnLog(file=directory / f"rejoin-{name}.part", mistake=Mistake(spool))
-    with _saving(found) as saved, closing(server.own_events(split.kept)) as events:
-        reader = _Reader(found, split.own, saved)
+    found = UnreplicatedLog(file=directory / f"rejoin-{name}.part", mistake=Mistake(spool))
+    with _write_atomically(found) as saved, closing(server.own_events(split.kept)) as events:
+        reader = _OwnLogReader(found, split.own, saved)
         for event in events:
             reader.take(event)
         found.file = directory / f"rejoin-{name}-{reader.digest.hexdigest()[:12]}.binlog"
@@ -86,8 +86,8 @@ def written_at(server: Server, skipped: GtidSet, wanted: GtidSet) -> int | None:
     return None
 
 
-class _Reader:
-    def __init__(self, found: OwnLog, own: GtidSet, saved: IO[bytes]) -> None:
+class _OwnLogReader:
+    def __init__(self, found: UnreplicatedLog, own: GtidSet, saved: IO[bytes]) -> None:
         self.digest = sha256()
         self._found = found
         self._own = own
@@ -109,7 +109,7 @@ class _Reader:
         found.runs.take(header, event, is_own=self._is_own)
         if not self._is_own and found.gtids:
             self._refuse("it has applied transactions of the source after its own")
-        if not self._is_own or header.type in _OF_FILE:
+        if not self._is_own or header.type in _FILE_LEVEL_EVENTS:
             return
         self._saved.write(self._description + event)
         self.digest.update(event)
@@ -141,7 +141,7 @@ def _gtid_of(event: bytes, header: EventHeader, crc_bytes: int) -> tuple[bytes, 
 
 
 @contextmanager
-def _saving(log: OwnLog) -> Iterator[IO[bytes]]:
+def _write_atomically(log: UnreplicatedLog) -> Iterator[IO[bytes]]:
     """Open `log.file` for writing, and at the end rename it to the path that `log.file` has by
     then.
 

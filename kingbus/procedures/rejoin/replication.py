@@ -69,7 +69,7 @@ class Replication:
         """
         relay, state = self._relay.state(), look(server)
         temporary = [link.name for link in state.links if is_temporary(link)]
-        server.perform(statements.detaching(state.dialect, temporary))
+        server.perform(statements.detach_statements(state.dialect, temporary))
         history = history_of(relay, relay.executed)
         channels = channels_at(server, state, self._account, history)
         # A former source's stopped leftovers must not keep a guard from rejoining it.
@@ -77,7 +77,9 @@ class Replication:
         kept = main_channel(state, counted)
         if replaces:
             duplicates = duplicates_of(kept, state, channels, history)
-            server.perform(statements.detaching(state.dialect, [e.link.name for e in duplicates]))
+            server.perform(
+                statements.detach_statements(state.dialect, [e.link.name for e in duplicates])
+            )
         self.tls, self._replaces = {**((kept and kept.link.tls) or recorded), **tls}, replaces
         stays = {Origin.RELAY} if replaces else {Origin.RELAY, Origin.SOURCE}
         name = kept.link.name if kept else free_name(state, channels)
@@ -85,15 +87,17 @@ class Replication:
             self._set_up(server, name)
         else:
             if all(each.link.is_stopped for each in channels):
-                self._take_position(server, state)
+                self._set_gtid_position(server, state)
             server.ask(statements.start(state.dialect, name))
-        turn = partial(self._replicates, server, name, state, relay.executed)
+        turn = partial(self._poll_replication, server, name, state, relay.executed)
         try:
             Loop(self._member, WAIT_SECONDS, self._report, quiet=5.0).run(turn)
         except TimeIsOverError as error:
             raise KingbusError(f"{server.address} does not replicate yet: {error}") from error
 
-    def _replicates(self, server: Server, name: str, before: Facts, relayed: GtidSet) -> str | None:
+    def _poll_replication(
+        self, server: Server, name: str, before: Facts, relayed: GtidSet
+    ) -> str | None:
         """Poll the channel, and set it up again if that can fix an error.
 
         Returns None once the server has applied something or has all transactions, and otherwise
@@ -125,7 +129,8 @@ class Replication:
         state, sources = look(server), self._relay.sources
         dialect = state.dialect
         nodes = self._listeners or [
-            Address(host=node["host"], port=node["port"]) for node in attachment.best_first(sources)
+            Address(host=node["host"], port=node["port"])
+            for node in attachment.nodes_by_preference(sources)
         ]
         self._is_set_up = True
         if not nodes:
@@ -137,10 +142,10 @@ class Replication:
                 relay_users.REPLICA, state.server_id, otherwise=relay_users.NAME_ONE
             )
         existing = [link for link in state.links if link.name == name]
-        server.perform(statements.stopping(dialect, existing))
+        server.perform(statements.stop_statements(dialect, existing))
         if dialect.has_source_lists:
-            server.attempt(statements.unlisting(name, self._relay.group_name))
-        self._take_position(server, look(server))
+            server.attempt(statements.remove_source_list_statement(name, self._relay.group_name))
+        self._set_gtid_position(server, look(server))
         server.perform(
             attachment.attaching(
                 sources | {"primary_ids": []},  # the position is set already
@@ -160,7 +165,7 @@ class Replication:
                 "--listener attaches servers to a load balancer"
             )
 
-    def _take_position(self, server: Server, state: Facts) -> None:
+    def _set_gtid_position(self, server: Server, state: Facts) -> None:
         """Set a MariaDB server's gtid_slave_pos to include the transactions that it wrote as a
         source.
 

@@ -19,7 +19,7 @@ from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.selection import Selection
 from kingbus.procedures.rejoin.errors import InexactRewindError
-from kingbus.procedures.rejoin.sets import Split, binlog_state, is_untouched
+from kingbus.procedures.rejoin.sets import GtidSplit, binlog_state, is_untouched
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.undo.plans import UndoOptions
@@ -32,7 +32,7 @@ from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.server import Account, Server
 
 SCHEMA: Final = "kingbus_rewind"
-_NOTE: Final = f"{SCHEMA}.pending"
+_PENDING_TABLE: Final = f"{SCHEMA}.pending"
 _SLOW_SECONDS_MAX: Final = 600.0
 _HAS_CHILD, _NO_DEFINER, _SIGNAL, _CHECKS = 1451, 1449, 1644, (3819, 4025)
 _FORBIDDEN_ROWS: Final = DUPLICATE | NO_PARENT | {_HAS_CHILD, _NO_DEFINER, _SIGNAL, *_CHECKS}
@@ -46,19 +46,19 @@ def is_pending(server: Server) -> bool:
     return (SCHEMA,) in server.rows("SHOW DATABASES")
 
 
-def rewind(account: Account, old: OldSource, split: Split, mistake: Mistake) -> int:
+def rewind(account: Account, old: OldSource, split: GtidSplit, mistake: Mistake) -> int:
     """Undo the server's unreplicated transactions, remove their GTIDs, and return the number of
     changed rows.
 
     The server is read-only before and after. Raises InexactRewindError and ServerError.
     """
     sets = f"{quoted(str(split.kept))}, {quoted(str(split.own))}"
-    note = f"INSERT INTO {_NOTE} VALUES (1, {sets})"  # noqa: S608
+    note = f"INSERT INTO {_PENDING_TABLE} VALUES (1, {sets})"  # noqa: S608
     report = UndoReport(target=old.address)
     with alone(old) as server:
         server.ask(f"CREATE DATABASE IF NOT EXISTS {SCHEMA}")
         server.ask(
-            f"CREATE TABLE IF NOT EXISTS {_NOTE}"
+            f"CREATE TABLE IF NOT EXISTS {_PENDING_TABLE}"
             " (id INT PRIMARY KEY, kept LONGTEXT, own LONGTEXT) ENGINE = InnoDB"
         )
         try:
@@ -70,7 +70,7 @@ def rewind(account: Account, old: OldSource, split: Split, mistake: Mistake) -> 
             raise
         if not report.applied:  # the row changes cancel each other out
             server.ask(note)
-        _forget(old, split)
+        _reset_gtids(old, split)
     return report.planned
 
 
@@ -81,13 +81,13 @@ def finish(old: OldSource) -> bool:
     """
     with alone(old) as server:
         # FOR UPDATE waits for any commit that the interrupted command has already sent.
-        read = f"SELECT kept, own FROM {_NOTE} FOR UPDATE"  # noqa: S608
+        read = f"SELECT kept, own FROM {_PENDING_TABLE} FOR UPDATE"  # noqa: S608
         has_table = server.rows(f"SHOW TABLES FROM {SCHEMA}")
         if not (has_table and (notes := server.rows(read, seconds=_SLOW_SECONDS_MAX))):
             server.ask(f"DROP DATABASE {SCHEMA}")
             return False
         kept, own = map(GtidSet.parse, notes[0])
-        _forget(old, Split(kept=kept, own=own))
+        _reset_gtids(old, GtidSplit(kept=kept, own=own))
     return True
 
 
@@ -132,7 +132,7 @@ def _undo(account: Account, mistake: Mistake, note: str, report: UndoReport) -> 
         raise KingbusError(f"a temporary file: {error}", hint=hint) from error
 
 
-def _forget(old: OldSource, split: Split) -> None:
+def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     """Delete the server's binary log, and reset its GTIDs to `split.kept`. The relay holds the kept
     transactions that were in that log.
     """
@@ -148,7 +148,7 @@ def _forget(old: OldSource, split: Split) -> None:
         server.ask("SET GLOBAL super_read_only = OFF")
     # Clear the stored GTIDs: the server's next commit reuses the first removed GTID, and must not
     # be mistaken for the removed transaction.
-    server.ask(f"UPDATE {_NOTE} SET own = ''")  # noqa: S608
+    server.ask(f"UPDATE {_PENDING_TABLE} SET own = ''")  # noqa: S608
     if dialect.is_mariadb:
         server.ask(f"SET GLOBAL gtid_binlog_state = {quoted(binlog_state(kept))}")
         server.ask(f"SET GLOBAL gtid_slave_pos = {quoted(str(Position.of(kept)))}")
@@ -173,7 +173,7 @@ def alone(old: OldSource) -> Iterator[Server]:
     try:
         old.end_sessions()
         old.unlock()
-        if statements.is_sealed(state):
+        if statements.is_super_read_only(state):
             server.ask("SET GLOBAL super_read_only = OFF")
         server.perform(["SET sql_log_bin = 0", "SET SESSION TRANSACTION READ WRITE"])
         yield server

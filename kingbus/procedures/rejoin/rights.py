@@ -3,15 +3,15 @@
 from typing import Final
 
 from kingbus.procedures.shared import rights
-from kingbus.servers.privileges import CONTROL_REPLICATION, Need, Needs
+from kingbus.servers.privileges import CONTROL_REPLICATION, Needs, PrivilegeNeed
 
 ALWAYS: Final[Needs] = (
     *rights.FENCE,
     *CONTROL_REPLICATION,
-    Need(purpose="read its binary log", both=("REPLICATION SLAVE",)),
+    PrivilegeNeed(purpose="read its binary log", both=("REPLICATION SLAVE",)),
 )
 REWIND: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="take transactions back",
         both=(
             *("SELECT", "INSERT", "UPDATE", "DELETE", "TRIGGER"),
@@ -20,6 +20,6 @@ REWIND: Final[Needs] = (
         mysql=("CONNECTION_ADMIN",),  # because `read_only` is on
         mariadb=("BINLOG ADMIN",),
     ),
-    Need(purpose="end the other sessions meanwhile", both=("PROCESS",)),
+    PrivilegeNeed(purpose="end the other sessions meanwhile", both=("PROCESS",)),
 )
 SOMETIMES: Final = REWIND + rights.END_SESSIONS + rights.MOVE_EVENTS

@@ -28,14 +28,14 @@ from kingbus.procedures.rejoin.errors import (
     MaybeConfirmedError,
     OwnTransactionsError,
     RebuildError,
-    StrangerError,
+    UnexpectedServerError,
 )
-from kingbus.procedures.rejoin.own_log import OwnLog
+from kingbus.procedures.rejoin.own_log import UnreplicatedLog
 from kingbus.procedures.rejoin.replication import Replication
-from kingbus.procedures.rejoin.sets import Split
+from kingbus.procedures.rejoin.sets import GtidSplit
 from kingbus.procedures.shared import events, sightings, statements
 from kingbus.procedures.shared.next_source import Request
-from kingbus.procedures.shared.observations import TakenError
+from kingbus.procedures.shared.observations import ConcurrentPromotionError
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.shared.rights import check
 from kingbus.procedures.shared.sets import short
@@ -46,7 +46,7 @@ from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Account, Server
-from kingbus.source.choice.fitness import suspicion
+from kingbus.source.choice.fitness import suspect_obstacle
 from kingbus.state.choice import written_by_others
 from kingbus.state.instances import REPLICA, SEEDING, Instance
 from kingbus.texts import add_command, counted, plain, seed_command, shell_word
@@ -101,10 +101,10 @@ def fence(
     the source.
     """
     with closing(OldSource(account.at(address, login_seconds=3.0), report=report)) as old:
-        state = _identified(old.server, identity)
+        state = _read_expected_server(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=channel), state)
         lock(old.server)
-        _shut(old)
+        _fence_persistently(old)
         for note in _retire_events(old.server, state):
             report(f"note: {note}")
 
@@ -116,24 +116,26 @@ def isolate(
     Raises KingbusError.
     """
     with closing(OldSource(options.account.at(options.address), report=report)) as old:
-        server, state = old.server, _identified(old.server, identity)
+        server, state = old.server, _read_expected_server(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), state)
         lock(server, waits=True)
-        server.perform(statements.switching_off(_shut(old)))  # a waiting applier would not stop
+        server.perform(
+            statements.switching_off(_fence_persistently(old))
+        )  # a waiting applier would not stop
         rewind.let_sessions_write(old)
         names = [link.name for link in state.links]
-        server.perform(statements.detaching(state.dialect, names), seconds=STOP_SECONDS_MAX)
+        server.perform(statements.detach_statements(state.dialect, names), seconds=STOP_SECONDS_MAX)
         if not state.dialect.is_mariadb:
             server.ask(state.dialect.detach)  # a copied channel that failed to load is not listed
 
 
-def _identified(server: Server, identity: str) -> Facts:
+def _read_expected_server(server: Server, identity: str) -> Facts:
     """Read a server's state. Raises StrangerError if the server does not have the expected
     identity.
     """
     state = look(server)
     if identity and state.uuid != identity:
-        raise StrangerError(
+        raise UnexpectedServerError(
             f"{server.address} is the server {state.uuid}, not {identity}. Nothing was changed",
             hint=f"if it has the source's data: {add_command(server.address)}",
         )
@@ -145,11 +147,11 @@ def lock(server: Server, *, waits: bool = False) -> None:
     each other's sessions.
     """
     if not server.holds(LOCK, seconds=LOCK_SECONDS_MAX if waits else 0):
-        raise TakenError(f"another command or a guard is at work at {server.address}")
+        raise ConcurrentPromotionError(f"another command or a guard is at work at {server.address}")
     server.ask(f"SET SESSION wait_timeout = {IDLE_SECONDS}")
 
 
-def _shut(old: OldSource) -> Facts:
+def _fence_persistently(old: OldSource) -> Facts:
     """Make the server read-only, persistently if it supports SET PERSIST."""
     state = old.shut()
     if state.dialect.can_persist and state.persisted_guard != "ON":
@@ -230,7 +232,7 @@ class Rejoin:
         entry = roles.entry_at(self._member, options.channel, self._address)
         with closing(self._old):
             identity = "" if options.adds else options.identity or entry.identity
-            state = _identified(self._server, identity)
+            state = _read_expected_server(self._server, identity)
             is_replica = bool(identity) and entry.role == REPLICA and not entry.awaits_rejoin
             self._keeps_own = is_replica and not (entry.may_promote or options.rewinds)
             self._replication.keeps_position = self._keeps_own
@@ -244,7 +246,9 @@ class Rejoin:
                     self._member, options.channel, options.account, self._server, state
                 )
             try:
-                self._check_whole(entry, state)  # before the fence, which would break off a load
+                self._check_copy_is_complete(
+                    entry, state
+                )  # before the fence, which would break off a load
                 self._make_equal(state)
                 self._attach(entry, state)
             except InexactRewindError as error:
@@ -254,7 +258,7 @@ class Rejoin:
             if status.get("keeps_promotions"):
                 api.put_binlog_syncer_rejoined({"server_uuid": state.uuid}, channel=options.channel)
 
-    def _check_whole(self, entry: Instance, state: Facts) -> None:
+    def _check_copy_is_complete(self, entry: Instance, state: Facts) -> None:
         """Refuse a server that may have only a part of a copy, which its GTIDs would not show."""
         if entry.role == SEEDING and not self._options.is_seeded:
             raise InexactRewindError("a copy to it has begun, and has not ended")
@@ -295,8 +299,8 @@ class Rejoin:
     def _make_equal(self, before: Facts) -> None:
         """Make the server read-only, and rewind or refuse any transactions that only it has."""
         if not (self._options.rewinds or self._keeps_own):
-            self._refuse_own(before)
-        state = _shut(self._old)
+            self._refuse_own_transactions(before)
+        state = _fence_persistently(self._old)
         self._report_sighting(state)  # before a rewind removes the files that show a crash
         if "tx_read_only" in state.guards - before.guards:
             self.notes.append(
@@ -315,14 +319,14 @@ class Rejoin:
         suspect = sightings.report_start(self._member, self._options.channel, self._server, state)
         if suspect and not self._options.is_seeded:
             entry = Instance(address=self._address, identity=state.uuid, suspect=suspect)
-            _, reason, hint = suspicion(entry)
+            _, reason, hint = suspect_obstacle(entry)
             self.notes.append(f"{reason}. Guards do not promote it until you {hint}")
 
     def _attach(self, entry: Instance, before: Facts) -> None:
         # Until now, MariaDB's administrators may have written, and their commits may be waiting for
         # semi-sync.
         state = self._old.shut()
-        self._check_none_own(state)
+        self._check_no_own_transactions(state)
         self._server.perform(statements.switching_off(state))  # also clears persisted settings
         self._old.unlock()
         if state.semi_sync is not None and state.semi_sync.is_enabled:
@@ -333,7 +337,7 @@ class Rejoin:
         self._replication.start(
             self._server, recorded=entry.tls, tls=self._options.tls, replaces=self._options.adds
         )
-        self._check_none_own(state)
+        self._check_no_own_transactions(state)
         self._report(f"{self._address} is a read-only replica")
         self.notes += configuration_notes(state)
 
@@ -351,20 +355,20 @@ class Rejoin:
         if not failures:
             self._report(f"disabled at {self._address}: the events {events.named(schedule.events)}")
 
-    def _split(self, state: Facts) -> Split:
+    def _split(self, state: Facts) -> GtidSplit:
         split = self._comparison.split(self._server, state)
         if not self._options.is_seeded:  # the relay may still remember the pre-seed history
             self._comparison.check_history(self._server, state, split)
         return split
 
-    def _check_none_own(self, state: Facts) -> None:
+    def _check_no_own_transactions(self, state: Facts) -> None:
         if not self._keeps_own and (own := self._comparison.split(self._server, state).own):
             raise OwnTransactionsError(
                 f"{self._address} is read-only now, but has just been written to: {short(own)}",
                 hint=f"take that back there: {self._again} --rewind",
             )
 
-    def _refuse_own(self, state: Facts) -> None:
+    def _refuse_own_transactions(self, state: Facts) -> None:
         if rewind.is_pending(self._server):
             raise OwnTransactionsError(
                 f"a rewind of {self._address} was interrupted",
@@ -387,7 +391,7 @@ class Rejoin:
             hint=hint,
         )
 
-    def _show(self, log: OwnLog, split: Split) -> None:
+    def _show(self, log: UnreplicatedLog, split: GtidSplit) -> None:
         self._report(f"only {self._address} has {short(split.own)}")
         least = "at least " if log.inexact else ""  # the rows after that point were not read
         for table, use in list(log.mistake.uses.items())[:_TABLES_MAX]:
@@ -398,10 +402,10 @@ class Rejoin:
         reader = "mariadb-binlog" if self._server.dialect().is_mariadb else "mysqlbinlog"
         self._report(f"saved them; to see their rows: {reader} -v {shell_word(log.file)}")
 
-    def _rewind(self, before: Facts, split: Split) -> None:
+    def _rewind(self, before: Facts, split: GtidSplit) -> None:
         check(look(self._server), rights.REWIND)
         if running := [link for link in before.links if not link.is_stopped]:
-            self._server.perform(statements.stopping(before.dialect, running))
+            self._server.perform(statements.stop_statements(before.dialect, running))
             split = self._split(before)
         with tempfile.TemporaryFile() as spool:
             try:
@@ -417,7 +421,7 @@ class Rejoin:
         self._report(f"took them back at {self._address}: {rows_text(rows)}")
         self._note_rewind(log, split)
 
-    def _note_rewind(self, log: OwnLog, split: Split) -> None:
+    def _note_rewind(self, log: UnreplicatedLog, split: GtidSplit) -> None:
         """Tell the relay's journal of a rewind. The rejoin continues even if that fails."""
         body: Rewound = {
             "address": self._address,
@@ -430,7 +434,7 @@ class Rejoin:
                 body, channel=self._options.channel, seconds=NOTE_SECONDS_MAX
             )
 
-    def _check_unconfirmed(self, log: OwnLog, before: Facts) -> None:
+    def _check_unconfirmed(self, log: UnreplicatedLog, before: Facts) -> None:
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         losses = {old["server_uuid"]: old.get("lost_at") for old in status.get("retired", ())}
         lost = losses.get(before.uuid)

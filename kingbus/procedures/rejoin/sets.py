@@ -9,7 +9,7 @@ from kingbus.binlog.mariadb_gtid import Position, split_key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Split:
+class GtidSplit:
     """A former source's GTIDs: `kept` are shared with the relay or source, and `own` exist only on
     this server.
 
@@ -21,12 +21,12 @@ class Split:
     own: GtidSet
 
 
-def split_mysql(executed: GtidSet, had: GtidSet) -> Split:
+def split_mysql(executed: GtidSet, had: GtidSet) -> GtidSplit:
     """Split a MySQL server's GTID set. `had` are the GTIDs that the relay and the source have."""
-    return Split(kept=executed.intersect(had), own=executed.subtract(had))
+    return GtidSplit(kept=executed.intersect(had), own=executed.subtract(had))
 
 
-def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: int) -> Split:
+def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: int) -> GtidSplit:
     """Split a MariaDB server's GTIDs. `had` are the GTIDs that the relay and the source have.
 
     `state` has the last sequence number of each server id, and all server ids of a domain share one
@@ -47,10 +47,10 @@ def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: i
             own.add(key, "", last, last)  # another server has reused this number
         else:
             kept.add(key, "", 1, last)  # written before the relay's and source's logs begin
-    return Split(kept=kept, own=own)
+    return GtidSplit(kept=kept, own=own)
 
 
-def is_untouched(split: Split, logged: GtidSet, *, is_mariadb: bool) -> bool:
+def is_untouched(split: GtidSplit, logged: GtidSet, *, is_mariadb: bool) -> bool:
     """Return whether the server's GTIDs in `logged` are as a rewind leaves them before or after the
     reset, so that nobody else has written.
     """

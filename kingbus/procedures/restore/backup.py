@@ -1,8 +1,8 @@
 """Finds out what a backup contains: its GTID set, or the source's position at which it was taken.
 
-`read_backup` reads a file or directory, and `said_in` parses the text. The supported formats are a
-plain GTID set, the files of XtraBackup and mariadb-backup, dumps of mysqldump and mariadb-dump, the
-`metadata` of mydumper, and the `@.json` of MySQL Shell.
+`read_backup` reads a file or directory, and `parse_backup_text` parses the text. The supported
+formats are a plain GTID set, the files of XtraBackup and mariadb-backup, dumps of mysqldump and
+mariadb-dump, the `metadata` of mydumper, and the `@.json` of MySQL Shell.
 """
 
 import bz2
@@ -29,7 +29,7 @@ from kingbus.procedures.restore.dump_contents import (
     RowCounter,
     has_end_mark,
     is_dump,
-    lacking_end,
+    truncation_reason,
 )
 from kingbus.recovery.plan import text_of
 from kingbus.statements.statement import Table
@@ -96,7 +96,7 @@ _MYDUMPER_POSITION: Final = re.compile(
     r"(?im)^[ \t#]*(?:SOURCE_LOG_POS[ \t]*=|Position[ \t]*=|Pos:)[ \t]*(\d{1,20})(?!\d)"
 )
 
-_UNLOCKED: Final = (
+_NO_SNAPSHOT_WARNING: Final = (
     "has no primary key, and the dump does not show that it is of one moment: unless mysqldump ran "
     "with --single-transaction or --lock-all-tables, rows written meanwhile are there twice"
 )
@@ -106,7 +106,7 @@ MAY_HAVE_MISTAKE: Final = (
     "--lock-all-tables, it may have later changes"
 )
 
-_UNPACKING: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
+_DECOMPRESSORS: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
     b"\x1f\x8b": lambda packed: gzip.GzipFile(fileobj=packed),
     b"\xfd7zXZ\0": lzma.LZMAFile,
     b"BZh": bz2.BZ2File,
@@ -115,8 +115,8 @@ _UNPACKING: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
 _ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 """Matches the start of a zstd frame, or of the skippable frame with which pzstd begins a file."""
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-_OF_FILES: Final = NAMES[:4]
-_OF_REPLICAS: Final = ("mariadb_backup_slave_info", "xtrabackup_slave_info")
+_PHYSICAL_INFO_FILES: Final = NAMES[:4]
+_REPLICA_INFO_FILES: Final = ("mariadb_backup_slave_info", "xtrabackup_slave_info")
 """The files that `--slave-info` adds to a physical backup."""
 _SCHEMA: Final = re.compile(r"[A-Za-z0-9_]+")
 """Matches directory names that equal their schema's name. MySQL encodes all other characters."""
@@ -152,34 +152,34 @@ class BackupState:
     schemas: Sequence[str] = ()
 
 
-def said_in(text: str) -> BackupState | None:
+def parse_backup_text(text: str) -> BackupState | None:
     """Parse a backup's contents from its text, or return None if the format is unknown.
 
     Raises MalformedGtidSetError, and BackupError for a dump that is not a consistent state of its
     source.
     """
     if text.lstrip().startswith("{"):
-        return _said_by_shell(text)
+        return _parse_mysql_shell(text)
     if dumped := _DUMPED_PURGED.search(text):
-        return _said_by_mysqldump(text, _set(dumped[1]), at=dumped.start())
+        return _parse_mysqldump(text, _parse_gtid_set(dumped[1]), at=dumped.start())
     if positions := _DUMPED_SLAVE_POSITION.findall(text):
-        return BackupState(gtids=_furthest(positions))
+        return BackupState(gtids=_combine_gtid_sets(positions))
     if info := _XTRABACKUP_INFO.search(text):
         return _state(info[3], info[1], info[2])
     if _MYDUMPER.search(text) or _MYDUMPER_APPLIED.search(text):
-        return _said_by_mydumper(text)
+        return _parse_mydumper(text)
     if position := _DUMPED_POSITION.search(text):
         return _state(None, position[1], position[2])
     if info := _BINLOG_INFO.fullmatch(text):
         return _state(info[3], info[1], info[2])
     try:
-        gtids = _set(text)
+        gtids = _parse_gtid_set(text)
     except MalformedGtidSetError:
         return None
     return BackupState(gtids=gtids) if gtids else None
 
 
-def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
+def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     """Interpret a mysqldump whose GTID_PURGED is `gtids` and appears at the offset `at` in the
     text.
 
@@ -216,7 +216,7 @@ def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     return BackupState(gtids=gtids, doubt=doubt)
 
 
-def _said_by_mydumper(text: str) -> BackupState | None:
+def _parse_mydumper(text: str) -> BackupState | None:
     own = section[1] if (section := _MYDUMPER.search(text)) else ""
     applied = _MYDUMPER_APPLIED.findall(text)
     sets = (
@@ -225,10 +225,10 @@ def _said_by_mydumper(text: str) -> BackupState | None:
     )
     file, position = _MYDUMPER_FILE.search(own), _MYDUMPER_POSITION.search(own)
     place = (file[1], position[1]) if file and position else ("", "0")
-    return _state(str(_furthest(found[1] for found in sets if found)), *place)
+    return _state(str(_combine_gtid_sets(found[1] for found in sets if found)), *place)
 
 
-def _furthest(texts: Iterable[str]) -> GtidSet:
+def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
     """Combine a server's logged and applied GTID sets into the set that the server contains.
 
     Either may be stale: a replica need not log what it applies, and a promoted replica no longer
@@ -236,22 +236,24 @@ def _furthest(texts: Iterable[str]) -> GtidSet:
     """
     found = GtidSet()
     for text in texts:
-        found.update(_set(text))
+        found.update(_parse_gtid_set(text))
     return GtidSet.parse(text_of(found))
 
 
 def _with_applied(found: BackupState | None, file: Path) -> BackupState | None:
     """Add the GTIDs that the server of a physical backup had applied as a replica."""
-    for other in map(file.with_name, _OF_REPLICAS if file.name in _OF_FILES else ()):
-        applied = said_in(other.read_text("latin-1")) if other.is_file() else None
+    for other in map(
+        file.with_name, _REPLICA_INFO_FILES if file.name in _PHYSICAL_INFO_FILES else ()
+    ):
+        applied = parse_backup_text(other.read_text("latin-1")) if other.is_file() else None
         if applied is not None and applied.gtids:
             found = found or BackupState()
-            gtids = _furthest(str(each) for each in (found.gtids, applied.gtids) if each)
+            gtids = _combine_gtid_sets(str(each) for each in (found.gtids, applied.gtids) if each)
             return replace(found, gtids=gtids)
     return found
 
 
-def _said_by_shell(text: str) -> BackupState | None:
+def _parse_mysql_shell(text: str) -> BackupState | None:
     try:
         metadata = json.loads(text)
     except (ValueError, RecursionError):
@@ -274,13 +276,13 @@ def _state(gtids: str | None, file: str, position: str) -> BackupState | None:
 
     A server without GTIDs writes an empty set or no set.
     """
-    parsed = _set(gtids) if gtids else GtidSet()
+    parsed = _parse_gtid_set(gtids) if gtids else GtidSet()
     if not parsed and not file:
         return None
     return BackupState(gtids=parsed or None, file=file, position=int(position))
 
 
-def _set(text: str) -> GtidSet:
+def _parse_gtid_set(text: str) -> GtidSet:
     """Parse a GTID set as it appears in a backup's text.
 
     Servers break lines after commas, and `mysql --batch` writes each break as a backslash and an n.
@@ -300,11 +302,13 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
         if not stat.S_ISREG(status.st_mode):
             raise BackupError(f"the backup {path} is not a regular file")
         with file.open("rb") as opened:
-            head, tail = _ends(opened, counter)
-        _check_whole(file, head, tail or head)
-        found = _with_applied(said_in(f"{head}\n{tail}" if tail else head), file)
+            head, tail = _read_head_and_tail(opened, counter)
+        _check_not_truncated(file, head, tail or head)
+        found = _with_applied(parse_backup_text(f"{head}\n{tail}" if tail else head), file)
         _check_done(file)
-        schemas = _schemas_beside(file) if path.is_dir() and file.name in _OF_FILES else ()
+        schemas = (
+            _schemas_beside(file) if path.is_dir() and file.name in _PHYSICAL_INFO_FILES else ()
+        )
     except (OSError, EOFError, lzma.LZMAError, zlib.error, zstandard.ZstdError) as error:
         reason = getattr(error, "strerror", None) or str(error)
         raise BackupError(f"the backup {path} cannot be read: {reason}") from error
@@ -322,7 +326,7 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
     if counter is not None and counter.keyless and found.may_be_ahead:
         # Only tables without a key matter: with a key, a row event that is applied twice stops the
         # server or changes nothing.
-        doubts.append(f"{plain(str(next(iter(counter.keyless))))} {_UNLOCKED}")
+        doubts.append(f"{plain(str(next(iter(counter.keyless))))} {_NO_SNAPSHOT_WARNING}")
     if counter is not None and counter.partial:
         first = plain(str(next(iter(counter.partial))))
         doubts.append(f"the dump lacks rows of {len(counter.partial):,} tables, such as {first}")
@@ -336,8 +340,8 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
     )
 
 
-def _check_whole(file: Path, head: str, tail: str) -> None:
-    if is_dump(head) and (why := lacking_end(head, tail)):
+def _check_not_truncated(file: Path, head: str, tail: str) -> None:
+    if is_dump(head) and (why := truncation_reason(head, tail)):
         raise BackupError(f"the dump {file} was cut off: {why}", hint="use another backup")
 
 
@@ -375,11 +379,11 @@ def _file_of(path: Path) -> Path:
     )
 
 
-def _ends(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
+def _read_head_and_tail(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
     """Return the decompressed text at the start of a file and, for a longer dump, at its end."""
     magic = opened.read(6)
     opened.seek(0)
-    stream = _unpacked(opened, magic)
+    stream = _decompressed_stream(opened, magic)
     head = _read(stream, HEAD_BYTES)
     text = _text(head, head)
     if not is_dump(text):
@@ -400,12 +404,12 @@ def _ends(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
     return text, _text(tail, head) if has_more else ""
 
 
-def _unpacked(opened: IO[bytes], magic: bytes) -> IO[bytes]:
+def _decompressed_stream(opened: IO[bytes], magic: bytes) -> IO[bytes]:
     """Wrap a file in the decompressor that its first bytes call for, if any."""
     if _ZSTD.match(magic):
         stream = zstandard.ZstdDecompressor().stream_reader(opened, read_across_frames=True)
         return cast("IO[bytes]", stream)
-    for begins, unpacking in _UNPACKING.items():
+    for begins, unpacking in _DECOMPRESSORS.items():
         if magic.startswith(begins):
             return cast("IO[bytes]", unpacking(opened))
     return opened

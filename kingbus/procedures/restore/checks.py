@@ -20,7 +20,7 @@ from kingbus.texts import plain
 
 RECOVERY_USER: Final = "recovery-"
 """The prefix of the users that `POST /recoveries` creates."""
-LEAVES_OUT: Final = "recovery-without-"
+LEAVE_OUT_USER_PREFIX: Final = "recovery-without-"
 """The prefix of the users of recoveries that leave out transactions."""
 _TABLE_OF_GTIDS: Final = (5, 7)
 _TABLE_UP_TO_DATE: Final = (8, 0, 17)
@@ -36,7 +36,7 @@ def is_resumed(status: TargetStatus) -> bool:
 
 def leaves_out(replication: ReplicaStatus) -> bool:
     """Tell whether this replication channel belongs to a recovery that leaves out transactions."""
-    return replication.user.startswith(LEAVES_OUT)
+    return replication.user.startswith(LEAVE_OUT_USER_PREFIX)
 
 
 def check(status: TargetStatus, *, names_backup: bool) -> None:
@@ -100,7 +100,7 @@ def check_contents(status: TargetStatus) -> None:
             f"the server has {status.tables} tables, but no GTID set for their content",
             hint="name the backup: --backup PATH or --backup-gtids SET",
         )
-    if _only_logs_know(status):
+    if _gtid_set_needs_binlogs(status):
         variable = "gtid_slave_pos" if status.flavor == MARIADB else "gtid_executed"
         raise TargetError(
             f"the server may contain more than its {variable}, if it was restored without its "
@@ -109,7 +109,7 @@ def check_contents(status: TargetStatus) -> None:
         )
 
 
-def _only_logs_know(status: TargetStatus) -> bool:
+def _gtid_set_needs_binlogs(status: TargetStatus) -> bool:
     """Tell whether only the server's missing binary logs could show which transactions it contains.
 
     MySQL 5.7 saves its executed GTIDs in a table only when it rotates its binary log. A copy of its
@@ -220,7 +220,9 @@ def check_unwritten(status: TargetStatus) -> None:
         # MariaDB stores its applied position separately, so resetting the binary log does not lose
         # it.
         rest = (
-            [] if dialect.is_mariadb else setting_gtids(status, status.executed.subtract(own))[1:]
+            []
+            if dialect.is_mariadb
+            else reset_gtid_statements(status, status.executed.subtract(own))[1:]
         )
         raise TargetError(
             f"the server has written transactions of its own since the last run: {text_of(own)}",
@@ -239,7 +241,7 @@ def check_end(status: TargetStatus, end: GtidSet) -> None:
         )
 
 
-def uncertain(plan: RecoveryPlanData | NewRecoveryData) -> TargetError | None:
+def uncertain_end_error(plan: RecoveryPlanData | NewRecoveryData) -> TargetError | None:
     """Return an error if the relay may lack commits from before the end, and otherwise None."""
     if plan["certain"]:
         return None
@@ -268,7 +270,7 @@ def own_writes(status: TargetStatus) -> GtidSet:
     return status.executed.only(own)
 
 
-def check_named(
+def check_matches_backup(
     status: TargetStatus, backup: GtidSet, *, end: GtidSet, claimed: GtidSet | None
 ) -> None:
     """Raise TargetError if the server counts more transactions as executed than its backup
@@ -292,8 +294,8 @@ def check_named(
     if not more or (is_at_end and has != claimed):
         return
     if status.tables and not backup:
-        raise _names_nothing(status)
-    statements = "; ".join(setting_gtids(status, backup))
+        raise _empty_backup_error(status)
+    statements = "; ".join(reset_gtid_statements(status, backup))
     raise TargetError(
         "the server counts transactions as executed that are not in its backup: "
         f"{plain(str(more), _NAMED_MAX)}",
@@ -302,7 +304,7 @@ def check_named(
     )
 
 
-def adopting(status: TargetStatus, backup: GtidSet) -> list[str]:
+def backup_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
     """Return the statements that set the server's GTID set to the backup's, if the two differ.
 
     The statements delete the server's binary log. Raises TargetError if the server has transactions
@@ -312,7 +314,7 @@ def adopting(status: TargetStatus, backup: GtidSet) -> list[str]:
         return []
     own = own_writes(status)
     if status.tables and not backup and not status.executed.subtract(own):
-        raise _names_nothing(status)
+        raise _empty_backup_error(status)
     if not (own or lacking(status.executed, backup)):
         return []
     if unknown := lacking(backup, status.executed.subtract(own)):
@@ -321,10 +323,10 @@ def adopting(status: TargetStatus, backup: GtidSet) -> list[str]:
             f"{plain(str(unknown), _NAMED_MAX)}",
             hint="check that it was restored from this backup",
         )
-    return setting_gtids(status, backup)
+    return reset_gtid_statements(status, backup)
 
 
-def _names_nothing(status: TargetStatus) -> TargetError:
+def _empty_backup_error(status: TargetStatus) -> TargetError:
     """Build the error for an empty backup set, which an unset variable in a script can cause."""
     return TargetError(
         f"the server has {status.tables} tables, but the given backup contains nothing",
@@ -332,7 +334,7 @@ def _names_nothing(status: TargetStatus) -> TargetError:
     )
 
 
-def setting_gtids(status: TargetStatus, backup: GtidSet) -> list[str]:
+def reset_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
     """Return the statements that delete the server's binary log and give it the GTID set
     `backup`.
     """

@@ -31,7 +31,9 @@ def new_names(
     return {old: new for old, new in renamed.items() if not has(asked, old) and new not in kept}
 
 
-def _steps(renamed: Mapping[Table, Table], tables: Collection[Table]) -> list[tuple[Table, Table]]:
+def _rename_pairs(
+    renamed: Mapping[Table, Table], tables: Collection[Table]
+) -> list[tuple[Table, Table]]:
     """List the name pairs of a RENAME TABLE, first moving aside any of `tables` that has a target
     name.
     """
@@ -43,7 +45,7 @@ def _steps(renamed: Mapping[Table, Table], tables: Collection[Table]) -> list[tu
     return [*aside.items(), *((aside.get(old, old), new) for old, new in renamed.items())]
 
 
-def _renaming(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) -> str:
+def _rename_sql(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) -> str:
     absent = sorted({new.schema for _, new in steps}.difference(schemas))
     creates = "".join(f"CREATE DATABASE IF NOT EXISTS {sql_name(name)}; " for name in absent)
     pairs = ", ".join(f"{in_sql(old)} TO {in_sql(new)}" for old, new in steps)
@@ -71,10 +73,10 @@ def commands(
         return f"{place} --user={shell_word(restored.user)} -p"
 
     def rename(steps: Sequence[tuple[Table, Table]]) -> str:
-        sql = shell_word(_renaming(steps, schemas), keeps_backticks=True)
+        sql = shell_word(_rename_sql(steps, schemas), keeps_backticks=True)
         return f"{client} {login(restored.address)} -e {sql}"
 
-    schemas, steps = restored.schemas(), _steps(renamed, restored.tables_and_sequences())
+    schemas, steps = restored.schemas(), _rename_pairs(renamed, restored.tables_and_sequences())
     if steps:  # Parent tables are renamed too, because the dumped foreign keys name them.
         yield f"{rename(steps)} &&"
     by_schema: dict[str, list[str]] = {}
@@ -110,11 +112,11 @@ def cautions(
     `renamed` are the source's later renames that the commands do not follow.
     """
     if renamed:
-        steps = _steps(renamed, restored.tables_and_sequences())
+        steps = _rename_pairs(renamed, restored.tables_and_sequences())
         yield (
             f"The source has since renamed {some([f'{a} to {b}' for a, b in renamed.items()])}. "
             "The commands use the earlier names. For today's, put those into the commands, and "
-            f"first run here: {_renaming(steps, restored.schemas())}"
+            f"first run here: {_rename_sql(steps, restored.schemas())}"
         )
     if stale := [each for each in unapplied if each.startswith(("trigger ", "a foreign key "))]:
         yield (

@@ -51,7 +51,7 @@ def is_dump(head: str) -> bool:
     return bool(_HEADING.search(head, 0, _HEADING_MAX) or _STATEMENT.search(head))
 
 
-def lacking_end(head: str, tail: str) -> str:
+def truncation_reason(head: str, tail: str) -> str:
     """Return the evidence that a dump with this `head` and `tail` is truncated, or an empty
     string.
     """

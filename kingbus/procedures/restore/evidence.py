@@ -33,13 +33,13 @@ def same_tables(dumped: Collection[Table], found: Collection[Table]) -> dict[Tab
 def check_tables(dumped: Collection[Table], there: Collection[Table], backup: GtidSet) -> None:
     """Raise TargetError unless all tables of the dump are `there`."""
     if missing := [str(table) for table in dumped if table not in there]:
-        raise _not_loaded(f"it lacks {some(missing)}", backup)
+        raise _backup_mismatch_error(f"it lacks {some(missing)}", backup)
 
 
 def check_rows(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
     """Raise TargetError unless the server has as many rows as the dump."""
     if dumped != found:
-        raise _not_loaded(
+        raise _backup_mismatch_error(
             f"{plain(str(table))} has {found:,} rows there, and {dumped:,} in the dump", backup
         )
 
@@ -47,17 +47,17 @@ def check_rows(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
 def check_programs(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
     """Raise TargetError if the server has fewer triggers, routines or views than the dump."""
     if found < dumped:
-        raise _not_loaded(f"it has {found:,} of the dump's {dumped:,} {kind}", backup)
+        raise _backup_mismatch_error(f"it has {found:,} of the dump's {dumped:,} {kind}", backup)
 
 
 def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet) -> None:
     """Raise TargetError unless the server has all schemas of a physical backup."""
     there = {schema.lower() for schema in found}
     if missing := [schema for schema in kept if schema.lower() not in there]:
-        raise _not_loaded(f"it lacks the schemas {some(missing)}", backup)
+        raise _backup_mismatch_error(f"it lacks the schemas {some(missing)}", backup)
 
 
-def _not_loaded(why: str, backup: GtidSet) -> TargetError:
+def _backup_mismatch_error(why: str, backup: GtidSet) -> TargetError:
     return TargetError(
         f"the server does not hold this backup: {why}",
         hint="check the address, or restore the backup again. If it differs on purpose, name only "
@@ -65,7 +65,7 @@ def _not_loaded(why: str, backup: GtidSet) -> TargetError:
     )
 
 
-def at_stake(status: TargetStatus) -> GtidSet:
+def gtids_lost_by_reset(status: TargetStatus) -> GtidSet:
     """Return the transactions that a reset would delete from the server's binary log or GTID
     set.
     """
@@ -86,7 +86,7 @@ def may_reset(
     `holds_dump` means that the server has exactly the dump's tables, with the same row counts.
     `is_untouched` means that the server's own transactions changed only system tables.
     """
-    logged, own = at_stake(status), own_writes(status)
+    logged, own = gtids_lost_by_reset(status), own_writes(status)
     has_set = bool(backup) and not lacking(status.executed.subtract(own), backup)
     if has_set:
         return holds_dump or is_untouched
@@ -101,7 +101,7 @@ def check_discarded(status: TargetStatus, discarded: GtidSet | None) -> str:
     """Raise TargetError unless the operator has named the GTIDs that a reset deletes. Return a
     warning.
     """
-    logged = at_stake(status) or status.executed
+    logged = gtids_lost_by_reset(status) or status.executed
     named = text_of(logged)
     if discarded is None or text_of(discarded) != named:
         raise TargetError(
@@ -117,7 +117,7 @@ def check_discarded(status: TargetStatus, discarded: GtidSet | None) -> str:
     )
 
 
-def cascading(
+def cascaded_tables(
     changes: Mapping[str, Sequence[str]], keys: Collection[tuple[str, Table, Table]]
 ) -> list[str]:
     """List the tables that the left-out transactions may have changed through foreign keys.

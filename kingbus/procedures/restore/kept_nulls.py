@@ -8,14 +8,16 @@ from kingbus.rows.exact_rows import stored_values
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import decode_table_map
-from kingbus.statements.course import Course, Step, lineages
+from kingbus.statements.course import SchemaHistory, Step, column_histories
 from kingbus.statements.statement import DELETE, INSERT, Table
 
 
 class KeptNulls(TransactionReader):
     """Scans the mistake's transactions for removed NULLs. Raises MalformedEventError."""
 
-    def __init__(self, course_of: Callable[[str, Table], Course], *, is_mariadb: bool) -> None:
+    def __init__(
+        self, course_of: Callable[[str, Table], SchemaHistory], *, is_mariadb: bool
+    ) -> None:
         """Set up the scan. `course_of` returns a table's schema history from a given GTID on."""
         super().__init__()
         self.found: dict[tuple[Table, str], Step] = {}
@@ -30,7 +32,7 @@ class KeptNulls(TransactionReader):
         kind = ROW_EVENTS[event[EVENT_TYPE_AT]]
         names = [spec.name for spec in course.former or ()]
         mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
-        for column in lineages(course.steps, names) if names else ():
+        for column in column_histories(course.steps, names) if names else ():
             required = [(step, spec) for step, spec in column.specs if spec.is_nullable is False]
             if not required or (key := (table, required[0][1].name)) in self.found:
                 continue

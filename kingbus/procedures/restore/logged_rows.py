@@ -12,11 +12,11 @@ from typing import Final
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.procedures.mistakes.comparison import ROUNDED, shortened
+from kingbus.procedures.mistakes.comparison import INEXACT_DUMP_TYPES, shortened
 from kingbus.procedures.mistakes.log.changes import steps_of
 from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ABSENT, Image
@@ -44,7 +44,7 @@ class LoggedRow:
     An empty image means that the row does not exist.
     """
 
-    shape: Shape
+    shape: TableStructure
     key: Key
     image: Image
     gtid: str
@@ -68,14 +68,16 @@ class LoggedRows(TransactionReader):
     compared. The methods raise MalformedEventError.
     """
 
-    def __init__(self, shape_of: Callable[[Table], Shape | None], *, is_mariadb: bool) -> None:
+    def __init__(
+        self, shape_of: Callable[[Table], TableStructure | None], *, is_mariadb: bool
+    ) -> None:
         super().__init__()
         self.is_later = False
         self.unsure: set[str] = set()
         """The GTIDs before the set whose changes a server may legitimately lack."""
         self._count = 0
         self._shape_of = shape_of
-        self._shapes: dict[Table, Shape | None] = {}
+        self._shapes: dict[Table, TableStructure | None] = {}
         self._columns: dict[Table, list[Definition]] = {}
         self._decoders = Decoders(self._columns, is_mariadb=is_mariadb)
         self._earlier: dict[Table, dict[Key, LoggedRow]] = {}
@@ -109,7 +111,7 @@ class LoggedRows(TransactionReader):
         type_ = event[EVENT_TYPE_AT]
         self._bytes += len(event)
         if self._bytes > _UNPACKED_BYTES_MAX or type_ == EventType.INCIDENT:
-            self._lose_all()
+            self._discard_all_tables()
         if not self._is_over:
             super()._read(event)
 
@@ -118,24 +120,24 @@ class LoggedRows(TransactionReader):
         # void, and the rows of an XA transaction take effect only at a later XA COMMIT.
         is_blind = statement.effect is Effect.WRITES or statement.has_unknown_tables
         if is_blind or statement.verb in {"XA", "ROLLBACK"}:
-            self._lose_all()
+            self._discard_all_tables()
         elif statement.effect > Effect.ADMINISTERS:
             for table in statement.tables:
-                self._lose(table)
+                self._discard_table(table)
 
-    def _lose_all(self) -> None:
+    def _discard_all_tables(self) -> None:
         self._bytes, self._is_over = 0, self.is_later
         if not self.is_later:
             self._earlier.clear()
 
-    def _lose(self, table: Table) -> None:
+    def _discard_table(self, table: Table) -> None:
         if self.is_later:
             self._hidden.add(table)
         else:
             for each in list(filter(table.meets, self._earlier)):
                 del self._earlier[each]
 
-    def _shape(self, table: Table) -> Shape | None:
+    def _shape(self, table: Table) -> TableStructure | None:
         if table not in self._shapes and len(self._columns) < TABLES_MAX:
             shape = self._shapes[table] = self._shape_of(table)
             if shape is not None:
@@ -149,14 +151,14 @@ class LoggedRows(TransactionReader):
             decoder = self._decoders.of(table, table_map)
             (rows,) = decoder.decode_all([event])
         except (InexactError, MalformedEventError):
-            self._lose(table)
+            self._discard_table(table)
             return
         names = [column.name.lower() for column in decoder.columns]
         places = [names.index(name) for name in shape.key]
         for before, after in steps_of(rows):
             old, new = (tuple(each[at] for at in places if each) for each in (before, after))
             if "" in (*old, *new) or self.gtid in self.unsure:
-                self._lose(table)
+                self._discard_table(table)
                 return
             if old == new:
                 self._note(shape, old, before, after)
@@ -166,7 +168,7 @@ class LoggedRows(TransactionReader):
             if new:
                 self._note(shape, new, [], after)
 
-    def _note(self, shape: Shape, key: Key, before: Image, after: Image) -> None:
+    def _note(self, shape: TableStructure, key: Key, before: Image, after: Image) -> None:
         gtid, room = self.gtid, ROWS_MAX if shape.key_index else KEYLESS_ROWS_MAX
         if self.is_later:
             rows = self._later.setdefault(shape.table, {})
@@ -193,15 +195,15 @@ class LoggedRows(TransactionReader):
             del rows[next(iter(rows))]
 
 
-def comparable(shape: Shape) -> Shape | None:
+def with_comparable_key(shape: TableStructure) -> TableStructure | None:
     """Return the table definition with a `key` by which rows can be compared, or None if there is
     none.
 
     The key's columns must change only through logged events, and must survive a dump exactly. If no
     unique key qualifies, all qualifying columns serve as the key, and `key_index` is empty.
     """
-    unsure = {each.name.lower() for each in shape.columns if each.type in ROUNDED}
-    unsure |= _set_by_keys(shape)
+    unsure = {each.name.lower() for each in shape.columns if each.type in INEXACT_DUMP_TYPES}
+    unsure |= _columns_set_by_cascades(shape)
     if shape.key and unsure.isdisjoint(shape.key):
         return shape
     names = (
@@ -223,9 +225,12 @@ def is_certain(row: LoggedRow) -> bool:
     return not may_vanish or bool(row.image) == row.is_later
 
 
-def sought(row: LoggedRow, image: Image) -> Image:
+def lookup_values(row: LoggedRow, image: Image) -> Image:
     """Return the values by which to look up an image of a row; only its key for an empty image."""
-    key, unlogged = dict(zip(row.shape.key, row.key, strict=True)), _set_by_keys(row.shape)
+    key, unlogged = (
+        dict(zip(row.shape.key, row.key, strict=True)),
+        _columns_set_by_cascades(row.shape),
+    )
     names = [each.name.lower() for each in row.shape.columns if not each.is_hidden]
     values = image or [key.get(name, ABSENT) for name in names]
     return [
@@ -234,7 +239,7 @@ def sought(row: LoggedRow, image: Image) -> Image:
     ]
 
 
-def _set_by_keys(shape: Shape) -> set[str]:
+def _columns_set_by_cascades(shape: TableStructure) -> set[str]:
     """Return the columns that foreign key actions, such as SET NULL, may change."""
     setting = (
         key for key in shape.parents if key.on_update or key.on_delete not in {"", "CASCADE"}

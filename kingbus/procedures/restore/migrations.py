@@ -15,7 +15,7 @@ from kingbus.procedures.mistakes.columns.former_types import (
     as_specified,
     is_wider_integer,
     keeps_members,
-    loss,
+    value_loss_reason,
 )
 from kingbus.procedures.mistakes.data_migrations import DataMigration, DataMigrations
 from kingbus.procedures.mistakes.history import History
@@ -33,7 +33,7 @@ from kingbus.recovery.plan import lacking
 from kingbus.rows.definitions import Definition
 from kingbus.rows.table_maps import decode_table_map
 from kingbus.statements.alterations import alteration_of
-from kingbus.statements.course import Course
+from kingbus.statements.course import SchemaHistory
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import INSERT, Table, read_statement
 from kingbus.texts import plain
@@ -81,7 +81,7 @@ def read_migrations(
     ignores_case, is_mariadb = bool(target and target.ignores_case()), plan["flavor"] == MARIADB
     timeline = read_timeline(history, own, names, applied, ignores_case=ignores_case)
     harmed = {name for kind in changes.keys() - {INSERT, STATEMENT} for name in changes[kind]}
-    courses = _courses(timeline, harmed)
+    courses = _schema_histories(timeline, harmed)
 
     ahead = lacking(GtidSet.parse(plan["from"]), everything)
     schemas = {name.partition(".")[0] for name in names}
@@ -97,7 +97,7 @@ def read_migrations(
     )
     known = Timeline([*defined, *logged], ignores_case=ignores_case)
 
-    def course_of(hit: Found, table: Table) -> Course:
+    def course_of(hit: Found, table: Table) -> SchemaHistory:
         return known.course(table, known.point_of(hit, len(defined)))
 
     def columns_of(hit: Found, table: Table, table_map: bytes) -> Sequence[str]:
@@ -145,14 +145,14 @@ def read_migrations(
             (ddl.gtid, f"{plain(doubt)} by {ddl.gtid}, so the rows of the mistake may not fit")
             for point, ddl in enumerate(known.ddl[start:], start)
             for table in tables.intersection(ddl.statement.tables)
-            for doubt in _losses(known.tables, table, point, blank)
+            for doubt in _lossy_column_changes(known.tables, table, point, blank)
         ],
     )
 
 
-def _courses(timeline: Timeline, names: set[str]) -> list[Course]:
+def _schema_histories(timeline: Timeline, names: set[str]) -> list[SchemaHistory]:
     """Return the schema histories of the tables that have had these names since the mistake."""
-    courses: dict[Table, Course] = {}
+    courses: dict[Table, SchemaHistory] = {}
     tables = [Table(*name.split(".", 1)) for name in sorted(names)]
     for point in range(timeline.start, timeline.tables.now + 1):
         for table in list(tables):
@@ -180,7 +180,9 @@ def _definitions(target: Target, tables: set[Table], ahead: Timeline) -> Iterato
                 yield LoggedDdl({"gtid": ""}, b"", statement, None)
 
 
-def _losses(known: TableHistory, table: Table, point: int, blank: Definition) -> Iterator[str]:
+def _lossy_column_changes(
+    known: TableHistory, table: Table, point: int, blank: Definition
+) -> Iterator[str]:
     """Yield a description of each column whose values the DDL statement at `point` may change."""
     course = known.follow(table, point, point + 1)
     after = known.follow(course.table, point + 1, point + 1).known if course.table else {}
@@ -191,7 +193,7 @@ def _losses(known: TableHistory, table: Table, point: int, blank: Definition) ->
         unnamed = replace(blank, charset=old.charset or new.charset or "utf8mb4")
         types = as_specified(old, unnamed), as_specified(new, unnamed)
         # A negative value either stops replication or is found when the rows are looked up.
-        reason = "" if is_wider_integer(*types) else loss(*types)
+        reason = "" if is_wider_integer(*types) else value_loss_reason(*types)
         if not (reason or keeps_members(old.members, new.members)):
             reason = "had its members removed, renamed or reordered"
         if reason:

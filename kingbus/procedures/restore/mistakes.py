@@ -16,7 +16,7 @@ from kingbus.procedures.mistakes.lookups import Lookup
 from kingbus.procedures.mistakes.migrations import read_timeline
 from kingbus.procedures.mistakes.row_files import backfill_rows, write_rows
 from kingbus.procedures.mistakes.selection import Selection
-from kingbus.procedures.mistakes.shapes import Shape, in_sql
+from kingbus.procedures.mistakes.shapes import TableStructure, in_sql
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.restore.evidence import some
 from kingbus.procedures.restore.migrations import Migrations
@@ -69,17 +69,17 @@ class MistakeCheck:
         self._wanted = wanted
         self._has_backup = has_backup
 
-    def of_following(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
+    def check_following(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
         """Warn if the server has the transaction after the end, which its backup may have had."""
         found = first_of(self._history, gtid) if self._has_backup else []
-        tables = _Tables(
+        tables = _TableResolver(
             self._target, found, Timeline(), lambda table: compares_rows and self._wanted(table)
         )
         with closing(TouchedRows(tables.decoder_of)) as touched:
             self._history.read(found, touched)
-            yield from self._of_removals(touched)
+            yield from self._removal_warnings(touched)
             for shape in touched.shapes.values():
-                yield from self._of_rows(touched, shape, set(), found[0])
+                yield from self._row_warnings(touched, shape, set(), found[0])
 
     def of_left_out(
         self, gtids: GtidSet, applied: GtidSet, migrations: Migrations
@@ -100,13 +100,13 @@ class MistakeCheck:
         )
         if timeline.unseen:
             yield f"the tables of the mistake could not be followed: {timeline.unseen}"
-        tables = _Tables(target, found, timeline, self._wanted)
+        tables = _TableResolver(target, found, timeline, self._wanted)
         present = set(filter(self._wanted, target.tables()))
         with closing(TouchedRows(tables.decoder_of)) as touched:
             history.read(found, touched)
-            yield from self._of_removals(touched)
+            yield from self._removal_warnings(touched)
             for shape in touched.shapes.values():
-                yield from self._of_rows(touched, shape, present, found[0])
+                yield from self._row_warnings(touched, shape, present, found[0])
             if any(each.table in touched.shapes for each in migrations.of_data):
                 rows = (
                     backfill_rows(shape, migrations.of_data, touched.former_rows(shape.table))
@@ -140,22 +140,22 @@ class MistakeCheck:
                     f"rows of {plain(str(child))} that the mistake removed without logging them"
                 )
 
-    def _of_removals(self, touched: TouchedRows) -> Iterator[str]:
+    def _removal_warnings(self, touched: TouchedRows) -> Iterator[str]:
         for gtid, statement in touched.removals if self._has_backup else ():
-            if gone := _gone(self._target, statement, self._wanted):
+            if gone := _emptied_or_dropped(self._target, statement, self._wanted):
                 yield (
                     f"{some(gone)} is empty or absent as if {gtid} had been applied. The backup "
                     "may have been taken across it, like a dump that took no snapshot"
                 )
 
-    def _of_rows(
-        self, touched: TouchedRows, shape: Shape, related: set[Table], first: Found
+    def _row_warnings(
+        self, touched: TouchedRows, shape: TableStructure, related: set[Table], first: Found
     ) -> Iterator[str]:
         """Look up a table's touched rows, and yield the first difference.
 
         Only foreign keys between `related` tables are checked.
         """
-        lookup = Lookup(self._target.ask_patiently, shape)
+        lookup = Lookup(self._target.query_with_long_timeout, shape)
         keys = [
             key for key in (*shape.parents, *shape.children) if {key.child, key.parent} <= related
         ]
@@ -216,7 +216,7 @@ class MistakeCheck:
         return found
 
 
-class _Tables:
+class _TableResolver:
     """Finds the server's table for rows that these transactions have logged."""
 
     def __init__(
@@ -236,7 +236,7 @@ class _Tables:
 
     def decoder_of(
         self, gtid: str, logged: Table, table_map: bytes
-    ) -> tuple[Shape, ExactTable] | None:
+    ) -> tuple[TableStructure, ExactTable] | None:
         """Return the server's definition of a logged table, and a decoder for its rows.
 
         Return None for a table that is not to be compared. Raises InexactError.
@@ -265,7 +265,9 @@ def _was_replaced(timeline: Timeline, table: Table) -> bool:
     return timeline.tables.name_at(table, start, start) is not None
 
 
-def _gone(target: Target, statement: Statement, wanted: Callable[[Table], bool]) -> list[str]:
+def _emptied_or_dropped(
+    target: Target, statement: Statement, wanted: Callable[[Table], bool]
+) -> list[str]:
     """List the tables of a TRUNCATE or DROP that are empty or absent on the server, as if it had
     run.
     """

@@ -29,7 +29,7 @@ class Nodes:
     def present(self) -> Address:
         return self._addresses[self._at]
 
-    def why_moved(self, replication: ReplicaStatus, *, now: float) -> str:
+    def switch_if_unreachable(self, replication: ReplicaStatus, *, now: float) -> str:
         """Switch to the next node if the current node is unreachable, and return the reason, or "".
 
         A node that hangs accepts connections but sends nothing, so the server reports no error.

@@ -18,7 +18,7 @@ from kingbus.procedures.restore.scope import Scope, checked_scope
 from kingbus.procedures.restore.start import check_holes, holes_in
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetStatus
-from kingbus.recovery.left_out import for_request, packed, pieces
+from kingbus.recovery.left_out import for_request, packed, split_unless_many
 from kingbus.recovery.left_out import named as names_of
 from kingbus.recovery.plan import lacking, text_of
 from kingbus.state.identity import identity_of
@@ -90,14 +90,14 @@ class Planner:
         missing = lacking(start, requested)
         had = requested.subtract(missing)
         self.is_left_out = checks.is_left_out(
-            {names_of(gtids): self._was_applied(status, gtids) for gtids in pieces(had)}
+            {names_of(gtids): self._was_applied(status, gtids) for gtids in split_unless_many(had)}
         )
         body: PlanRecovery = {"backup_gtids": text_of(start), "without": for_request(missing)}
         plan = self.plan(body)
-        noted = noted_at(status, plan)
+        noted = recorded_left_out(status, plan)
         if not (self.is_left_out or checks.is_resumed(status) or noted.contains(had)):
             checks.check_contained(start, had, GtidSet.parse(plan["end"]))
-        for gtid in pieces(noted.subtract(lacking(start, noted)).subtract(requested)):
+        for gtid in split_unless_many(noted.subtract(lacking(start, noted)).subtract(requested)):
             # The server may have been restored again since, from a backup that contains the
             # transaction.
             applied = self._target.was_applied(gtid, status.executed)
@@ -176,7 +176,7 @@ def uuid_of(status: TargetStatus) -> str:
     return identity_of(status.server_uuid, status.server_id)
 
 
-def noted_at(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
+def recorded_left_out(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that the relay has recorded as left out on this server."""
     return GtidSet.parse(plan.get("left_out_at", {}).get(uuid_of(status), ""))
 

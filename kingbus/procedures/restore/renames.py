@@ -10,7 +10,7 @@ from kingbus.api_types import OnlyData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns
 from kingbus.procedures.restore.evidence import some
-from kingbus.procedures.restore.selection import WHOLE, has, is_excluded, option
+from kingbus.procedures.restore.selection import RECOVER_ALL_HINT, has, is_excluded, option
 from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.plan import one_transaction
 from kingbus.statements.statement import Table
@@ -76,7 +76,7 @@ def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again
     raise TargetError(
         f"transaction {others[0]['gtid']} cannot be filtered by --only: it renames one of the "
         f"tables from or to {some([others[0]['table']])}, which is not recovered",
-        hint=again or (hint if len(names) <= PATTERNS_MAX else WHOLE),
+        hint=again or (hint if len(names) <= PATTERNS_MAX else RECOVER_ALL_HINT),
     )
 
 

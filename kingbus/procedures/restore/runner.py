@@ -30,7 +30,7 @@ from kingbus.procedures.restore.planning import (
     backup_fields,
     check_start,
     given_up_in,
-    noted_at,
+    recorded_left_out,
     uuid_of,
 )
 from kingbus.procedures.restore.scope import Scope
@@ -46,7 +46,7 @@ from kingbus.statements.statement import Table
 from kingbus.texts import plain
 
 POLL_SECONDS: Final = 0.5
-STILL_SECONDS: Final = 60.0
+STALL_REPORT_SECONDS: Final = 60.0
 """How long a server may apply nothing before that is reported as a large transaction or a
 problem.
 """
@@ -114,7 +114,7 @@ class Recovery:
         status, named = self._target.status(), self._options.backup
         checks.check(status, names_backup=named is not None)
         if checks.is_resumed(status):
-            status = self._interrupted(status)
+            status = self._stop_interrupted_run(status)
         own = checks.own_writes(status)
         backup = start = status.executed.subtract(own)
         adopting = list[str]()
@@ -122,14 +122,16 @@ class Recovery:
             backup_plan = self.planner.plan(backup_fields(named))
             backup, end = GtidSet.parse(backup_plan["from"]), GtidSet.parse(backup_plan["end"])
             checks.check_against(status, backup_plan, names_backup=True)
-            checks.check_named(status, backup, end=end, claimed=named.claimed)
-            self.verification.warn(*warnings.of_backup(named, backup_plan))
-            adopting = checks.adopting(status, backup)
+            checks.check_matches_backup(status, backup, end=end, claimed=named.claimed)
+            self.verification.warn(*warnings.backup_warnings(named, backup_plan))
+            adopting = checks.backup_gtid_statements(status, backup)
             if not checks.is_resumed(status) and not lacking(backup, start):
-                self.verification.check_holds(status, named, backup, resets=bool(adopting))
+                self.verification.check_contains_backup(
+                    status, named, backup, resets=bool(adopting)
+                )
             start = backup if adopting else start
         elif self._target.has_only_emptied(own, status):
-            adopting = checks.setting_gtids(status, start)
+            adopting = checks.reset_gtid_statements(status, start)
         plan = self.planner.plan_from(status, start)
         checks.check_against(status, plan, names_backup=named is not None or bool(adopting))
         channel = self._options.channel
@@ -140,12 +142,12 @@ class Recovery:
                 f"{plan['missing'][:500]}",
                 hint="restore a later backup",
             )
-        error = checks.uncertain(plan)
+        error = checks.uncertain_end_error(plan)
         if error is not None and not self._options.last_received:
             raise error
         scope = self.planner.scope(status, plan)
         if scope is not None and scope.added:
-            self._report(selection.of_added(scope.added))
+            self._report(selection.added_tables_message(scope.added))
             self.planner.only = [*self.planner.only, *scope.added]
             plan = self.planner.plan_from(status, start)
         if not self._options.accepts_dependent:
@@ -158,8 +160,8 @@ class Recovery:
         self._note_scope(status, scope)
         self._note_left_out(status, plan)
         self._in_memory = status.in_memory
-        if self.verification.open_emptied(status, scope, start):
-            adopting = checks.setting_gtids(status, start)
+        if self.verification.open_emptied_tables(status, scope, start):
+            adopting = checks.reset_gtid_statements(status, start)
         self._target.perform(adopting)
         if status.replication is not None:
             self._users.add(status.replication.user)
@@ -167,7 +169,7 @@ class Recovery:
         self._report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
         for stage in self._stages(plan, start):
             self._follow(stage, plan)
-            self._target.perform(steps.passing(self._target.dialect, stage))
+            self._target.perform(steps.skip_statements(self._target.dialect, stage))
             if stage.passed and (replication := self._target.replication()) is not None:
                 # The relay allows only a few recovery users at a time.
                 self._remove(self._users - {replication.user})
@@ -182,7 +184,7 @@ class Recovery:
         if given_up := given_up_in(plan):
             names = plain(str(given_up), evidence.SET_CHARACTERS_MAX)
             self._report(f"{names} is left out: the source that followed never applied it")
-        self.verification.warn(*warnings.of_end(plan), *warnings.of_left_out(plan))
+        self.verification.warn(*warnings.end_warnings(plan), *warnings.of_left_out(plan))
 
     def _list_tables(self, scope: Scope | None) -> None:
         if scope is not None:
@@ -198,7 +200,7 @@ class Recovery:
             self.renamed = renames.at_source(scope.survey, recovered)
             self.cautions = renames.cautions(asked, scope.survey, self.wanted)
 
-    def _interrupted(self, status: TargetStatus) -> TargetStatus:
+    def _stop_interrupted_run(self, status: TargetStatus) -> TargetStatus:
         """Stop the replication of an interrupted run, and return the server's status afterwards.
 
         The server may still be replicating towards a later end than the one requested now. Raises
@@ -245,7 +247,7 @@ class Recovery:
         """Record the left-out transactions at the relay, so they stay out if this server becomes
         the source.
         """
-        if noted_at(status, plan) == self.planner.left_out:
+        if recorded_left_out(status, plan) == self.planner.left_out:
             return
         body: LeftOut = {
             "server_uuid": uuid_of(status),
@@ -335,7 +337,7 @@ class Recovery:
 
     def _follow(self, stage: Stage, plan: RecoveryPlanData) -> None:
         """Wait until the server has reached the end of the stage."""
-        nodes, standstill = Nodes(stage.addresses, now=time.monotonic()), _Standstill()
+        nodes, standstill = Nodes(stage.addresses, now=time.monotonic()), _StallDetector()
         starts = 0
         while True:
             try:
@@ -353,7 +355,7 @@ class Recovery:
                     if steps.wants_tls(stage, replication):
                         self._tls, stage = True, replace(stage, tls=True)
                         step = Step.ATTACH
-                    elif why := nodes.why_moved(replication, now=time.monotonic()):
+                    elif why := nodes.switch_if_unreachable(replication, now=time.monotonic()):
                         self._report(f"{why}; trying {nodes.present}")
                         step = Step.ATTACH
                 starts = 0 if step is Step.WAIT else starts + (step is Step.START)
@@ -379,7 +381,7 @@ class Recovery:
         elif step is Step.ATTACH:
             is_set_up = replication is not None
             self._target.perform(
-                steps.attaching(
+                steps.attach_statements(
                     dialect,
                     stage,
                     node,
@@ -393,7 +395,7 @@ class Recovery:
         """Detach the server, and compare its GTID set with the end."""
         if self._target.replication() is not None:
             own = {name: status.settings[name] for name in self._settings}
-            self._target.perform(steps.detaching(self._target.dialect, own))
+            self._target.perform(steps.detach_statements(self._target.dialect, own))
         executed = self._target.executed()
         if lacking(executed, end) or lacking(end, executed):
             raise TargetError(
@@ -411,13 +413,13 @@ class Recovery:
             self._report(f"the relay will remove the user of this recovery later: {error}")
 
 
-class _Standstill:
+class _StallDetector:
     """Detects that a server applies nothing, and repeats the report at doubling intervals."""
 
     def __init__(self) -> None:
         self._executed: GtidSet | None = None
         self._since = 0.0
-        self._after = Backoff(STILL_SECONDS, float("inf"))
+        self._after = Backoff(STALL_REPORT_SECONDS, float("inf"))
 
     def seconds(self, executed: GtidSet) -> int:
         """Return for how many seconds the server has applied nothing if a report is due, and

@@ -14,13 +14,13 @@ from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.procedures.mistakes.history import History
 from kingbus.procedures.mistakes.log.found import Found
 from kingbus.procedures.mistakes.lookups import Lookup, TouchedRow
-from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.procedures.restore.logged_rows import (
     LoggedRow,
     LoggedRows,
-    comparable,
     is_certain,
-    sought,
+    lookup_values,
+    with_comparable_key,
 )
 from kingbus.procedures.restore.target import Target
 from kingbus.recovery.plan import lacking, one_transaction
@@ -80,9 +80,9 @@ def _last_of(history: History, gtids: GtidSet) -> tuple[list[Found], bool]:
 def _logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
     """Create a reader that samples the rows of the `wanted` tables that can be compared."""
 
-    def shape_of(table: Table) -> Shape | None:
+    def shape_of(table: Table) -> TableStructure | None:
         found = target.shape(table) if wanted(table) else None
-        shape = None if found is None else comparable(found)
+        shape = None if found is None else with_comparable_key(found)
         is_cheap = shape and (shape.key_index or target.has_at_most(table, SCANNED_ROWS_MAX))
         return shape if is_cheap else None
 
@@ -106,7 +106,7 @@ def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: Gtid
     """
     found, has_gap = _last_of(history, upto)
     found = list(dropwhile(lambda hit: not holes.contains(one_transaction(hit["gtid"])), found))
-    if has_gap or len(_newest_whole(found)) < len(found):
+    if has_gap or len(_newest_within_limit(found)) < len(found):
         return GtidSet()
     logged = _logged_rows(target, lambda _: True)
     logged.is_later = True
@@ -115,9 +115,9 @@ def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: Gtid
     for row in filter(logged.is_followed, filter(is_certain, logged)):
         changes = transactions(",".join(row.changed_by))
         if row.shape.key_index and _is_decisive(target, row) and holes.contains(changes):
-            if shown.contains(changes) or _is_moved(target, row):
+            if shown.contains(changes) or _matches_other_position(target, row):
                 continue
-            if all(_are_there(target, [(row, row.image)])):
+            if all(_server_has_images(target, [(row, row.image)])):
                 shown.update(changes)
     return shown
 
@@ -139,17 +139,17 @@ def compare(
     received = history.received().subtract(GtidSet.parse(plan.get("given_up", "")))
     ahead = lacking(at, received)
     earlier, has_gap = _last_of(history, received.subtract(ahead))
-    history.read([] if has_gap else _newest_whole(earlier), logged)
+    history.read([] if has_gap else _newest_within_limit(earlier), logged)
     later, has_gap = history.among(ahead, limit=TRANSACTIONS_MAX)
     # A complete plan has no gap up to its end, so those transactions can still be used.
     if has_gap:
         later = [hit for hit in later if not lacking(end, one_transaction(hit["gtid"]))]
     logged.is_later, logged.unsure = True, set()
-    history.read(_oldest_bytes(later), logged)
-    return _judged(target, logged, end, later)
+    history.read(_oldest_within_limit(later), logged)
+    return _evaluate_sample(target, logged, end, later)
 
 
-def _newest_whole(found: Sequence[Found]) -> Sequence[Found]:
+def _newest_within_limit(found: Sequence[Found]) -> Sequence[Found]:
     size = 0
     for at in reversed(range(len(found))):
         size += found[at]["size"]
@@ -158,7 +158,7 @@ def _newest_whole(found: Sequence[Found]) -> Sequence[Found]:
     return found
 
 
-def _oldest_bytes(found: Sequence[Found]) -> list[Found]:
+def _oldest_within_limit(found: Sequence[Found]) -> list[Found]:
     """Limit these transactions to their first BYTES_MAX bytes, which are enough for a sample."""
     parts: list[Found] = []
     room = BYTES_MAX
@@ -169,9 +169,11 @@ def _oldest_bytes(found: Sequence[Found]) -> list[Found]:
     return parts
 
 
-def _judged(target: Target, logged: LoggedRows, end: GtidSet, later: Sequence[Found]) -> Sample:
+def _evaluate_sample(
+    target: Target, logged: LoggedRows, end: GtidSet, later: Sequence[Found]
+) -> Sample:
     rows = list(filter(is_certain, logged))
-    answers = _are_there(target, [(row, row.image) for row in rows])
+    answers = _server_has_images(target, [(row, row.image) for row in rows])
     wrong = [row for row, is_right in zip(rows, answers, strict=True) if not is_right]
     keyed = (row for row in logged if row.shape.key_index and _is_decisive(target, row))
     newest = max((row for row in keyed if row.order), key=lambda row: row.order, default=None)
@@ -181,7 +183,9 @@ def _judged(target: Target, logged: LoggedRows, end: GtidSet, later: Sequence[Fo
         if _is_decisive(target, row)
         and (row is newest or (row.is_later and not lacking(end, one_transaction(row.gtid))))
     ]
-    moved = next((row for row in telling[-_EXAMINED_MAX:] if _is_moved(target, row)), None)
+    moved = next(
+        (row for row in telling[-_EXAMINED_MAX:] if _matches_other_position(target, row)), None
+    )
     unapplied = {row.gtid for row in rows if row.is_later and row.shape.key_index}
     return Sample(
         first_unapplied=None
@@ -191,25 +195,29 @@ def _judged(target: Target, logged: LoggedRows, end: GtidSet, later: Sequence[Fo
         tables=len({row.shape.table for row in rows}),
         earlier=sum(not row.is_later for row in rows),
         differ=len({(row.shape.table, row.key) for row in wrong}),
-        example=_described(moved or wrong[0], is_moved=moved is not None) if wrong else "",
+        example=_describe_difference(moved or wrong[0], is_moved=moved is not None)
+        if wrong
+        else "",
         is_elsewhere=moved is not None,
     )
 
 
-def _are_there(target: Target, images: Sequence[tuple[LoggedRow, Image]]) -> Iterator[bool]:
+def _server_has_images(target: Target, images: Sequence[tuple[LoggedRow, Image]]) -> Iterator[bool]:
     """Tell for each row whether the server has this image of it, or no row for an empty image."""
     for shape, group in groupby(images, lambda each: each[0].shape):
-        lookup = Lookup(target.ask_patiently, shape if shape.key_index else replace(shape, key=()))
-        rows = [(TouchedRow(sought(row, image), [], 1), bool(image)) for row, image in group]
+        lookup = Lookup(
+            target.query_with_long_timeout, shape if shape.key_index else replace(shape, key=())
+        )
+        rows = [(TouchedRow(lookup_values(row, image), [], 1), bool(image)) for row, image in group]
         missing = {id(row) for row in lookup.differing(row for row, _ in rows)}
         yield from (exists != (id(row) in missing) for row, exists in rows)
 
 
-def _is_moved(target: Target, row: LoggedRow) -> bool:
-    return any(_are_there(target, [(row, image) for image in row.others]))
+def _matches_other_position(target: Target, row: LoggedRow) -> bool:
+    return any(_server_has_images(target, [(row, image) for image in row.others]))
 
 
-def _described(row: LoggedRow, *, is_moved: bool) -> str:
+def _describe_difference(row: LoggedRow, *, is_moved: bool) -> str:
     if is_moved:
         how = "already has the change of" if row.is_later else "lacks the change of"
         how = f"{how} {row.gtid}"

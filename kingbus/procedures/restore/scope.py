@@ -88,7 +88,7 @@ def checked_scope(
             selection.check_patterns(patterns, survey, tables, later)
             renames.check_schemas(added, survey, target.schemas())
         selection.check_keys(patterns, keys, selection.needed(patterns, keys, tables))
-    again = "" if is_first else selection.restoring_again(reseeded)
+    again = "" if is_first else selection.restore_again_hint(reseeded)
     renames.check(patterns, survey, left_out, again=again)
     selection.check_transactions(survey, start, left_out, only=only, leaving_out=leaving_out)
     warnings = list(selection.warnings(survey, start, left_out))

@@ -20,7 +20,7 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
 from kingbus.texts import and_more, plain, shell_word, sql_name
 
-WHOLE: Final = "restore a backup of all tables, and recover it without --only"
+RECOVER_ALL_HINT: Final = "restore a backup of all tables, and recover it without --only"
 _ABSENT: Final = frozenset((1049, 1146))
 """The errors for an unknown schema and an unknown table."""
 ADD_WITHOUT: Final = "add --without"
@@ -57,7 +57,7 @@ def added_earlier(
     return others if has_applied and not is_wider else []
 
 
-def of_added(added: Sequence[str]) -> str:
+def added_tables_message(added: Sequence[str]) -> str:
     return f"renames or foreign keys tie the tables to {some(added)}, so these are recovered too"
 
 
@@ -78,7 +78,7 @@ def filtered_since(
             return start
         if set(only) == set(record["only"]):
             return since
-    again = restoring_again(reseeded)
+    again = restore_again_hint(reseeded)
     raise TargetError(
         f"the server has got only {plain(','.join(record['only']), 500) or 'some tables'}, "
         "although it counts the changes of all others as executed",
@@ -86,7 +86,7 @@ def filtered_since(
     )
 
 
-def restoring_again(reseeded: str) -> str:
+def restore_again_hint(reseeded: str) -> str:
     return f"restore the backup again; once that is done: {reseeded}"
 
 
@@ -110,7 +110,7 @@ def check_transactions(
         raise TargetError(
             f"more than {LEFT_OUT_MAX} transactions cannot be filtered, so it is unknown whether "
             "later ones can",
-            hint=WHOLE,
+            hint=RECOVER_ALL_HINT,
         )
     if not ahead:
         return
@@ -118,11 +118,11 @@ def check_transactions(
     may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= LEFT_OUT_MAX
     # Suggest one reason's transactions at a time, so that none is left out for a reason not shown.
     skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
-    otherwise = WHOLE
+    otherwise = RECOVER_ALL_HINT
     if parents := sorted(survey.get("parents", ())):
         wider = TablePatterns.of(only, survey["ignores_case"]).widened(parents) if only else parents
         otherwise = f"restore a backup that has {some(parents)}, and use {option(wider)}"
-    raise _unfilterable(
+    raise _unfilterable_error(
         first["gtid"], first["reason"], skipped, otherwise=otherwise, leaving_out=leaving_out
     )
 
@@ -134,7 +134,7 @@ def _by_reason(transactions: Sequence[UnfilterableData]) -> dict[str, list[str]]
     return found
 
 
-def _unfilterable(
+def _unfilterable_error(
     gtid: str,
     reason: str,
     skipped: Sequence[str],
@@ -157,8 +157,8 @@ def check_replication(replication: ReplicaStatus, *, is_filtered: bool) -> None:
     """
     if refusal := refusal_in(replication.receive_error.text):
         skipped = [refusal.transaction] if refusal.may_skip else []
-        otherwise = f"on a new server, {WHOLE}"
-        raise _unfilterable(refusal.transaction, refusal.reason, skipped, otherwise=otherwise)
+        otherwise = f"on a new server, {RECOVER_ALL_HINT}"
+        raise _unfilterable_error(refusal.transaction, refusal.reason, skipped, otherwise=otherwise)
     if replication.apply_error.number in _ABSENT:
         name = "restore it again and name just those in" if is_filtered else "name them:"
         raise TargetError(
@@ -207,10 +207,10 @@ def needed(
     """
     tables = {table for table in tables if not patterns.cannot_add(table.schema, table.name)}
     upwards = [(key.child, key.parent) for key in keys]
-    found = _reached(patterns, [*upwards, *((parent, child) for child, parent in upwards)])
+    found = _reachable_tables(patterns, [*upwards, *((parent, child) for child, parent in upwards)])
     if not found.issubset(tables):
         cascades = [(key.child, key.parent) for key in keys if key.may_change_rows]
-        found = _reached(patterns, cascades).intersection(tables)
+        found = _reachable_tables(patterns, cascades).intersection(tables)
     if len(found) + len(patterns.texts) > PATTERNS_MAX:
         return []
     return sorted(pattern_for(table.schema, table.name) for table in found)
@@ -235,7 +235,7 @@ def later_parents(
     return found if len(found) + len(patterns.texts) <= PATTERNS_MAX else []
 
 
-def _reached(patterns: TablePatterns, steps: Sequence[tuple[Table, Table]]) -> set[Table]:
+def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Table]]) -> set[Table]:
     """Return the unlisted tables that can be reached from the listed tables along these edges."""
     outward = [(here, there) for here, there in steps if not has(patterns, there)]
     found = {there for here, there in outward if has(patterns, here)}
@@ -272,7 +272,9 @@ def check_keys(
             for key in crossing
         )
         hint = f"on the server: SET sql_log_bin=0; {drops}; and repeat the command"
-        if adds := "; ".join(_adding(key) for key in crossing if has(patterns, key.child)):
+        if adds := "; ".join(
+            _add_foreign_key_sql(key) for key in crossing if has(patterns, key.child)
+        ):
             hint += (
                 ". Before you copy the tables back, or the source loses the keys too: "
                 f"SET sql_log_bin=0, foreign_key_checks=0; {adds}"
@@ -284,7 +286,7 @@ def check_keys(
         )
 
 
-def _adding(key: ForeignKey) -> str:
+def _add_foreign_key_sql(key: ForeignKey) -> str:
     """Build the ALTER TABLE that adds this foreign key, which must have no action that changes
     rows.
     """
@@ -326,7 +328,7 @@ def check_checksum_tables(
     for name, gtid in survey["checksum_tables"].items():
         if name in map(str, triggered):
             reason = f"it is logged as a statement, and fires a trigger on {plain(name)}"
-            raise _unfilterable(gtid, reason, (), otherwise=WHOLE)
+            raise _unfilterable_error(gtid, reason, (), otherwise=RECOVER_ALL_HINT)
         if name not in map(str, tables):
             yield (
                 f"pt-table-checksum's statements such as {gtid} are left out. Check at the source "

@@ -8,7 +8,7 @@ from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL
 from kingbus.procedures.mistakes.history import History
-from kingbus.procedures.restore.checks import knows_its_set, setting_gtids
+from kingbus.procedures.restore.checks import knows_its_set, reset_gtid_statements
 from kingbus.procedures.restore.evidence import SET_CHARACTERS_MAX
 from kingbus.procedures.restore.samples import Sample, shown_unapplied
 from kingbus.procedures.restore.target import Target
@@ -65,7 +65,7 @@ def check_holes(
     unknown = holes.subtract(shown_unapplied(history, target, holes, start.union(holes)))
     if not unknown:
         return
-    statements = setting_gtids(status, start.union(unknown))
+    statements = reset_gtid_statements(status, start.union(unknown))
     if knows_its_set(status) and status.executed.contains(start):
         statements = [f"SET GLOBAL gtid_purged={quoted(f'+{unknown}')}"]
 
@@ -95,7 +95,7 @@ def check_sample(sample: Sample, status: TargetStatus, start: GtidSet, backup: G
         "it is not of one moment, like a dump that took no snapshot: restore another backup"
     )
     if lacking(backup, start):
-        statements = "; ".join(setting_gtids(status, backup))
+        statements = "; ".join(reset_gtid_statements(status, backup))
         hint = (
             f"if the backup was loaded again, on the server: {statements}; and repeat the command"
         )

@@ -138,7 +138,7 @@ def changed_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]
     return {name: value for name, value in needed.items() if value != own[name]}
 
 
-def attaching(
+def attach_statements(
     dialect: Dialect,
     stage: Stage,
     node: Address,
@@ -150,7 +150,7 @@ def attaching(
     """Return the statements that set the server up to replicate up to the end of the stage."""
     # Parallel workers may have left gaps, which prevent a change of the source.
     statements = [dialect.stop, dialect.reset] if is_set_up else []
-    statements += _setting(settings)
+    statements += _set_global_statements(settings)
     if dialect.is_mariadb:
         statements.append(f"SET GLOBAL gtid_slave_pos={quoted(text_of(executed))}")
     elif left_out := lacking(executed, stage.left_out):
@@ -164,7 +164,7 @@ def attaching(
     return [*statements, attach]
 
 
-def passing(dialect: Dialect, stage: Stage) -> list[str]:
+def skip_statements(dialect: Dialect, stage: Stage) -> list[str]:
     """Return the statements that move MariaDB past the left-out transaction at the end of a
     stage.
     """
@@ -172,12 +172,12 @@ def passing(dialect: Dialect, stage: Stage) -> list[str]:
     return [dialect.stop, f"SET GLOBAL gtid_slave_pos={quoted(past)}"] if stage.passed else []
 
 
-def detaching(dialect: Dialect, settings: Mapping[str, int]) -> list[str]:
+def detach_statements(dialect: Dialect, settings: Mapping[str, int]) -> list[str]:
     """Return the statements that end replication and restore the server's own settings."""
-    return [dialect.stop, dialect.detach, *_setting(settings)]
+    return [dialect.stop, dialect.detach, *_set_global_statements(settings)]
 
 
-def _setting(settings: Mapping[str, int]) -> list[str]:
+def _set_global_statements(settings: Mapping[str, int]) -> list[str]:
     return [f"SET GLOBAL {name}={value}" for name, value in settings.items()]
 
 

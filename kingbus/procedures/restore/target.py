@@ -11,7 +11,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL, Position
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.shapes import Catalogue, Shape, in_sql
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, in_sql
 from kingbus.procedures.restore import rights
 from kingbus.procedures.restore.dump_contents import SYSTEM_SCHEMAS
 from kingbus.procedures.restore.own_log import leave_tables_alone, only_empty, was_applied
@@ -69,7 +69,7 @@ class Target:
             policy=policy,
             login_seconds=LOGIN_SECONDS_MAX,
             seconds=ANSWER_SECONDS_MAX,
-            after_login=self._claim_again,
+            after_login=self._relock_after_login,
         )
         self._read_seconds = ANSWER_SECONDS_MAX
         self._is_claimed = False
@@ -130,7 +130,7 @@ class Target:
 
     def require(self, needs: Needs) -> None:
         """Raise TargetError if the user lacks a privilege."""
-        _mapped(lambda: self._client.require(needs, error=TargetError))
+        _with_target_errors(lambda: self._client.require(needs, error=TargetError))
 
     def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
         """Reconnect after the server was lost, and report the reason if the first attempt fails.
@@ -158,13 +158,13 @@ class Target:
         """Run a statement, and return its rows as dictionaries. Raises TargetError and
         TargetLostError.
         """
-        return _mapped(lambda: self._client.ask(statement, seconds=self._read_seconds))
+        return _with_target_errors(lambda: self._client.ask(statement, seconds=self._read_seconds))
 
-    def ask_patiently(self, query: str) -> list[tuple[Any, ...]]:
+    def query_with_long_timeout(self, query: str) -> list[tuple[Any, ...]]:
         """Run a query with a timeout long enough for a table scan, and return its rows as
         tuples.
         """
-        return _mapped(lambda: self._client.rows(query, seconds=COUNT_SECONDS_MAX))
+        return _with_target_errors(lambda: self._client.rows(query, seconds=COUNT_SECONDS_MAX))
 
     def perform(self, statements: Iterable[str]) -> None:
         """Execute the statements in order, on one connection."""
@@ -181,7 +181,7 @@ class Target:
             if held == 1 or owner:
                 return 0 if held == 1 else int(owner)
 
-    def _claim_again(self) -> None:
+    def _relock_after_login(self) -> None:
         if self._is_claimed and self._lock():
             self.close()
             raise TargetLostError(f"{self.address} has not closed the previous connection yet")
@@ -230,7 +230,7 @@ class Target:
             has_binlog=self._is_on("log_bin"),
             super_read_only=self._is_on("super_read_only"),
             executed=self.executed(),
-            purged=self._unlogged(),
+            purged=self._purged_gtids(),
             tables=self._count(f"information_schema.{_OWN_TABLES}"),
             readers=[
                 f"{row['User']}@{row['Host']}"
@@ -245,7 +245,7 @@ class Target:
                 for name in (self.dialect.workers, self.dialect.net_timeout)
             },
             filters=self._filters(),
-            passes_over=self._passes_over(),
+            passes_over=self._error_skipping_settings(),
             replication=self.replication(),
             in_memory=self._of_engines("'MEMORY'"),
             uncloned=self._of_engines("'MyISAM', 'CSV', 'ARCHIVE'"),
@@ -307,16 +307,16 @@ class Target:
         query = "SELECT 1 FROM {} LIMIT 1"
         return [table for table in tables if not self.ask(query.format(in_sql(table)))]
 
-    def shape(self, table: Table) -> Shape | None:
+    def shape(self, table: Table) -> TableStructure | None:
         """Read a table's definition.
 
         Return None unless the table is an ordinary table whose changes are all logged under its own
-        name. Foreign keys are cached until `forget_shapes` is called.
+        name. Foreign keys are cached until `clear_definition_cache` is called.
         """
         if table.schema in SYSTEM_SCHEMAS:
             return None
 
-        def look() -> Shape | None:
+        def look() -> TableStructure | None:
             client = self._client
             if self._catalogue is None:
                 client.perform((*SESSION, LAX_MODE))
@@ -325,15 +325,15 @@ class Target:
                 engines = "'Aria'" if self._of_engines("'MRG_MyISAM'") else "'Aria', 'MyISAM'"
                 self.without_transactions = set(self._of_engines(engines, "= 'BASE TABLE'"))
             if table in self.without_transactions:
-                return self._catalogue.any_shape(table)
+                return self._catalogue.read_any_table(table)
             return self._catalogue.shape(table)
 
         try:
-            return _mapped(look)
+            return _with_target_errors(look)
         except (RefusedError, InexactError):
             return None
 
-    def forget_shapes(self) -> None:
+    def clear_definition_cache(self) -> None:
         self._catalogue = None
 
     def definition(self, table: Table) -> str:
@@ -348,7 +348,7 @@ class Target:
 
     def count_rows(self, table: Table) -> int:
         """Count a table's rows, which takes as long as a scan of one of its indexes."""
-        return int(self.ask_patiently(f"SELECT COUNT(*) FROM {in_sql(table)}")[0][0])  # noqa: S608
+        return int(self.query_with_long_timeout(f"SELECT COUNT(*) FROM {in_sql(table)}")[0][0])  # noqa: S608
 
     def count_programs(self, kind: str) -> int:
         """Count the server's `triggers`, `routines` or `views` outside the system schemas."""
@@ -412,7 +412,7 @@ class Target:
             if row["rule"]
         ]
 
-    def _passes_over(self) -> list[str]:
+    def _error_skipping_settings(self) -> list[str]:
         """List the settings that make replication continue after an error, each as `name=value`."""
         # The prefix is `replica` or `slave`, depending on the version.
         word, _, _ = self.dialect.workers.partition("_")
@@ -452,7 +452,7 @@ class Target:
         """Read MariaDB's applied position and its logged position."""
         return self._value("@@GLOBAL.gtid_slave_pos"), self._value("@@GLOBAL.gtid_binlog_pos")
 
-    def _unlogged(self) -> GtidSet:
+    def _purged_gtids(self) -> GtidSet:
         """Read the executed GTIDs that the server's binary logs lack; see `TargetStatus.purged`."""
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._value("@@GLOBAL.gtid_purged"))
@@ -462,7 +462,9 @@ class Target:
 
     def replication(self) -> ReplicaStatus | None:
         """Read the server's replica status, or return None if it is not set up as a replica."""
-        channels = _mapped(lambda: self._client.replica_status(seconds=self._read_seconds))
+        channels = _with_target_errors(
+            lambda: self._client.replica_status(seconds=self._read_seconds)
+        )
         # Prefer a named channel: a recovery never creates one, so it must cause a refusal.
         return min(channels, key=lambda channel: not channel.name, default=None)
 
@@ -473,7 +475,7 @@ class _RefusedError(TargetError):
         self.is_unsupported = error.is_unsupported
 
 
-def _mapped(run: Callable[[], _T]) -> _T:
+def _with_target_errors(run: Callable[[], _T]) -> _T:
     try:
         return run()
     except ServerLostError as error:

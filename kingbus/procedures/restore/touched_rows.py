@@ -8,8 +8,8 @@ from typing import Final
 from kingbus.procedures.mistakes.comparison import shortened
 from kingbus.procedures.mistakes.log.changes import steps_of
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.procedures.mistakes.lookups import TouchedRow, key_places, places_of
-from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.lookups import TouchedRow, column_indexes, lookup_column_indexes
+from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ABSENT, ExactTable, Image, Rows
 from kingbus.servers.foreign_keys import ForeignKey
@@ -22,7 +22,7 @@ _SCAN_CHARACTERS: Final = 3_000_000
 _ROW_CHARACTERS: Final = 40
 """The overhead of each row in a batch, in addition to the length of its values."""
 
-DecoderOf = Callable[[str, Table, bytes], tuple[Shape, ExactTable] | None]
+DecoderOf = Callable[[str, Table, bytes], tuple[TableStructure, ExactTable] | None]
 """A function from a GTID, a logged table name and its table map to the server's table definition
 and a decoder.
 """
@@ -42,7 +42,7 @@ class TouchedRows(TransactionReader):
 
     def __init__(self, decoder_of: DecoderOf) -> None:
         super().__init__()
-        self.shapes: dict[Table, Shape] = {}
+        self.shapes: dict[Table, TableStructure] = {}
         self.unread: dict[Table, str] = {}
         """For each table whose former rows are unknown, the reason."""
         self.removals: list[tuple[str, Statement]] = []
@@ -108,7 +108,7 @@ class TouchedRows(TransactionReader):
 
     def _batched(self, table: Table, rows: Iterator[TouchedRow]) -> Iterator[list[TouchedRow]]:
         batch, size = list[TouchedRow](), 0
-        limit = _BATCH_CHARACTERS if key_places(self.shapes[table]) else _SCAN_CHARACTERS
+        limit = _BATCH_CHARACTERS if lookup_column_indexes(self.shapes[table]) else _SCAN_CHARACTERS
         for row in rows:
             batch.append(row)
             size += len(repr(row.former + row.left)) + _ROW_CHARACTERS
@@ -144,7 +144,7 @@ class TouchedRows(TransactionReader):
         except InexactError as error:
             self.unread[table] = str(error)
 
-    def _keep(self, shape: Shape, rows: Rows) -> None:
+    def _keep(self, shape: TableStructure, rows: Rows) -> None:
         self.shapes[shape.table] = shape
         pairs = list(steps_of(rows))
         self._note_cascades(shape, rows.kind, pairs)
@@ -162,18 +162,18 @@ class TouchedRows(TransactionReader):
         )
 
     def _steps(
-        self, shape: Shape, pairs: list[tuple[Image, Image]]
+        self, shape: TableStructure, pairs: list[tuple[Image, Image]]
     ) -> Iterator[tuple[list[str], TouchedRow]]:
         """Yield each affected key with the change of its row. Without a key, equal rows are
         counted.
         """
-        places, unknown, may_be_freed = key_places(shape), set[int](), False
+        places, unknown, may_be_freed = lookup_column_indexes(shape), set[int](), False
         # The mistake's own cascades may already have changed or deleted these rows.
         for key in shape.parents:
             on_delete = key.on_delete if key in self.orphaned else ""
             may_be_freed |= on_delete not in {"", "SET NULL"}
             if on_delete not in {"", "CASCADE"} or (key.on_update and key in self.repointed):
-                unknown.update(places_of(shape, key.columns))
+                unknown.update(column_indexes(shape, key.columns))
         for pair in pairs:
             before, after = (
                 [
@@ -199,9 +199,11 @@ class TouchedRows(TransactionReader):
                 if new:
                     yield new, TouchedRow([], [] if may_be_freed else after, -1)
 
-    def _note_cascades(self, shape: Shape, kind: str, pairs: list[tuple[Image, Image]]) -> None:
+    def _note_cascades(
+        self, shape: TableStructure, kind: str, pairs: list[tuple[Image, Image]]
+    ) -> None:
         for key in shape.children:
-            places = places_of(shape, key.referenced)
+            places = column_indexes(shape, key.referenced)
             if any(old[at] != new[at] for old, new in pairs if old and new for at in places):
                 self.repointed.add(key)
         tables = {shape.table} if kind == DELETE else set()

@@ -74,7 +74,7 @@ class Verification:
             self.warnings.append(text)
             self._report(text)
 
-    def check_holds(
+    def check_contains_backup(
         self, status: TargetStatus, named: BackupState, backup: GtidSet, *, resets: bool
     ) -> None:
         """Raise TargetError unless the server contains the backup, as far as that can be
@@ -99,7 +99,7 @@ class Verification:
         if not evidence.may_reset(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
             self.warn(evidence.check_discarded(status, self._options.discarded))
         elif evidence.is_older(status, backup) and not holds_dump:
-            self.warn(warnings.of_older(status.executed.subtract(own)))
+            self.warn(warnings.older_backup_warning(status.executed.subtract(own)))
 
     def check_migrations(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
         """Raise TargetError if a later migration may skip or damage the rows that the mistake
@@ -158,7 +158,9 @@ class Verification:
                 "whether an earlier run applied that, or the backup was loaded again since"
             )
 
-    def open_emptied(self, status: TargetStatus, scope: Scope | None, start: GtidSet) -> bool:
+    def open_emptied_tables(
+        self, status: TargetStatus, scope: Scope | None, start: GtidSet
+    ) -> bool:
         """Warn of tables whose rows a physical backup lacks, and tell whether opening them logged a
         GTID.
 
@@ -183,7 +185,7 @@ class Verification:
                 listed = [
                     each for each in empty if not scope or selection.has(scope.patterns, each)
                 ]
-                self.warn(*warnings.of_emptied(listed, why))
+                self.warn(*warnings.emptied_table_warnings(listed, why))
         if not status.in_memory:
             return False
         return bool(checks.own_writes(replace(status, executed=self._target.executed())))
@@ -197,24 +199,26 @@ class Verification:
         if start and not self.at_start.rows:
             self.warnings.append(warnings.UNCOMPARED)
         if not self._planner.is_left_out:
-            self.warnings.append(warnings.of_unknown_fate(self._planner.left_out))
+            self.warnings.append(warnings.unknown_outcome_warning(self._planner.left_out))
 
     def _check_afterwards(self, plan: RecoveryPlanData) -> None:
         """Add the warnings that only the server can show."""
         try:
             if changes := plan.get("left_out_tables"):
-                children = evidence.cascading(changes, self._target.setting_keys())
-                self.warnings += warnings.of_foreign_keys(children)
+                children = evidence.cascaded_tables(changes, self._target.setting_keys())
+                self.warnings += warnings.foreign_key_warnings(children)
                 indirect = self._target.indirect() if STATEMENT in changes else set()
-                self.warnings += warnings.of_untraced(changes.get(STATEMENT, ()), indirect)
-            self.warnings += warnings.of_prepared(self._target.prepared())
+                self.warnings += warnings.indirect_write_warnings(
+                    changes.get(STATEMENT, ()), indirect
+                )
+            self.warnings += warnings.prepared_xa_warnings(self._target.prepared())
         except TargetError as error:
             self.warnings.append(f"the check for prepared XA transactions failed: {error}")
 
     def _check_mistake(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
         """Look up the rows of the transactions that the server must not have applied."""
         backup, following = self._options.backup, self._options.end.get("before") or ""
-        self._target.forget_shapes()
+        self._target.clear_definition_cache()
         left_out = self._planner.left_out
         check = mistakes.MistakeCheck(
             self._history,
@@ -227,7 +231,9 @@ class Verification:
             self._report("looking up the rows that the mistake touched")
         try:
             # If transactions were left out, the server's rows differ from the source's on purpose.
-            self.warnings += check.of_following(transactions(following), compares_rows=not left_out)
+            self.warnings += check.check_following(
+                transactions(following), compares_rows=not left_out
+            )
             if left_out:
                 applied = up_to_end(self._history, plan).subtract(left_out)
                 self.warnings += check.of_left_out(left_out, applied, self._migrations)
@@ -235,7 +241,9 @@ class Verification:
             self.of_mistake = Sample(rows=check.rows.total(), tables=len(check.rows))
             if backup is not None and backup.may_be_ahead:
                 first = mistakes.first_of(self._history, left_out.union(transactions(following)))
-                self.warnings += warnings.of_unlocked(backup, (first[0] if first else plan)["time"])
+                self.warnings += warnings.no_snapshot_warnings(
+                    backup, (first[0] if first else plan)["time"]
+                )
         except (KingbusError, OSError, sqlite3.Error) as error:
             self.warnings.append(f"the mistake could not be compared with the server: {error}")
 
@@ -259,7 +267,7 @@ class Verification:
             is_listed = scope is None or selection.has(scope.patterns, table)
             return is_listed and spared.isdisjoint(str(name).casefold() for name in names)
 
-        self._target.forget_shapes()
+        self._target.clear_definition_cache()
         try:
             return samples.compare(self._history, self._target, plan, at, is_wanted)
         except KingbusError as error:

@@ -32,7 +32,7 @@ UNCOMPARED: Final = (
 )
 
 
-def of_receiver(status: SyncerStatusData) -> str:
+def receiver_warning(status: SyncerStatusData) -> str:
     """Return why the relay may lack the source's newest transactions, or "" if it is up to date."""
     if status["status"] != "running":
         why = f"the receiver's status is {status['status']}"
@@ -43,7 +43,7 @@ def of_receiver(status: SyncerStatusData) -> str:
     return f"what the relay has not received is missing, and {why}"
 
 
-def of_backup(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[str]:
+def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[str]:
     """Yield warnings about the position that a backup states.
 
     Raises TargetError for a position that cannot be the source's.
@@ -70,7 +70,7 @@ def of_backup(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[st
     )
 
 
-def of_unlocked(backup: BackupState, mistaken_after: str | None) -> Iterator[str]:
+def no_snapshot_warnings(backup: BackupState, mistaken_after: str | None) -> Iterator[str]:
     """Warn if a dump that may not be from one snapshot may have been finished after the mistake.
 
     `mistaken_after` is a time at or before the first transaction that the server must not have.
@@ -80,7 +80,7 @@ def of_unlocked(backup: BackupState, mistaken_after: str | None) -> Iterator[str
         yield MAY_HAVE_MISTAKE
 
 
-def of_end(plan: RecoveryPlanData) -> Iterator[str]:
+def end_warnings(plan: RecoveryPlanData) -> Iterator[str]:
     if not plan["certain"]:
         yield f"what the source committed after {plan['received_until']} may be missing"
     if plan.get("doubt"):
@@ -127,7 +127,8 @@ def check_dependents(plan: RecoveryPlanData) -> None:
         which += f". {ddl[0]['gtid']} is DDL on {some(ddl[0]['tables'])}"
         hint += ". After an online schema change, use kingbus recover undo instead"
     raise TargetError(
-        f"{_counted(found)} on what is left out, and would bring its changes back or go wrong "
+        f"{_dependent_count_text(found)} on what is left out, and would bring its changes back "
+        "or go wrong "
         f"without it: {which}",
         hint=hint,
     )
@@ -141,13 +142,14 @@ def of_left_out(plan: RecoveryPlanData) -> Iterator[str]:
         )
     if found := dependents_of(plan):
         yield (
-            f"the data is not as if what was left out had never happened: {_counted(found)} on it, "
+            "the data is not as if what was left out had never happened: "
+            f"{_dependent_count_text(found)} on it, "
             f"and may have brought its changes back or put values into wrong columns: "
             f"{_first(found)}"
         )
 
 
-def of_unknown_fate(left_out: GtidSet) -> str:
+def unknown_outcome_warning(left_out: GtidSet) -> str:
     """Warn that the server already counted transactions as executed that it should leave out."""
     shown = next(each_gtid(left_out)) if is_many(left_out) else named(left_out)
     return (
@@ -156,7 +158,7 @@ def of_unknown_fate(left_out: GtidSet) -> str:
     )
 
 
-def of_foreign_keys(children: Sequence[str]) -> Iterator[str]:
+def foreign_key_warnings(children: Sequence[str]) -> Iterator[str]:
     if children:
         yield (
             f"foreign keys set values in {some(children)}, which the log does not show. Later "
@@ -164,7 +166,7 @@ def of_foreign_keys(children: Sequence[str]) -> Iterator[str]:
         )
 
 
-def of_untraced(named: Sequence[str], indirect: Collection[Table]) -> Iterator[str]:
+def indirect_write_warnings(named: Sequence[str], indirect: Collection[Table]) -> Iterator[str]:
     """Warn if left-out statements involve a trigger, a view or a stored program.
 
     `named` lists the tables that those statements name, and `indirect` is the result of
@@ -177,7 +179,7 @@ def of_untraced(named: Sequence[str], indirect: Collection[Table]) -> Iterator[s
         )
 
 
-def of_holes(holes: GtidSet) -> Iterator[str]:
+def gtid_gap_warnings(holes: GtidSet) -> Iterator[str]:
     if holes:
         yield (
             "the backup's GTID set has holes, which this plan applies: "
@@ -186,20 +188,20 @@ def of_holes(holes: GtidSet) -> Iterator[str]:
         )
 
 
-def of_older(executed: GtidSet) -> str:
+def older_backup_warning(executed: GtidSet) -> str:
     return (
         f"the server counted only {plain(text_of(executed), SET_CHARACTERS_MAX)} as executed. If "
         "it was restored from an older backup than the one named, what came between is missing"
     )
 
 
-def of_emptied(tables: Sequence[Table], why: str) -> Iterator[str]:
+def emptied_table_warnings(tables: Sequence[Table], why: str) -> Iterator[str]:
     if tables:
         names = some([str(table) for table in tables])
         yield f"any rows that {names} had at the backup are missing: {why}"
 
 
-def of_prepared(xids: Sequence[str]) -> Iterator[str]:
+def prepared_xa_warnings(xids: Sequence[str]) -> Iterator[str]:
     for xid in xids:
         yield (
             "an XA transaction was prepared at the end. It keeps its locks, and its changes are "
@@ -207,7 +209,7 @@ def of_prepared(xids: Sequence[str]) -> Iterator[str]:
         )
 
 
-def _counted(gtids: GtidSet) -> str:
+def _dependent_count_text(gtids: GtidSet) -> str:
     count = gtids.count()
     return "1 later transaction depends" if count == 1 else f"{count:,} later transactions depend"
 

@@ -13,7 +13,9 @@ from kingbus.texts import sql_name
 
 COPY_SECONDS_MAX: Final = 7 * 86400.0
 REPORT_SECONDS_MAX: Final = 10.0
-OTHERWISE: Final = "name a command that copies, with --with; for MariaDB see conf/seed-mariadb.sh"
+COPY_COMMAND_HINT: Final = (
+    "name a command that copies, with --with; for MariaDB see conf/seed-mariadb.sh"
+)
 
 _PLUGIN: Final = {"clone": "mysql_clone.so"}
 _NO_SUPERVISOR: Final = 3707
@@ -26,7 +28,7 @@ def is_running(server: Server) -> bool:
     return any(str(e["Info"]).startswith("CLONE INSTANCE") for e in server.ask("SHOW PROCESSLIST"))
 
 
-def _received(server: Server) -> int:
+def _bytes_received(server: Server) -> int:
     return int(server.named("STATUS LIKE 'Bytes_received'")["bytes_received"])
 
 
@@ -36,7 +38,7 @@ def _progress(server: Server, received_before: int) -> str:
     if total:
         return f"copied {done:,.0f} of {total:,.0f} MB"
     # The table is empty while `performance_schema` is off.
-    return f"copied {(_received(server) - received_before) / 1e6:,.0f} MB"
+    return f"copied {(_bytes_received(server) - received_before) / 1e6:,.0f} MB"
 
 
 def install(
@@ -90,7 +92,7 @@ def copy(server: Server, donor: str, account: Account, report: Callable[[str], N
     Returns True if the clone finished and the server is restarting, and False if the connection was
     lost. Raises ServerRefusedError.
     """
-    before, pause = _received(server), 1.0
+    before, pause = _bytes_received(server), 1.0
     server.ask(f"SET GLOBAL clone_valid_donor_list = {quoted(donor)}")
     with closing(server.twin()) as watcher, ThreadPoolExecutor(1) as thread:
         cloning = thread.submit(server.ask, statement(donor, account), seconds=COPY_SECONDS_MAX)

@@ -45,7 +45,7 @@ class Donor:
     suspect: str
 
 
-class Donors:
+class DonorChooser:
     """Finds a donor for the instance `target`. The callback `check` raises KingbusError if a donor
     is unusable.
     """
@@ -74,14 +74,16 @@ class Donors:
         for entry in () if named else reversed(roles.entries(self._member, self._channel)):
             if entry.role == REPLICA and entry.address != self._target.address:
                 try:
-                    return self._checked(entry, report, is_named=False)
+                    return self._check_donor(entry, report, is_named=False)
                 except KingbusError as error:
                     report(f"not copying from {entry.address}: {error}")
         address = named or source_of(self._status)
         entry = roles.entry_at(self._member, self._channel, address)
-        return self._checked(entry, report, is_named=bool(named))
+        return self._check_donor(entry, report, is_named=bool(named))
 
-    def _checked(self, entry: Instance, report: Callable[[str], None], *, is_named: bool) -> Donor:
+    def _check_donor(
+        self, entry: Instance, report: Callable[[str], None], *, is_named: bool
+    ) -> Donor:
         with closing(self._account.at(entry.address, login_seconds=5.0)) as server:
             facts = look(server)
             if facts.uuid == self._target.identity:

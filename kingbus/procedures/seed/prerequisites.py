@@ -11,14 +11,14 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.contents import tables_at
 from kingbus.procedures.seed import rights
-from kingbus.procedures.seed.clone import OTHERWISE
+from kingbus.procedures.seed.clone import COPY_COMMAND_HINT
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Server
 from kingbus.texts import plain
 
-_ANY_PATCH: Final = (8, 0, 37)
+_CROSS_PATCH_CLONE_VERSION: Final = (8, 0, 37)
 """From this version on, the releases of one series can clone each other."""
-_COPIED: Final = frozenset(("InnoDB", "", "BLACKHOLE", "FEDERATED"))
+_CLONABLE_ENGINES: Final = frozenset(("InnoDB", "", "BLACKHOLE", "FEDERATED"))
 """The engines that lose no rows in a clone. Tables of other engines would arrive empty."""
 _LAYOUT: Final = ("innodb_page_size", "innodb_data_file_path", "lower_case_table_names")
 """The settings that are fixed when a data directory is initialized, and that must be equal at the
@@ -60,10 +60,10 @@ def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
     accept this command's login.
     """
     low, high = sorted((target.dialect.version, facts.dialect.version))
-    if low != high and (low[:2] != high[:2] or low < _ANY_PATCH):
+    if low != high and (low[:2] != high[:2] or low < _CROSS_PATCH_CLONE_VERSION):
         raise KingbusError(
             f"{target.address} ({target.version}) cannot clone {facts.address} ({facts.version})",
-            hint=OTHERWISE,
+            hint=COPY_COMMAND_HINT,
         )
     if ":" in Address.parse(donor.address).host:
         raise KingbusError(
@@ -71,10 +71,12 @@ def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
             hint="name the donor by a host name or an IPv4 address, with --from",
         )
     donor.require(rights.CLONE)
-    if left := [str(table) for table, engine in tables_at(donor).items() if engine not in _COPIED]:
+    if left := [
+        str(table) for table, engine in tables_at(donor).items() if engine not in _CLONABLE_ENGINES
+    ]:
         raise KingbusError(
             f"CLONE copies only InnoDB, and would leave empty: {plain(', '.join(left), 300)}",
-            hint=f"convert them at the source, or {OTHERWISE}",
+            hint=f"convert them at the source, or {COPY_COMMAND_HINT}",
         )
     _check_layout(server, donor)
     _check_external_files(server, donor)

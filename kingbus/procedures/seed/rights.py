@@ -5,22 +5,26 @@ The copy gets the donor's accounts, so the privileges are needed at both servers
 
 from typing import Final
 
-from kingbus.servers.privileges import Need, Needs
+from kingbus.servers.privileges import Needs, PrivilegeNeed
 
-ALWAYS: Final[Needs] = (Need(purpose="see all tables and sessions", both=("SELECT", "PROCESS")),)
+ALWAYS: Final[Needs] = (
+    PrivilegeNeed(purpose="see all tables and sessions", both=("SELECT", "PROCESS")),
+)
 CLONE: Final[Needs] = (
-    Need(purpose="clone", mysql=("CLONE_ADMIN", "BACKUP_ADMIN", "INSERT", "CONNECTION_ADMIN")),
+    PrivilegeNeed(
+        purpose="clone", mysql=("CLONE_ADMIN", "BACKUP_ADMIN", "INSERT", "CONNECTION_ADMIN")
+    ),
 )
 """The privileges needed to clone. INSERT and CONNECTION_ADMIN allow installing the plugin while
 `read_only` is on.
 """
 END_PREPARED: Final[Needs] = (
-    Need(purpose="roll back prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
+    PrivilegeNeed(purpose="roll back prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
 )
 """The privilege needed to roll back prepared XA transactions. It is not checked beforehand; without
 it, such transactions block the copy.
 """
 BACK_UP: Final[Needs] = (
-    Need(purpose="run conf/seed-mariadb.sh", mariadb=("BINLOG MONITOR", "LOCK TABLES")),
+    PrivilegeNeed(purpose="run conf/seed-mariadb.sh", mariadb=("BINLOG MONITOR", "LOCK TABLES")),
 )
 SOMETIMES: Final = END_PREPARED + CLONE + BACK_UP

@@ -21,7 +21,7 @@ from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
 from kingbus.procedures.seed import clone, copy_command, prerequisites, rights
 from kingbus.procedures.seed.comparison import lacking_tables
-from kingbus.procedures.seed.donors import Donors
+from kingbus.procedures.seed.donors import DonorChooser
 from kingbus.procedures.seed.rehearsal import Rehearsal
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.relay import Relay
@@ -39,7 +39,7 @@ LOCK: Final = "kingbus_seed"
 START_SECONDS_MAX: Final = 900.0
 SHUTDOWN_SECONDS: Final = 3.0
 """How long a server may still answer after its clone has ended, before it shuts down."""
-_AGAIN: Final = "fix the cause, and run the command again"
+_RETRY_HINT: Final = "fix the cause, and run the command again"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,7 +138,7 @@ class Seed:
         self._check(entry, facts)
         if not facts.dialect.can_clone:
             why = f"{self._address} ({facts.version}) has no CLONE"
-            raise KingbusError(why, hint=clone.OTHERWISE)
+            raise KingbusError(why, hint=clone.COPY_COMMAND_HINT)
         if self._has_clone(entry, facts):
             self._prove_relay()
             self._report(f"{self._address} has its copy already")
@@ -165,10 +165,10 @@ class Seed:
         try:
             restarts = clone.copy(server, donor.address, account, self._report)
         except ServerRefusedError as error:
-            raise KingbusError(f"the clone has failed: {error}", hint=_AGAIN) from error
+            raise KingbusError(f"the clone has failed: {error}", hint=_RETRY_HINT) from error
         now = self._await_server(ended=facts.started if restarts else 0)
         if now.started == facts.started or now.lacks(donor.executed):
-            raise KingbusError(f"the clone was interrupted at {self._address}", hint=_AGAIN)
+            raise KingbusError(f"the clone was interrupted at {self._address}", hint=_RETRY_HINT)
         self._check_copy(now, donor, tables)
 
     def _has_clone(self, entry: Instance, facts: Facts) -> bool:
@@ -212,7 +212,7 @@ class Seed:
             self._begin(entry, facts)
         self._report(f"copying {donor.address} to {self._address}")
         if code := copy_command.run(command, environment):
-            raise KingbusError(f"the command of --with has exited with {code}", hint=_AGAIN)
+            raise KingbusError(f"the command of --with has exited with {code}", hint=_RETRY_HINT)
         self._check_copy(self._await_server(), donor, tables)
 
     def _check_copy(self, facts: Facts, donor: Facts, tables: Mapping[Table, str]) -> None:
@@ -225,7 +225,7 @@ class Seed:
                 missing &= tables_at(other).keys()  # ignore tables dropped meanwhile
             lacks = ", ".join(sorted(map(str, missing))) or lacks
         if lacks:
-            raise KingbusError(f"the copy lacks {plain(lacks, 300)}", hint=_AGAIN)
+            raise KingbusError(f"the copy lacks {plain(lacks, 300)}", hint=_RETRY_HINT)
 
     # -- the steps that they share ----------------------------------------------------------
 
@@ -306,7 +306,7 @@ class Seed:
         """
         options = self._options
         target = replace(entry, identity=identity, may_promote=self._may_promote(entry))
-        donors = Donors(self._member, options.channel, options.account, target, check)
+        donors = DonorChooser(self._member, options.channel, options.account, target, check)
         donor = donors.choose(options.donor, self._report)
         if donor.suspect:
             self._inherited = f"its donor {donor.facts.address} was suspect: {donor.suspect}"
@@ -346,7 +346,9 @@ class Seed:
         self._lock(facts)
         if not facts.dialect.is_mariadb:
             self._server.ask("SET GLOBAL super_read_only = OFF")
-        for xid in _prepared(self._server):  # their locks would hold up the removal of tables
+        for xid in _prepared_xa_ids(
+            self._server
+        ):  # their locks would hold up the removal of tables
             self._server.ask(f"XA ROLLBACK {xid}")
         self._server.ask(facts.dialect.forget, seconds=START_SECONDS_MAX)
         if facts.dialect.is_mariadb:
@@ -382,7 +384,7 @@ def _is_resumed(entry: Instance, facts: Facts) -> bool:
     return entry.role == SEEDING and entry.identity == facts.uuid
 
 
-def _prepared(server: Server) -> list[str]:
+def _prepared_xa_ids(server: Server) -> list[str]:
     """List the ids of the prepared XA transactions, formatted for use in SQL."""
     with suppress(ServerRefusedError):  # the user may lack XA_RECOVER_ADMIN
         if server.dialect().is_mariadb:

@@ -221,4 +221,4 @@ def _is_certain(channel: Channel) -> bool:
 
 
 def _removal(facts: Facts, channel: Channel) -> str:
-    return "; ".join(statements.detaching(facts.dialect, [channel.link.name]))
+    return "; ".join(statements.detach_statements(facts.dialect, [channel.link.name]))

@@ -22,7 +22,7 @@ class PromotionError(KingbusError):
     """The promotion cannot go on, and waiting would not help."""
 
 
-class TakenError(PromotionError):
+class ConcurrentPromotionError(PromotionError):
     """Another command or guard is already performing a promotion."""
 
 
@@ -34,7 +34,7 @@ def is_temporary(link: ReplicaStatus) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Before:
+class SettingsBeforeFence:
     """A server's settings before it was made read-only. The relay's log stores them as
     `FencedServer`.
     """
@@ -44,7 +44,7 @@ class Before:
     persisted: str
 
     @classmethod
-    def of(cls, server: Facts) -> "Before":
+    def of(cls, server: Facts) -> "SettingsBeforeFence":
         scheduler = {"event_scheduler"} if server.runs_events else set()
         were_on = server.guards | scheduler
         return cls(address=server.address, were_on=were_on, persisted=server.persisted_guard)
@@ -59,7 +59,7 @@ class Schedule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Record:
+class PromotionRecord:
     """A promotion as stored in the relay's log; see `state.promotion`. If `id` is 0, the record
     exists only in the running command.
     """
@@ -70,11 +70,11 @@ class Record:
     candidate: str
     is_cut_off: bool = False
     had_semi_sync: bool = False
-    fenced: tuple[Before, ...] = ()
+    fenced: tuple[SettingsBeforeFence, ...] = ()
     schedule: Schedule | None = None
 
 
-class Reach(Enum):
+class Reachability(Enum):
     ANSWERS = auto()
     LOST = auto()
     HIDDEN = auto()
@@ -88,12 +88,12 @@ class Reach(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Old:
+class OldSourceState:
     """The observed state of the source that is being replaced. On MariaDB, `is_locked` means that
     this command holds a lock that blocks writers.
     """
 
-    reach: Reach
+    reach: Reachability
     address: str = ""
     why: str = ""
     state: Facts | None = None
@@ -139,5 +139,5 @@ class RelayState:
     """
     keeps_instances: bool = False
     keeps_promotions: bool = False
-    promotion: Record | None = None
+    promotion: PromotionRecord | None = None
     """The latest promotion, if any."""

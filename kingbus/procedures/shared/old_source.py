@@ -12,7 +12,12 @@ from typing import Final, TypeVar
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared import rights, statements
-from kingbus.procedures.shared.observations import Before, Old, PromotionError, Reach
+from kingbus.procedures.shared.observations import (
+    OldSourceState,
+    PromotionError,
+    Reachability,
+    SettingsBeforeFence,
+)
 from kingbus.servers.client import Row
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
@@ -69,8 +74,8 @@ class OldSource:
         self._is_heard = is_heard
         self._report = report
         self._is_locked = False
-        self._silent: Old | None = None
-        self._asked: Future[Old] | None = None
+        self._silent: OldSourceState | None = None
+        self._asked: Future[OldSourceState] | None = None
         self._holders: dict[int, Row] = {}
         """The sessions that may have blocked the last attempt to make the server read-only, by
         session id.
@@ -84,7 +89,7 @@ class OldSource:
         """
         return self._server
 
-    def begin_observing(self) -> Future[Old]:
+    def begin_observing(self) -> Future[OldSourceState]:
         """Start querying the server in the background. The next call of `observe` returns the
         result.
         """
@@ -92,7 +97,7 @@ class OldSource:
             self._asked = in_background(self._ask)
         return self._asked
 
-    def observe(self, *, candidate: str) -> Old:
+    def observe(self, *, candidate: str) -> OldSourceState:
         """Read the server's state. Once the server has failed to answer, later calls do not wait
         for it.
 
@@ -102,12 +107,12 @@ class OldSource:
         if self._silent is not None and not asked.done():
             return self._silent
         found, self._asked = asked.result(), None
-        self._silent = found if found.reach is Reach.LOST else None
+        self._silent = found if found.reach is Reachability.LOST else None
         if found.state is not None:
             uuid = found.state.uuid
             if uuid == candidate or uuid != (self._uuid or uuid):
                 why = f"{self.address} leads to another server now"
-                return Old(reach=Reach.GONE, address=self.address, why=why)
+                return OldSourceState(reach=Reachability.GONE, address=self.address, why=why)
         return found
 
     def close(self) -> None:
@@ -116,30 +121,39 @@ class OldSource:
         if self._asked is None:
             self._server.close()
 
-    def _ask(self) -> Old:
-        answer = in_background(lambda: self._answer(otherwise=Reach.LOST))
+    def _ask(self) -> OldSourceState:
+        answer = in_background(lambda: self._answer(otherwise=Reachability.LOST))
         # Ask the relay in parallel, so that a frozen server delays the result by one timeout
         # instead of two.
         is_heard = (
             None if wait([answer], timeout=PROMPT_SECONDS).done else in_background(self._is_heard)
         )
         found = answer.result()
-        if found.reach is Reach.LOST and (is_heard or in_background(self._is_heard)).result():
+        if (
+            found.reach is Reachability.LOST
+            and (is_heard or in_background(self._is_heard)).result()
+        ):
             self._server = self._server.twin()  # with a longer timeout
-            return self._answer(otherwise=Reach.HIDDEN)
+            return self._answer(otherwise=Reachability.HIDDEN)
         return found
 
-    def _answer(self, *, otherwise: Reach) -> Old:
+    def _answer(self, *, otherwise: Reachability) -> OldSourceState:
         self._is_locked &= self._server.is_connected
-        found = Old(reach=Reach.ANSWERS, address=self.address, is_locked=self._is_locked)
+        found = OldSourceState(
+            reach=Reachability.ANSWERS, address=self.address, is_locked=self._is_locked
+        )
         try:
-            return replace(found, state=look(self._server), has_writers=bool(self._blocked()))
+            return replace(
+                found, state=look(self._server), has_writers=bool(self._sessions_waiting_for_lock())
+            )
         except KingbusError as error:
-            reach = otherwise if isinstance(error, ServerLostError) else Reach.HIDDEN
+            reach = otherwise if isinstance(error, ServerLostError) else Reachability.HIDDEN
             if isinstance(error, ServerRefusedError) and error.is_full:
-                reach = Reach.FULL
+                reach = Reachability.FULL
             lacks = isinstance(error, ServerRefusedError) and error.code in _NO_ACCOUNT
-            return Old(reach=reach, address=self.address, why=str(error), lacks_account=lacks)
+            return OldSourceState(
+                reach=reach, address=self.address, why=str(error), lacks_account=lacks
+            )
 
     # -- stopping its writes ----------------------------------------------------------------
 
@@ -151,8 +165,8 @@ class OldSource:
         despite `read_only`, so there a global read lock blocks them until `unlock`, and the event
         scheduler is stopped.
         """
-        if not kills and self._is_still_held():
-            return self._held_up()
+        if not kills and self._has_same_blockers():
+            return self._describe_blockers()
         seconds = FENCE_SECONDS_MAX if kills else int(GRACE_SECONDS)
         fencing = [f"SET SESSION lock_wait_timeout = {seconds}", statements.fence(state.dialect)]
         if state.dialect.is_mariadb:
@@ -161,17 +175,19 @@ class OldSource:
             fencing.append("FLUSH TABLES WITH READ LOCK")
         try:
             if kills:
-                self._force(fencing, state)
+                self._fence_with_kills(fencing, state)
             else:
                 self._server.perform(fencing, seconds=FENCE_SECONDS_MAX)
         except ServerRefusedError as error:
             if error.code != _LOCK_WAIT_TIMEOUT:
                 raise
             if not kills:  # let applications write until the next attempt
-                self._server.perform(statements.restoring(look(self._server), Before.of(state)))
+                self._server.perform(
+                    statements.unfence_statements(look(self._server), SettingsBeforeFence.of(state))
+                )
             self._holders = {int(row["Id"]): row for row in _long_sessions(self._server)}
             self._retry_at = time.monotonic() + RETRY_SECONDS
-            return self._held_up()
+            return self._describe_blockers()
         self._is_locked = state.dialect.is_mariadb
         return ""
 
@@ -185,8 +201,8 @@ class OldSource:
                 return state
             rights.check(state, rights.FENCE)
             if not (why := self.fence(state, kills=True)):
-                if self._blocked():
-                    self.expel()
+                if self._sessions_waiting_for_lock():
+                    self.kill_blocked_writers()
                 if "read_only" not in state.guards:
                     self._report(f"{self.address} is read-only")
                 return look(self._server)
@@ -199,12 +215,12 @@ class OldSource:
             self._is_locked = False
             self._server.ask("UNLOCK TABLES")
 
-    def _is_still_held(self) -> bool:
+    def _has_same_blockers(self) -> bool:
         if time.monotonic() >= self._retry_at:
             return False
         return self._holders.keys() <= {int(row["Id"]) for row in _long_sessions(self._server)}
 
-    def _held_up(self) -> str:
+    def _describe_blockers(self) -> str:
         rows = list(self._holders.values())
         if any(map(_awaits_replica, rows)):
             return f"commits at {self.address} wait for semi-sync, and hold up read_only"
@@ -212,22 +228,22 @@ class OldSource:
         who = f"session {', '.join(named)}" if named else "a session that has locked tables"
         return f"read_only is held up at {self.address}, by {who}"
 
-    def _force(self, fencing: list[str], state: Facts) -> None:
+    def _fence_with_kills(self, fencing: list[str], state: Facts) -> None:
         server = self._server
         own = int(server.ask("SELECT CONNECTION_ID() AS id")[0]["id"])
-        with contextlib.closing(self._second()) as other:
+        with contextlib.closing(self._open_second_connection()) as other:
             fenced = in_background(
                 lambda: server.perform(fencing, seconds=2 * FENCE_SECONDS_MAX + 1)
             )
             try:
-                if not _ends(fenced):
-                    self._clear_the_way(other, state, fenced, own)
+                if not _finishes_soon(fenced):
+                    self._kill_blocking_sessions(other, state, fenced, own)
                 fenced.result()
             finally:
                 if not fenced.done():  # the background thread still uses the old connection
                     self._server = server.twin()
 
-    def _second(self) -> Server:
+    def _open_second_connection(self) -> Server:
         """Open a second connection, raising `max_connections` for a moment if necessary.
 
         A full server reserves only one connection for administrators, and the first connection has
@@ -247,14 +263,14 @@ class OldSource:
                 self._server.ask(f"SET GLOBAL max_connections = {limit}")
         return other
 
-    def expel(self) -> None:
+    def kill_blocked_writers(self) -> None:
         """Kill the sessions that wait for the global read lock.
 
         If administrators are writing, also set `tx_read_only`, so that new sessions can only read.
         The variable is not set otherwise, because it also stops the server from applying as a
         replica.
         """
-        blocked = self._blocked()
+        blocked = self._sessions_waiting_for_lock()
         # Ordinary users reach the lock only with the COMMIT of an earlier transaction, so any other
         # statement is an administrator's.
         if any(not str(row["Info"]).upper().startswith("COMMIT") for row in blocked):
@@ -267,7 +283,9 @@ class OldSource:
         """
         _kill(self._server, [int(row["Id"]) for row in _clients(self._server)])
 
-    def _clear_the_way(self, other: Server, state: Facts, fenced: Future[None], own: int) -> None:
+    def _kill_blocking_sessions(
+        self, other: Server, state: Facts, fenced: Future[None], own: int
+    ) -> None:
         """Kill the sessions that block the pending change to read-only. While the change is
         pending, no new write begins.
         """
@@ -288,7 +306,7 @@ class OldSource:
                     if not _awaits_replica(row) and not (spares_idle and row["Command"] == "Sleep")
                 ],
             )
-            if not any(map(_awaits_replica, rows)) and _ends(fenced):
+            if not any(map(_awaits_replica, rows)) and _finishes_soon(fenced):
                 return
         # One session waits for semi-sync on behalf of a whole group of commits. If it ended first,
         # the others would be confirmed although no replica has them.
@@ -308,14 +326,14 @@ class OldSource:
                 wait([fenced], timeout=GRACE_SECONDS)
             finally:
                 other.ask(statements.switch(state.semi_sync, "ON"))
-                other.perform(statements.marking(state))
+                other.perform(statements.marker_statements(state))
 
     def _end(self, other: Server, rows: Iterable[Row]) -> set[int]:
         if ended := _kill(other, [int(row["Id"]) for row in rows]):
             self._report(f"read_only is held up at {self.address}; sessions ended: {len(ended)}")
         return ended
 
-    def _blocked(self) -> list[Row]:
+    def _sessions_waiting_for_lock(self) -> list[Row]:
         rows = _clients(self._server) if self._is_locked else []
         return [row for row in rows if row["State"] in _BLOCKED]
 
@@ -386,7 +404,7 @@ def _kill(server: Server, ids: Iterable[int]) -> set[int]:
     return ended
 
 
-def _ends(future: Future[None]) -> bool:
+def _finishes_soon(future: Future[None]) -> bool:
     return bool(wait([future], timeout=GRACE_SECONDS).done)
 
 

@@ -16,7 +16,7 @@ def install_semi_sync(server: Server, state: Facts) -> None:
     try:
         server.perform(statements.installing(state))
     finally:
-        if statements.is_sealed(state):
+        if statements.is_super_read_only(state):
             # A long statement of the applier can block `super_read_only`. If so, `read_only` is
             # still on.
             server.ask(f"SET SESSION lock_wait_timeout = {SEAL_SECONDS_MAX}")

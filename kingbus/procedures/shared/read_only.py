@@ -2,12 +2,12 @@
 again. This module does no I/O.
 """
 
-from kingbus.procedures.shared.observations import Before, RelayState
+from kingbus.procedures.shared.observations import RelayState, SettingsBeforeFence
 from kingbus.servers.facts import Facts
 from kingbus.state.instances import Instance
 
 
-def is_operators(entry: Instance, facts: Facts) -> bool:
+def is_read_only_by_operator(entry: Instance, facts: Facts) -> bool:
     """Return whether an operator made the source read-only while it was running.
 
     This is not the case if the server has been read-only since its start, as with the manual's
@@ -26,7 +26,7 @@ def has_started_read_only(facts: Facts) -> bool:
     return bool(facts.guards) and not facts.guards & facts.set_by_hand
 
 
-def would_reopen_unprotected(relay: RelayState, before: Before, facts: Facts) -> bool:
+def would_reopen_unprotected(relay: RelayState, before: SettingsBeforeFence, facts: Facts) -> bool:
     """Tell whether undoing a fence would let the source confirm commits without the relay.
 
     That happens if the source has restarted during the promotion and has forgotten semi-sync. The

@@ -9,11 +9,11 @@ from typing import Any, cast
 from kingbus import api_types
 from kingbus.procedures.member import Member
 from kingbus.procedures.shared.observations import (
-    Before,
-    Record,
+    ConcurrentPromotionError,
+    PromotionRecord,
     RelayState,
     Schedule,
-    TakenError,
+    SettingsBeforeFence,
 )
 from kingbus.state.promotion import BEGUN
 from kingbus.statements.statement import Table
@@ -39,10 +39,10 @@ class Records:
         is_lost: bool,
         has_semi_sync: bool,
         abandons: bool,
-    ) -> Record:
+    ) -> PromotionRecord:
         """Record a new promotion, or continue an unfinished promotion of the same candidate."""
         if not relay.keeps_promotions:
-            return Record(
+            return PromotionRecord(
                 state=BEGUN, replaces=relay.source, candidate=candidate, had_semi_sync=has_semi_sync
             )
         body: api_types.BeginPromotion = {
@@ -56,18 +56,22 @@ class Records:
             body["abandons"] = relay.promotion.id
         return record_of(self._member.api.post_binlog_syncer_promotion(body, channel=self._channel))
 
-    def advance(self, record: Record, state: str) -> Record:
+    def advance(self, record: PromotionRecord, state: str) -> PromotionRecord:
         return self._put(record, {"state": state}) if record.id else replace(record, state=state)
 
-    def confirm_last(self, record: Record) -> None:
+    def confirm_last(self, record: PromotionRecord) -> None:
         """Raise TakenError if another promotion has begun since this one."""
         if not record.id:
             return
         last = self._member.api.get_binlog_syncer_status(channel=self._channel).get("promotion")
         if last is not None and last["id"] != record.id:
-            raise TakenError(f"the promotion of {last['candidate']} has begun meanwhile")
+            raise ConcurrentPromotionError(
+                f"the promotion of {last['candidate']} has begun meanwhile"
+            )
 
-    def note_fence(self, record: Record, before: Before, schedule: Schedule | None) -> Record:
+    def note_fence(
+        self, record: PromotionRecord, before: SettingsBeforeFence, schedule: Schedule | None
+    ) -> PromotionRecord:
         """Store a server's settings before it is made read-only. If they are stored already, the
         earlier values are kept.
         """
@@ -84,13 +88,13 @@ class Records:
         events = None if schedule is None else schedule_body(schedule)
         return self._put(record, {"state": record.state, "fenced": server, "schedule": events})
 
-    def _put(self, record: Record, fields: dict[str, Any]) -> Record:
+    def _put(self, record: PromotionRecord, fields: dict[str, Any]) -> PromotionRecord:
         body = cast("api_types.AdvancePromotion", {"id": record.id, **fields})
         return record_of(self._member.api.put_binlog_syncer_promotion(body, channel=self._channel))
 
 
-def record_of(data: api_types.PromotionData) -> Record:
-    return Record(
+def record_of(data: api_types.PromotionData) -> PromotionRecord:
+    return PromotionRecord(
         id=data["id"],
         state=data["state"],
         replaces=data["replaces"],
@@ -98,7 +102,7 @@ def record_of(data: api_types.PromotionData) -> Record:
         is_cut_off=data["is_cut_off"],
         had_semi_sync=data["had_semi_sync"],
         fenced=tuple(
-            Before(
+            SettingsBeforeFence(
                 address=each["address"],
                 were_on=frozenset(each["were_on"]),
                 persisted=each["persisted"],

@@ -24,7 +24,7 @@ from kingbus.procedures.member import Member
 from kingbus.procedures.shared import relay_users, sightings
 from kingbus.procedures.shared.next_source import CONFLICT, Request
 from kingbus.procedures.shared.observations import PromotionError, RelayState
-from kingbus.procedures.shared.read_only import is_operators
+from kingbus.procedures.shared.read_only import is_read_only_by_operator
 from kingbus.procedures.shared.record import record_of
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Server
@@ -73,7 +73,7 @@ class Relay:
         is_unfit = is_in_use and not self._request.accept_errant
         return replace(Judgement.of(found), verdict="unfit" if is_unfit else found["verdict"])
 
-    def hears(self, address: str) -> bool:
+    def can_reach(self, address: str) -> bool:
         """Return whether the server at `address` answers the relay promptly. Any thread may call
         this method.
         """
@@ -110,7 +110,11 @@ class Relay:
         Nothing is recorded if an operator has made the source read-only.
         """
         row = self.instances(relay).get(source.address)
-        if row and "awaits_opening" in row and not is_operators(Instance.of(row), source):
+        if (
+            row
+            and "awaits_opening" in row
+            and not is_read_only_by_operator(Instance.of(row), source)
+        ):
             body: EditInstance = {"address": source.address, "awaits_opening": True}
             try:
                 self._member.api.put_instances(body, channel=self._channel)

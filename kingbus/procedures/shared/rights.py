@@ -11,11 +11,11 @@ from kingbus.servers.privileges import (
     SEE_GROUP,
     SEE_REPLICATION,
     SET_VARIABLES,
-    Need,
     Needs,
+    PrivilegeNeed,
 )
 
-_LOCK: Final = Need(
+_LOCK: Final = PrivilegeNeed(
     purpose="hold up the writes of administrators",
     mariadb=("RELOAD", "PROCESS", "CONNECTION ADMIN"),
 )
@@ -26,14 +26,16 @@ FENCE: Final[Needs] = (*SEE_REPLICATION, SET_VARIABLES, _LOCK)
 """The privileges needed to make a server read-only."""
 INSTALL: Final = INSTALL_PLUGIN
 END_SESSIONS: Final[Needs] = (
-    Need(purpose="end sessions that hold up read-only", mysql=("PROCESS", "CONNECTION_ADMIN")),
-    Need(purpose="end the sessions of administrators", mysql=("SYSTEM_USER",)),
+    PrivilegeNeed(
+        purpose="end sessions that hold up read-only", mysql=("PROCESS", "CONNECTION_ADMIN")
+    ),
+    PrivilegeNeed(purpose="end the sessions of administrators", mysql=("SYSTEM_USER",)),
 )
 """The privileges needed to kill sessions. They are not checked beforehand: without them, the
 promotion waits for the sessions to end.
 """
 END_COMMITS: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="end the commits that wait",
         both=("PROCESS",),
         mysql=("CONNECTION_ADMIN",),
@@ -41,7 +43,7 @@ END_COMMITS: Final[Needs] = (
     ),
 )
 MOVE_EVENTS: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="move scheduled events",
         both=("EVENT",),
         mysql=("SET_ANY_DEFINER", "SYSTEM_USER"),

@@ -10,7 +10,7 @@ from kingbus.texts import plain
 _NAMED_MAX: Final = 500
 
 
-def beyond(server: Facts, gtids: GtidSet, had: GtidSet) -> GtidSet:
+def gtids_beyond(server: Facts, gtids: GtidSet, had: GtidSet) -> GtidSet:
     """Return the part of `gtids` that is not in `had`. On MariaDB, only the last GTID of each
     domain is compared.
     """

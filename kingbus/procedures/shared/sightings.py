@@ -18,7 +18,7 @@ from kingbus.api_types import ServerSighting, SightingData
 from kingbus.procedures.member import Member
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Server
-from kingbus.servers.sighting import Signs, with_binlog
+from kingbus.servers.sighting import RowLossSigns, with_binlog
 from kingbus.source.choice.fitness import leads_to
 from kingbus.state.suspects import Sighting
 
@@ -42,7 +42,7 @@ def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
     `ours` contains the addresses and identities of the relay and its sources, and selects the
     replication channels to include.
     """
-    return Signs(
+    return RowLossSigns(
         address=facts.address,
         uuid=facts.uuid,
         started=facts.started,
@@ -59,10 +59,10 @@ def report_start(member: Member, channel: str, server: Server, facts: Facts) -> 
 
     Returns why the server's rows may differ from the source's, or "" if the server is not suspect.
     """
-    return answer_to(member, channel, server, sighting_of(facts, frozenset()))["suspect"]
+    return send_sighting(member, channel, server, sighting_of(facts, frozenset()))["suspect"]
 
 
-def answer_to(member: Member, channel: str, server: Server, sighting: Sighting) -> SightingData:
+def send_sighting(member: Member, channel: str, server: Server, sighting: Sighting) -> SightingData:
     """Send an observation of a server to the relay, and return the relay's answer.
 
     If the relay asks for details of the server's binary log, the observation is sent again with
@@ -85,7 +85,7 @@ def answer_to(member: Member, channel: str, server: Server, sighting: Sighting) 
     return answer
 
 
-class Reporter:
+class SightingReporter:
     """Reports the observations (sightings) of one server to the relay, leaving out any that equal
     the previous observation.
     """
@@ -106,7 +106,7 @@ class Reporter:
         """
         is_due = time.monotonic() >= self._repeat_at
         if is_due or sighting != self._last or recorded not in {None, self._suspect}:
-            answer = answer_to(self._member, self._channel, server, sighting)
+            answer = send_sighting(self._member, self._channel, server, sighting)
             is_settled = answer["is_stored"] and answer["shutdown_since"] is None
             self._repeat_at = math.inf if is_settled else time.monotonic() + _REPEAT_SECONDS
             self._last, self._suspect = sighting, answer["suspect"]

@@ -8,9 +8,9 @@ from typing import Final, TypeAlias
 from kingbus.api_types import ReplicaSourcesData
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
-from kingbus.procedures.shared.observations import Before
+from kingbus.procedures.shared.observations import SettingsBeforeFence
 from kingbus.servers.dialect import Dialect, quoted
-from kingbus.servers.facts import GUARDS, Facts
+from kingbus.servers.facts import READ_ONLY_VARIABLES, Facts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import MARKER_VALUE, SemiSync, plugin_for
 
@@ -35,7 +35,7 @@ def fence(dialect: Dialect) -> str:
     return f"SET {dialect.lasting_scope} super_read_only = ON"
 
 
-def restoring(server: Facts, before: Before) -> list[str]:
+def unfence_statements(server: Facts, before: SettingsBeforeFence) -> list[str]:
     """Build the statements that undo a fence, restoring both the current and the persisted settings
     from `before`.
     """
@@ -47,7 +47,9 @@ def restoring(server: Facts, before: Before) -> list[str]:
             "SET PERSIST super_read_only = OFF" if is_off else "RESET PERSIST super_read_only"
         )
     statements += [
-        f"SET GLOBAL {name} = OFF" for name in GUARDS if name in server.guards - before.were_on
+        f"SET GLOBAL {name} = OFF"
+        for name in READ_ONLY_VARIABLES
+        if name in server.guards - before.were_on
     ]
     if "event_scheduler" in before.were_on and not server.runs_events:
         statements.append(scheduler("ON"))
@@ -58,11 +60,11 @@ def scheduler(value: str) -> str:
     return f"SET GLOBAL event_scheduler = {value}"
 
 
-def opening(server: Facts) -> list[str]:
+def make_writable_statements(server: Facts) -> list[str]:
     """Build the statements that make a server writable."""
     return [
         f"SET {'PERSIST' if name in server.persisted else 'GLOBAL'} {name} = OFF"
-        for name in GUARDS
+        for name in READ_ONLY_VARIABLES
         if name in server.guards | server.persisted
     ]
 
@@ -75,10 +77,12 @@ def installing(server: Facts) -> list[str]:
     `super_read_only`, but leave `read_only` on.
     """
     install = plugin_for(server.dialect).installing
-    return ["SET GLOBAL super_read_only = OFF", install] if is_sealed(server) else [install]
+    return (
+        ["SET GLOBAL super_read_only = OFF", install] if is_super_read_only(server) else [install]
+    )
 
 
-def is_sealed(server: Facts) -> bool:
+def is_super_read_only(server: Facts) -> bool:
     return "super_read_only" in server.guards
 
 
@@ -86,7 +90,7 @@ def switch(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
     return f"SET {scope} {semi_sync.variable('enabled')} = {value}"
 
 
-def marking(server: Facts) -> list[str]:
+def marker_statements(server: Facts) -> list[str]:
     """Build the statement that persists a marker if the server's configuration file enables
     semi-sync.
 
@@ -113,7 +117,9 @@ def switching_off(server: Facts) -> list[str]:
     ]
 
 
-def fitting(required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool) -> dict[str, str]:
+def candidate_settings(
+    required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool
+) -> dict[str, str]:
     """Adapt the required semi-sync settings to the candidate, which must not wait for more replicas
     than it has.
     """
@@ -135,7 +141,7 @@ def switching_on(server: Facts, settings: Mapping[str, str]) -> list[str]:
         f"SET {scope} {own.variable(name)} = {value if value.isdecimal() else quoted(value)}"
         for name, value in settings.items()
     ]
-    return [*marking(server), *statements, switch(own, "ON", scope)]
+    return [*marker_statements(server), *statements, switch(own, "ON", scope)]
 
 
 # -- channels -------------------------------------------------------------------------------
@@ -145,15 +151,15 @@ def start(dialect: Dialect, name: str) -> str:
     return dialect.on_channel(dialect.start, name)
 
 
-def _letting_apply(server: Facts) -> Undoable:
+def _allow_applier_statements(server: Facts) -> Undoable:
     """Build the statement that switches off `tx_read_only` at a former MariaDB source, where the
     setting would stop the applier.
     """
     return {"SET GLOBAL tx_read_only = OFF": []} if "tx_read_only" in server.guards else {}
 
 
-def starting(server: Facts, link: ReplicaStatus) -> list[str]:
-    return [*_letting_apply(server), start(server.dialect, link.name)]
+def start_statements(server: Facts, link: ReplicaStatus) -> list[str]:
+    return [*_allow_applier_statements(server), start(server.dialect, link.name)]
 
 
 def discards_relay_log(server: Facts, link: ReplicaStatus) -> bool:
@@ -169,7 +175,7 @@ def applying(server: Facts, link: ReplicaStatus) -> Undoable:
     """Build the statements that make a channel apply its relay log without receiving anything
     new.
     """
-    dialect, statements = server.dialect, _letting_apply(server)
+    dialect, statements = server.dialect, _allow_applier_statements(server)
     if discards_relay_log(server, link):
         file, position = link.applied_until
         place = f"TO MASTER_USE_GTID=no, RELAY_LOG_FILE={quoted(file)}, RELAY_LOG_POS={position}"
@@ -180,11 +186,11 @@ def applying(server: Facts, link: ReplicaStatus) -> Undoable:
     return statements | {dialect.on_channel(dialect.start, link.name, "SQL_THREAD"): []}
 
 
-def stopping(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
+def stop_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
     return [dialect.on_channel(dialect.stop, link.name) for link in links]
 
 
-def cutting(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
+def stop_receiving_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
     """Build the statements that stop the channels' I/O threads and leave their appliers running."""
     return [dialect.on_channel(dialect.stop, link.name, "IO_THREAD") for link in links]
 
@@ -228,18 +234,18 @@ def attaching(
     if dialect.is_mariadb:
         # A former source has more in its binary log than it has applied.
         attach = attach.replace("MASTER_USE_GTID=slave_pos", "MASTER_USE_GTID=current_pos")
-    statements = _letting_apply(server)
+    statements = _allow_applier_statements(server)
     for link in links:
         if not link.is_stopped:
             undo = [] if link.name == name else [start(dialect, link.name)]
             statements[dialect.on_channel(dialect.stop, link.name)] = undo
         if link.name == name:
             statements[dialect.on_channel(dialect.reset, name)] = []
-    statements[attach] = detaching(dialect, [name])
+    statements[attach] = detach_statements(dialect, [name])
     return statements | {starts: []}
 
 
-def detaching(dialect: Dialect, names: Iterable[str]) -> list[str]:
+def detach_statements(dialect: Dialect, names: Iterable[str]) -> list[str]:
     return [
         statement
         for name in names
@@ -250,7 +256,7 @@ def detaching(dialect: Dialect, names: Iterable[str]) -> list[str]:
     ]
 
 
-def unlisting(name: str, group: str) -> str:
+def remove_source_list_statement(name: str, group: str) -> str:
     """Build the statement that removes the relay from a channel's failover source list. MySQL keeps
     that list even after the channel is removed.
     """

@@ -81,7 +81,7 @@ def channels_at(server: Server, facts: Facts, account: Account, history: History
         return replace(channel, origin=origin)
 
     links = [link for link in facts.links if not is_temporary(link)]
-    found = [classified(Channel(link=link, seen=_seen(server, link))) for link in links]
+    found = [classified(Channel(link=link, seen=_received_gtids(server, link))) for link in links]
     has_source = any(each.brings_source for each in found)
     for number, channel in enumerate(found):
         # An intermediate primary may lately have sent only transactions of its own.
@@ -96,7 +96,7 @@ def channels_at(server: Server, facts: Facts, account: Account, history: History
     return found
 
 
-def _seen(server: Server, link: ReplicaStatus) -> GtidSet:
+def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
     """Read GTIDs that a replication channel has received.
 
     MariaDB shows one position for all channels, so on MariaDB the GTIDs are read from the channel's
@@ -128,7 +128,9 @@ def _upstreams(link: ReplicaStatus, account: Account, history: History) -> Itera
         if upstream.facts.uuid in history.source or not upstream.gtids.overlaps(history.gtids):
             return
         is_mariadb = upstream.facts.dialect.is_mariadb
-        if len(feeding) != 1 or _leads_home(feeding[0], history, is_mariadb=is_mariadb):
+        if len(feeding) != 1 or _leads_to_source_or_relay(
+            feeding[0], history, is_mariadb=is_mariadb
+        ):
             return
         (link,) = feeding
 
@@ -136,13 +138,17 @@ def _upstreams(link: ReplicaStatus, account: Account, history: History) -> Itera
 def feeding_links(facts: Facts, history: History) -> list[ReplicaStatus]:
     """List the channels through which an intermediate primary may get the source's transactions."""
     is_mariadb = facts.dialect.is_mariadb
-    home = [each for each in facts.links if _leads_home(each, history, is_mariadb=is_mariadb)]
+    home = [
+        each
+        for each in facts.links
+        if _leads_to_source_or_relay(each, history, is_mariadb=is_mariadb)
+    ]
     return home or [
         each for each in facts.links if not each.received or each.received.overlaps(history.gtids)
     ]
 
 
-def _leads_home(link: ReplicaStatus, history: History, *, is_mariadb: bool) -> bool:
+def _leads_to_source_or_relay(link: ReplicaStatus, history: History, *, is_mariadb: bool) -> bool:
     name = peer_of(link, is_mariadb=is_mariadb) or link.address
     return name in history.source | history.relay
 

@@ -63,14 +63,16 @@ class Checks:
 
     def found_hazards(self) -> Iterable[hazards.Hazard]:
         yield from self._plan.of_ddl
-        yield from hazards.of_migrations(self._plan.migrations)
+        yield from hazards.migration_hazards(self._plan.migrations)
         unread = (work.logged.unread.items() for work in self._plan.tables)
-        yield from hazards.of_unread(dict(chain.from_iterable(unread)))
+        yield from hazards.unread_table_hazards(dict(chain.from_iterable(unread)))
         tables = [work.shape.table for work in self._plan.tables]
         for work in self._plan.tables:
             logged = work.logged
-            yield from hazards.of_cascades(work.shape, logged.use.cascading, logged.updated, tables)
-            yield from hazards.of_triggers(work.shape, work.fired, self._plan.shadows)
+            yield from hazards.cascade_hazards(
+                work.shape, logged.use.cascading, logged.updated, tables
+            )
+            yield from hazards.trigger_hazards(work.shape, work.fired, self._plan.shadows)
 
     def warnings(self) -> Iterable[str]:
         report = self._report
@@ -80,7 +82,7 @@ class Checks:
             if hazard.option in self._options.accepted
         )
         yield from (it.warning for it in self._plan.migrations if not it.is_dependent)
-        yield from self._unseen()
+        yield from self._skipped_check_warnings()
         for work, found in zip(self._plan.tables, report.tables, strict=True):
             if found.insert and (key := work.logged.rows.reused):
                 yield (
@@ -99,7 +101,7 @@ class Checks:
         ):
             yield "the log shows no undo, so other changes gave rows their former values"
 
-    def _unseen(self) -> Iterator[str]:
+    def _skipped_check_warnings(self) -> Iterator[str]:
         """Yield a warning for each check that the options or the user's privileges have
         prevented.
         """
@@ -122,7 +124,7 @@ class Checks:
     def judge(self) -> None:
         report, options = self._report, self._options
         if self._plan.is_last:
-            self._check_as_left()
+            self._check_rows_unchanged()
         is_undone = not report.planned and any(
             work.shape.key and found.undone
             for work, found in zip(self._plan.tables, report.tables, strict=True)
@@ -143,7 +145,7 @@ class Checks:
         _refuse(against)
         self.permit()
 
-    def judge_added(self, work: TableWork, count: int) -> None:
+    def check_rows_added_by_triggers(self, work: TableWork, count: int) -> None:
         table = work.shape.table
         if INSERT in work.planned:
             raise RefusedError(
@@ -164,20 +166,20 @@ class Checks:
         found = list(self.found_hazards())
         _refuse([hazard for hazard in found if hazard.option not in options.accepted])
         texts = [hazard.text for hazard in found]
-        if doubt := self.doubt_of_rollback():
+        if doubt := self.rollback_risk():
             texts.append(f"what triggers write may stay even if the undo is refused: {doubt}")
         warnings += [text for text in texts if text not in warnings]
 
-    def doubt_of_rollback(self) -> str:
+    def rollback_risk(self) -> str:
         assert self._plan.catalogue is not None
         doubts = (
-            self._plan.catalogue.doubt_of_rollback(work.shape.table, work.fired)
+            self._plan.catalogue.rollback_risk(work.shape.table, work.fired)
             for work in self._plan.tables
             if work.may_write_others
         )
         return next(filter(None, doubts), "")
 
-    def _check_as_left(self) -> None:
+    def _check_rows_unchanged(self) -> None:
         """Refuse the undo unless all rows are exactly as the server's last transactions left them.
 
         No later transaction exists, so a row that seems to be undone already has either been lost

@@ -14,23 +14,25 @@ from kingbus.procedures.mistakes.log.changes import steps_of
 from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.spools import together
+from kingbus.procedures.mistakes.log.spools import group_by_table_map
 from kingbus.procedures.mistakes.log.timeline import Timeline
-from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.procedures.undo.session import Session
-from kingbus.statements.course import lineages
+from kingbus.statements.course import column_histories
 from kingbus.statements.statement import Table
 
 
 def check_former_definitions(
-    session: Session, shape: Shape, mistake: Mistake, later: LaterLog, decoders: Decoders
+    session: Session, shape: TableStructure, mistake: Mistake, later: LaterLog, decoders: Decoders
 ) -> None:
     """Raise RefusedError if the undo would write an ambiguous value, or use one to find a row.
 
     A value is ambiguous if its meaning depends on an unknown former column definition.
     """
     table, in_place = shape.table, dict[int, bool]()
-    for runs in together(mistake.runs(table)) if mistake.course(table).changes_columns else ():
+    for runs in (
+        group_by_table_map(mistake.runs(table)) if mistake.course(table).changes_columns else ()
+    ):
         decoder = decoders.of(table, runs[0].table_map, runs[0].point)
         for unknown in decoder.unknown_definitions:
             if (point := unknown.step.point) not in in_place:
@@ -55,14 +57,14 @@ def check_former_definitions(
 
 
 def _was_in_place(
-    session: Session, shape: Shape, mistake: Mistake, later: LaterLog, point: int
+    session: Session, shape: TableStructure, mistake: Mistake, later: LaterLog, point: int
 ) -> bool:
     """Tell whether the server proves that no statement has rewritten the table since `point`."""
     table, course = shape.table, mistake.course(shape.table)
     if _has_older_id(session, table, mistake.timeline, point):
         return True
     # MariaDB writes a hidden metadata row when it adds, drops or moves a column.
-    columns = lineages(step for step in course.steps if step.point >= point)
+    columns = column_histories(step for step in course.steps if step.point >= point)
     is_untouched = (
         later.is_whole
         and table not in later.unread

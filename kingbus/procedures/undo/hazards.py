@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT, DataMigration
-from kingbus.procedures.mistakes.shapes import Shape, in_sql
+from kingbus.procedures.mistakes.shapes import TableStructure, in_sql
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import ALL_TABLES, DELETE, UPDATE, Statement, Table
@@ -35,21 +35,21 @@ REWRITTEN: Final = Hazard(
 )
 
 
-def of_unread(unread: Mapping[Table, str]) -> Iterator[Hazard]:
+def unread_table_hazards(unread: Mapping[Table, str]) -> Iterator[Hazard]:
     """Yield a hazard for each table whose later changes could not be read from the log."""
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
         yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")
 
 
-def of_migrations(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
+def migration_hazards(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
     """Yield a hazard for each later data migration that depends on the mistake."""
     does = "goes on, and saves the keys of the rows that need the backfill again"
     yield from (Hazard(it.text, ACCEPT_DEPENDENT, does) for it in migrations if it.is_dependent)
 
 
-def of_triggers(
-    shape: Shape, kinds: Collection[str], shadows: Collection[Table] = ()
+def trigger_hazards(
+    shape: TableStructure, kinds: Collection[str], shadows: Collection[Table] = ()
 ) -> Iterator[Hazard]:
     """Yield a hazard for each trigger that may write other rows when the undo makes `kinds` of
     changes.
@@ -70,7 +70,9 @@ def of_triggers(
             yield Hazard(text, RUN_TRIGGERS, does)
 
 
-def moved_keys(shape: Shape, kinds: Collection[str], updated: Collection[str]) -> list[ForeignKey]:
+def keys_cascading_update(
+    shape: TableStructure, kinds: Collection[str], updated: Collection[str]
+) -> list[ForeignKey]:
     """Return the foreign keys whose ON UPDATE action was triggered by updating the columns
     `updated`.
     """
@@ -81,8 +83,11 @@ def moved_keys(shape: Shape, kinds: Collection[str], updated: Collection[str]) -
     ]
 
 
-def of_cascades(
-    shape: Shape, kinds: Collection[str], updated: Mapping[str, bool], tables: Collection[Table]
+def cascade_hazards(
+    shape: TableStructure,
+    kinds: Collection[str],
+    updated: Mapping[str, bool],
+    tables: Collection[Table],
 ) -> Iterator[Hazard]:
     """Yield a hazard for each foreign key whose cascade may have changed rows without logging them.
 
@@ -91,17 +96,19 @@ def of_cascades(
     and is not itself restored, because the undo then cascades too.
     """
     lossy = [key for key in shape.children if DELETE in kinds and key.on_delete]
-    for key in moved_keys(shape, kinds, updated):
+    for key in keys_cascading_update(shape, kinds, updated):
         is_unique = any(set(unique) <= set(key.referenced) for unique in shape.unique)
         if not is_unique or any(map(updated.get, key.referenced)):
             lossy.append(key)
-        reached = _reached(key, shape.descendants)
+        reached = _cascade_chain(key, shape.descendants)
         lossy += [link for link in reached if link.on_update != "CASCADE" or link.child in tables]
     for key in dict.fromkeys(lossy):
-        yield _unlogged(f"{key} may have changed rows of {key.child} that are not in the log")
+        yield _cascade_hazard(f"{key} may have changed rows of {key.child} that are not in the log")
 
 
-def of_later_ddl(gtid: str, statement: Statement, schemas: Collection[str]) -> Iterator[Hazard]:
+def dropped_key_hazards(
+    gtid: str, statement: Statement, schemas: Collection[str]
+) -> Iterator[Hazard]:
     """Yield a hazard if a statement may have dropped a foreign key in one of the `schemas`.
 
     These are the schemas in which the mistake deleted rows, so the dropped key may have cascaded.
@@ -109,24 +116,24 @@ def of_later_ddl(gtid: str, statement: Statement, schemas: Collection[str]) -> I
     is_near = any(statement.may_name(Table(schema, ALL_TABLES)) for schema in schemas)
     if is_near and statement.may_drop_constraint:
         tables = ", ".join(map(str, statement.tables)) or "a table"
-        yield _unlogged(
+        yield _cascade_hazard(
             f"{gtid} has dropped a constraint of {tables}, which may have changed rows that are "
             "not in the log"
         )
 
 
-def of_replaced(table: Table) -> Hazard:
-    return _unlogged(
+def replaced_table_hazard(table: Table) -> Hazard:
+    return _cascade_hazard(
         f"{table} was replaced since, and its former foreign keys may have changed rows that are "
         "not in the log"
     )
 
 
-def _unlogged(text: str) -> Hazard:
+def _cascade_hazard(text: str) -> Hazard:
     return Hazard(text, ACCEPT_CASCADES, "undoes the logged rows only")
 
 
-def _reached(first: ForeignKey, keys: Collection[ForeignKey]) -> list[ForeignKey]:
+def _cascade_chain(first: ForeignKey, keys: Collection[ForeignKey]) -> list[ForeignKey]:
     """Return `first` and all foreign keys below it through which an update cascades."""
     reached: list[ForeignKey] = []
     ahead = [first]

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from kingbus.procedures.mistakes.data_migrations import DataMigration
 from kingbus.procedures.mistakes.selection import Selection
-from kingbus.procedures.mistakes.shapes import Catalogue, Shape
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure
 from kingbus.procedures.undo import hazards
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.statements.statement import Table
@@ -47,7 +47,7 @@ class Plan:
     migrations: list[DataMigration] = field(default_factory=list)
     shadows: set[Table] = field(default_factory=set)
     """The tables into which running online schema changes copy the mistake's tables."""
-    originals: dict[Table, list[Shape]] = field(default_factory=dict)
+    originals: dict[Table, list[TableStructure]] = field(default_factory=dict)
     """For each changed table that may be a copy, its possible originals; see `unknown_copies`."""
     catalogue: Catalogue | None = None
     is_written_since: Callable[[Table], bool] = lambda _: False

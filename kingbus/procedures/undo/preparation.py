@@ -21,10 +21,10 @@ from kingbus.procedures.mistakes.log.found import Found, gtids_of, time_of
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.needed_columns import leave_out_doubts
+from kingbus.procedures.mistakes.log.needed_columns import skip_uncertain_columns
 from kingbus.procedures.mistakes.migrations import read_timeline
-from kingbus.procedures.mistakes.shapes import Catalogue, Shape, in_sql
-from kingbus.procedures.progress import Update, phase
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, in_sql
+from kingbus.procedures.progress import Update, begin_phase
 from kingbus.procedures.undo import hazards, rights, triggers
 from kingbus.procedures.undo.checks import Checks
 from kingbus.procedures.undo.former_definitions import check_former_definitions
@@ -71,18 +71,18 @@ class Preparation:
         )
         mistake = Mistake(file, timeline)
         size = sum(transaction["size"] for transaction in found.values())
-        history.read(list(found.values()), mistake, phase(bar, "reading the log", size))
+        history.read(list(found.values()), mistake, begin_phase(bar, "reading the log", size))
         self._plan.own_size = mistake.spool.size
         self._check_rows(found, mistake)
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
         shadow_tables = ShadowTables(mistake, catalogue, session.ask)
         report.notes += shadow_tables.leave_out()
         self._plan.shadows = shadow_tables.shadows
-        self._check_courses(mistake)
+        self._check_later_ddl(mistake)
         # The table definitions are read before the last search for DDL, and again under lock, so
         # that no DDL statement goes unnoticed.
-        shapes = self._shapes(catalogue, list(mistake.uses))
-        journals = triggers.journals(shapes, mistake.uses)
+        shapes = self._read_definitions(catalogue, list(mistake.uses))
+        journals = triggers.ledger_tables(shapes, mistake.uses)
         report.warnings += [
             f"the rows that the mistake added to {table} stay, since triggers add the opposite "
             "ones: check that its sums are as before the mistake"
@@ -94,7 +94,7 @@ class Preparation:
             self._plan.originals = find_originals(mistake, shapes, catalogue, session.ask)
         searched, executed = executed, session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
-        _check_quiet(history, executed.subtract(searched), shapes)
+        _check_no_recent_ddl(history, executed.subtract(searched), shapes)
         self._check_former_keys(mistake, shapes, catalogue)
         unseen = timeline.unseen
         if lacking or unseen:
@@ -109,7 +109,7 @@ class Preparation:
             self._plan.is_written_since = lambda table: any(
                 history.after(selected[0], others, page=1, table=patterns_for([table]))
             )
-            later.check_detours(catalogue)
+            later.check_indirect_writes(catalogue)
             later.is_whole = not unseen
             later.unread |= dict(_altered_parents(shapes, mistake))
         self._plan.size = mistake.spool.size
@@ -122,7 +122,7 @@ class Preparation:
             known = [time_of(first).timestamp(), *(timeline.ddl[it.point].ended for it in steps)]
             if self._is_newer(table, max(known)):
                 stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
-                self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
+                self._report_unlogged_ddl(table, first, stamp, history, is_log_whole=not unseen)
         decoders = self._add_tables(catalogue, shapes, mistake, later)
         for shape in shapes:
             report.warnings += check_rotation(
@@ -167,7 +167,7 @@ class Preparation:
         """
         session = self._session
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
-        shapes = self._shapes(catalogue, list(mistake.uses))
+        shapes = self._read_definitions(catalogue, list(mistake.uses))
         later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
         later.is_whole = self._plan.is_last = True
         self._plan.own_size = self._plan.size = mistake.spool.size
@@ -176,7 +176,7 @@ class Preparation:
     def _add_tables(
         self,
         catalogue: Catalogue,
-        shapes: Sequence[Shape],
+        shapes: Sequence[TableStructure],
         mistake: Mistake,
         later: LaterLog,
     ) -> Decoders:
@@ -186,7 +186,7 @@ class Preparation:
             _columns(catalogue, shapes, later), mistake.timeline, is_mariadb=session.is_mariadb
         )
         for shape in shapes:
-            leave_out_doubts(mistake, shape, decoders)
+            skip_uncertain_columns(mistake, shape, decoders)
         for number, shape in enumerate(reversed(shapes)):
             logged = LoggedTable(mistake, later, shape, decoders, session.ask, self._options.limit)
             self._plan.tables.append(TableWork(session, logged, number, self._checks.permit))
@@ -198,7 +198,7 @@ class Preparation:
         report.cascades = sorted({str(key) for key in keys if key.may_change_rows})
         return decoders
 
-    def _check_courses(self, mistake: Mistake) -> None:
+    def _check_later_ddl(self, mistake: Mistake) -> None:
         """Refuse the undo if the text of later DDL shows that it may have changed a table's
         rows.
         """
@@ -208,7 +208,7 @@ class Preparation:
                     raise RefusedError(f"{name} {doubts[0]}")
 
     def _check_former_keys(
-        self, mistake: Mistake, shapes: Sequence[Shape], catalogue: Catalogue
+        self, mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue
     ) -> None:
         """Record hazards for cascades through foreign keys that have changed since the mistake.
 
@@ -228,13 +228,13 @@ class Preparation:
             )
 
         for point, ddl in enumerate(timeline.ddl[timeline.start :], timeline.start):
-            found = list(hazards.of_later_ddl(ddl.gtid, ddl.statement, schemas))
+            found = list(hazards.dropped_key_hazards(ddl.gtid, ddl.statement, schemas))
             if found and not drops_no_cascade(timeline, point, names):
                 tables = () if ddl.statement.has_unknown_tables else ddl.statement.tables
                 if not tables or any(may_be_child(timeline.present(it, point)) for it in tables):
                     self._plan.of_ddl += found
         self._plan.of_ddl += [
-            hazards.of_replaced(table)
+            hazards.replaced_table_hazard(table)
             for table in replaced_tables(timeline)
             if table.schema in schemas
             and not had_no_cascade(timeline, table, timeline.start, names)
@@ -245,7 +245,9 @@ class Preparation:
             if keys and use and are_added_since(timeline, max(use.names), keys):
                 use.cascading.remove(DELETE)
 
-    def _shapes(self, catalogue: Catalogue, tables: Sequence[Table]) -> list[Shape]:
+    def _read_definitions(
+        self, catalogue: Catalogue, tables: Sequence[Table]
+    ) -> list[TableStructure]:
         """Read the table definitions, and check the user's privileges on all tables except
         sequences.
         """
@@ -280,7 +282,7 @@ class Preparation:
             )
         )
 
-    def _doubt_age(
+    def _report_unlogged_ddl(
         self, table: Table, first: Found, stamp: int, history: History, *, is_log_whole: bool
     ) -> None:
         """Record a hazard for a table that is newer than the mistake although the log has no DDL
@@ -305,7 +307,9 @@ class Preparation:
             self._plan.of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED, does))
 
 
-def _check_quiet(history: History, newest: GtidSet, shapes: Sequence[Shape]) -> None:
+def _check_no_recent_ddl(
+    history: History, newest: GtidSet, shapes: Sequence[TableStructure]
+) -> None:
     """Raise KingbusError if the `newest` transactions have altered one of the tables.
 
     Such DDL ran after the timeline was read, so the table definitions may not match the timeline.
@@ -321,7 +325,9 @@ def _check_quiet(history: History, newest: GtidSet, shapes: Sequence[Shape]) -> 
             )
 
 
-def _altered_parents(shapes: Iterable[Shape], mistake: Mistake) -> Iterator[tuple[Table, str]]:
+def _altered_parents(
+    shapes: Iterable[TableStructure], mistake: Mistake
+) -> Iterator[tuple[Table, str]]:
     """Yield the parent tables whose rows may have changed without row events, each with the
     reason.
     """
@@ -336,7 +342,7 @@ def _altered_parents(shapes: Iterable[Shape], mistake: Mistake) -> Iterator[tupl
 
 
 def _columns(
-    catalogue: Catalogue, shapes: Iterable[Shape], later: LaterLog
+    catalogue: Catalogue, shapes: Iterable[TableStructure], later: LaterLog
 ) -> dict[Table, Sequence[Definition]]:
     """Return the columns of the mistake's tables, and of parent tables whose rows have changed
     since.

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.shapes import in_sql, quoted
-from kingbus.procedures.undo.hazards import moved_keys
+from kingbus.procedures.undo.hazards import keys_cascading_update
 from kingbus.procedures.undo.reports import rows_text
 from kingbus.procedures.undo.session import Session
-from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, pairs
+from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, SkipReason, pairs
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.foreign_keys import ForeignKey
@@ -42,13 +42,16 @@ class Preview:
         self._balances: dict[tuple[Table, Sequence[str], bool], str] = {}
         self._broken = ""
 
-    def keep_tied(self) -> bool:
+    def skip_foreign_key_conflicts(self) -> bool:
         """Skip the rows that have gained child rows or lost their parent row since the mistake.
 
         These rows count as changed. Return whether any were found.
         """
         # Parent rows are handled first, because keeping a parent prevents orphans.
-        for mark, find in (Mark.NEEDED, self._needed), (Mark.ORPHANED, self._orphaned):
+        for mark, find in (
+            (SkipReason.NEEDED, self._rows_with_children),
+            (SkipReason.ORPHANED, self._rows_without_parent),
+        ):
             tied = {work: set(find(work)) for work in self._works.values()}
             if any(tied.values()):
                 for work, numbers in tied.items():
@@ -59,7 +62,7 @@ class Preview:
     def check(self) -> None:
         """Raise RefusedError if the undo would violate a constraint.
 
-        Call this method once `keep_tied` has returned False.
+        Call this method once `skip_foreign_key_conflicts` has returned False.
         """
         if self._broken:
             raise RefusedError(self._broken)
@@ -94,7 +97,7 @@ class Preview:
             return
         error = self._fill(work, copy)
         # Each statement has its own snapshot, so conflicting rows may never have existed together.
-        if error and (count := work.drop_overtaken()):
+        if error and (count := work.drop_rows_written_meanwhile()):
             self.unchecked.append(
                 f"the constraints of {table} for {rows_text(count)} written during the dry run"
             )
@@ -124,8 +127,10 @@ class Preview:
         definition = str(self._session.ask(f"SHOW CREATE TABLE {table}")[0][1])
         return {condition: name for name, condition in _CHECK.findall(definition)}
 
-    def _needed(self, work: TableWork) -> Iterator[int]:
-        cascading = moved_keys(work.shape, work.logged.use.cascading, work.logged.updated)
+    def _rows_with_children(self, work: TableWork) -> Iterator[int]:
+        cascading = keys_cascading_update(
+            work.shape, work.logged.use.cascading, work.logged.updated
+        )
         for key in work.shape.children:
             if not (DELETE in work.planned or work.stage.moves(key.referenced)):
                 continue
@@ -135,7 +140,7 @@ class Preview:
                 or (t.may_write_to(key.child) and not t.adds_to(key.child))
                 for t in self._fired
             )
-            if not self._can_follow(key, is_mended=is_mended):
+            if not self._can_check_key(key, is_mended=is_mended):
                 continue
             values = work.stage.named_columns("h", key.referenced)
             condition = f"{self._parents(key, values)} < 1 AND {self._children(key, values)} > 0"
@@ -145,25 +150,29 @@ class Preview:
                 if work.shape.key and kind.decode() == DELETE:
                     yield number
                 else:
-                    self._note(key.parent, row, f"is referred to by rows that stay: {key}")
+                    self._record_violation(
+                        key.parent, row, f"is referred to by rows that stay: {key}"
+                    )
 
-    def _orphaned(self, work: TableWork) -> Iterator[int]:
+    def _rows_without_parent(self, work: TableWork) -> Iterator[int]:
         for key in work.shape.parents:
             is_mended = any(t.adds_to(key.parent) for t in self._fired) or any(
                 key.parent == link.child
                 for other in self._works.values()
-                for link in moved_keys(
+                for link in keys_cascading_update(
                     other.shape, other.logged.use.cascading, other.logged.updated
                 )
             )
-            if not self._can_follow(key, is_mended=is_mended):
+            if not self._can_check_key(key, is_mended=is_mended):
                 continue
             parents = self._parents(key, work.stage.named_columns("w", key.columns))
             for number, row in work.read(work.stage.referring_rows(key, f"{parents} < 1")):
                 if work.shape.key:
                     yield number
                 else:
-                    self._note(key.child, row, f"would refer to a row that is gone: {key}")
+                    self._record_violation(
+                        key.child, row, f"would refer to a row that is gone: {key}"
+                    )
 
     def _read(self, work: TableWork, key: ForeignKey, query: str) -> Iterator[tuple[Any, ...]]:
         """Run a query that counts child rows, and record the foreign key as unchecked if it times
@@ -172,15 +181,15 @@ class Preview:
         A few parent rows may have millions of children.
         """
         for part in work.stage.in_parts(query):
-            if (rows := self._session.ask_briefly(part)) is None:
+            if (rows := self._session.query_with_time_limit(part)) is None:
                 self.unchecked.append(f"{key}, whose rows take too long to count")
                 return
             yield from rows
 
-    def _note(self, table: Table, row: str, what: str) -> None:
+    def _record_violation(self, table: Table, row: str, what: str) -> None:
         self._broken = self._broken or f"a row of {table} ({row}) {what}"
 
-    def _can_follow(self, key: ForeignKey, *, is_mended: bool) -> bool:
+    def _can_check_key(self, key: ForeignKey, *, is_mended: bool) -> bool:
         """Tell whether a dry run can check the foreign key, and otherwise record the key as
         unchecked.
 

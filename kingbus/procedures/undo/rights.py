@@ -3,14 +3,18 @@
 from dataclasses import replace
 from typing import Final
 
-from kingbus.servers.privileges import SEE_REPLICATION, Need, Needs
+from kingbus.servers.privileges import SEE_REPLICATION, Needs, PrivilegeNeed
 
 ALWAYS: Final[Needs] = (
-    Need(purpose="read the tables", both=("SELECT",), on=None),
-    Need(purpose="compare rows", both=("CREATE TEMPORARY TABLES",), on=None, on_schemas=True),
-    Need(purpose="change rows", both=("INSERT", "UPDATE", "DELETE"), on=None),
+    PrivilegeNeed(purpose="read the tables", both=("SELECT",), on=None),
+    PrivilegeNeed(
+        purpose="compare rows", both=("CREATE TEMPORARY TABLES",), on=None, on_schemas=True
+    ),
+    PrivilegeNeed(purpose="change rows", both=("INSERT", "UPDATE", "DELETE"), on=None),
 )
-SEE_TRIGGERS: Final[Needs] = (Need(purpose="see their triggers", both=("TRIGGER",), on=None),)
+SEE_TRIGGERS: Final[Needs] = (
+    PrivilegeNeed(purpose="see their triggers", both=("TRIGGER",), on=None),
+)
 """The privilege to see triggers. It is optional: without it, possible triggers count as a
 hazard.
 """
@@ -19,7 +23,7 @@ SEE_SOURCES: Final[Needs] = tuple(
     for need in SEE_REPLICATION
 )
 SET_FORMAT: Final[Needs] = (
-    Need(
+    PrivilegeNeed(
         purpose="log rows although binlog_format is not ROW",
         mysql=("SESSION_VARIABLES_ADMIN",),
         mariadb=("BINLOG ADMIN",),

@@ -9,16 +9,16 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.shapes import Catalogue, Shape, in_sql, quoted
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, in_sql, quoted
 from kingbus.procedures.undo.session import Session
-from kingbus.statements.course import Course
+from kingbus.statements.course import SchemaHistory
 from kingbus.statements.statement import Table
 
 _SAMPLE_ROWS: Final = 1000
 
 
 def check_rotation(
-    session: Session, catalogue: Catalogue, shape: Shape, course: Course
+    session: Session, catalogue: Catalogue, shape: TableStructure, course: SchemaHistory
 ) -> Iterator[str]:
     """Raise RefusedError if a new table with this table's former name seems to contain its rows.
 
@@ -37,7 +37,9 @@ def check_rotation(
             )
 
 
-def _may_share_rows(session: Session, catalogue: Catalogue, old: Shape, new: Table) -> bool:
+def _may_share_rows(
+    session: Session, catalogue: Catalogue, old: TableStructure, new: Table
+) -> bool:
     """Tell whether a sample of the new table's rows resembles rows of the old table.
 
     Equal keys are not enough, because a new table numbers its rows from 1 again.
@@ -57,7 +59,7 @@ def _may_share_rows(session: Session, catalogue: Catalogue, old: Shape, new: Tab
     condition = " AND ".join([*(f"o.{it} = n.{it}" for it in key), *alike])
     for order in [f"ORDER BY {it} {way}" for it in key[:1] for way in ("", "DESC")] or [""]:
         sample = f"SELECT {', '.join(names)} FROM {in_sql(new)} {order} LIMIT {_SAMPLE_ROWS}"
-        found = session.ask_briefly(
+        found = session.query_with_time_limit(
             f"SELECT 1 FROM ({sample}) n JOIN {in_sql(old.table)} o ON {condition} LIMIT 1"
         )
         if found is None or found:

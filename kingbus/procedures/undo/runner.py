@@ -16,7 +16,7 @@ from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.parent_keys import ParentKeys
 from kingbus.procedures.mistakes.row_files import backfill_rows, write_rows
 from kingbus.procedures.mistakes.shapes import Catalogue, Trigger, in_sql
-from kingbus.procedures.progress import Update, phase
+from kingbus.procedures.progress import Update, begin_phase
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.checks import Checks
 from kingbus.procedures.undo.plans import Plan, UndoOptions
@@ -24,7 +24,7 @@ from kingbus.procedures.undo.preparation import Preparation
 from kingbus.procedures.undo.preview import Preview
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, Session
-from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, count_orphans
+from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, SkipReason, count_orphans
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.procedures.undo.unknown_copies import check_copies
 from kingbus.rows.sessions import LAX_MODE
@@ -102,7 +102,7 @@ class Undo:
         if options.applies and self._insert_directly(bar):
             self._end()
             return
-        advance = phase(bar, "sending rows", self._plan.size)
+        advance = begin_phase(bar, "sending rows", self._plan.size)
         for work in self._plan.tables:
             work.load(advance)
             keys = work.shape.children if work.has_replaced_rows else ()
@@ -116,9 +116,9 @@ class Undo:
                 self._preview(bar)
             except (RefusedError, ServerRefusedError):
                 # A concurrent ALTER TABLE would be the real cause of the error.
-                self._check_shapes()
+                self._check_definitions_unchanged()
                 raise
-            self._check_shapes()
+            self._check_definitions_unchanged()
             return
         warnings = list(report.warnings)
         for attempts_left in reversed(range(_ATTEMPTS_MAX)):
@@ -152,7 +152,7 @@ class Undo:
             report.tables, report.warnings = [], list(warnings)
             self._compare(bar, locks=False)
             preview = Preview(self._session, tables, generation)
-            if not preview.keep_tied():
+            if not preview.skip_foreign_key_conflicts():
                 break
         else:
             raise RefusedError("a long chain of foreign keys leads to rows that have changed since")
@@ -177,7 +177,7 @@ class Undo:
                     self._change(bar)
                 break
             except RefusedError:
-                if not (generations_left and self._keep_tied()):
+                if not (generations_left and self._skip_foreign_key_conflicts()):
                     raise
         # Write the file of skipped rows before the commit, so that no committed undo lacks it.
         if any(found.changed for found in report.tables):
@@ -186,18 +186,18 @@ class Undo:
         if report.planned:
             self._end()
 
-    def _keep_tied(self) -> bool:
+    def _skip_foreign_key_conflicts(self) -> bool:
         """Roll back, and skip the rows that have gained child rows or lost their parent row.
 
         Return False, without a rollback, if there are no such rows. They can be found only after
         the changes have been made. The caller must try again, because a row that is kept may need
         its own parent, and a row that is not restored leaves its children without a parent.
         """
-        if self._plan.is_last or not self._is_changed or self._checks.doubt_of_rollback():
+        if self._plan.is_last or not self._is_changed or self._checks.rollback_risk():
             return False
         # Parent rows are handled first, because keeping a parent prevents orphans.
-        for mark in (Mark.NEEDED, Mark.ORPHANED):
-            tied = {work: work.find_tied(mark) for work in self._plan.tables}
+        for mark in (SkipReason.NEEDED, SkipReason.ORPHANED):
+            tied = {work: work.find_foreign_key_conflicts(mark) for work in self._plan.tables}
             if any(tied.values()):
                 self._session.run("ROLLBACK")
                 for work, numbers in tied.items():
@@ -207,7 +207,7 @@ class Undo:
 
     def _compare(self, bar: Update, *, locks: bool) -> None:
         bar(total=len(self._plan.tables) * (3 if locks else 1), completed=0)
-        for work in _shown(bar, "comparing", self._plan.tables):
+        for work in _with_progress(bar, "comparing", self._plan.tables):
             self._report.tables.append(work.compare(locks=locks, limit=self._options.limit))
         self._report.unchecked = [
             f"whether rows of {work.shape.table} have changed since or are undone already: it has "
@@ -229,17 +229,17 @@ class Undo:
         rows_max = {
             work: work.count_rows() + work.planned.get(INSERT, 0) - work.planned.get(DELETE, 0)
             for work in ordered
-            if self._may_get_more(work, fired)
+            if self._triggers_may_add_rows(work, fired)
         }
         assert self._plan.catalogue is not None
-        keys = triggers.endangered(self._plan.catalogue.foreign_keys, fired)
+        keys = triggers.keys_triggers_may_break(self._plan.catalogue.foreign_keys, fired)
         orphans = {key: self._session.ask(count_orphans(key))[0][0] for key in keys}
         self._apply(ordered, bar)
         self._is_changed = True
-        for work in _shown(bar, "verifying", ordered):
+        for work in _with_progress(bar, "verifying", ordered):
             work.verify(is_disturbed=self._plan.is_disturbed)
             if work in rows_max and (more := work.count_rows() - rows_max[work]) > 0:
-                self._checks.judge_added(work, more)
+                self._checks.check_rows_added_by_triggers(work, more)
         for key, count in orphans.items():
             if self._session.ask(count_orphans(key))[0][0] > count:
                 raise RefusedError(f"triggers would leave rows without their parent: {key}")
@@ -249,7 +249,7 @@ class Undo:
         if self._plan.is_disturbed or any(work.computes_local_times for work in ordered):
             self._session.run(SERVERS_ZONE)
         try:
-            for work in _shown(bar, "undoing", ordered):
+            for work in _with_progress(bar, "undoing", ordered):
                 work.apply(is_disturbed=self._plan.is_disturbed)
                 if work.shape.triggers or self._plan.is_disturbed:
                     work.correct()
@@ -260,7 +260,7 @@ class Undo:
         finally:
             self._session.run(UTC_ZONE)
 
-    def _may_get_more(self, work: TableWork, fired: Sequence[Trigger]) -> bool:
+    def _triggers_may_add_rows(self, work: TableWork, fired: Sequence[Trigger]) -> bool:
         """Tell whether triggers may insert extra rows into a table in which the undo inserts or
         deletes.
         """
@@ -279,13 +279,13 @@ class Undo:
         session.run("BEGIN")
         for work in self._plan.tables:
             session.ask(f"SELECT 1 FROM {in_sql(work.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
-        self._check_shapes()
+        self._check_definitions_unchanged()
 
     def _read_catalogue(self) -> Catalogue:
         session = self._session
         return Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
 
-    def _check_shapes(self) -> None:
+    def _check_definitions_unchanged(self) -> None:
         catalogue = self._read_catalogue()
         for work in self._plan.tables:
             if catalogue.shape(work.shape.table) != work.shape:
@@ -300,7 +300,7 @@ class Undo:
         """
         if not all(work.is_plain_delete for work in self._plan.tables):
             return False
-        advance = phase(bar, "following rows", self._plan.size)
+        advance = begin_phase(bar, "following rows", self._plan.size)
         if any(work.was_deleted_again(advance) for work in self._plan.tables):
             return False
         if not all(
@@ -310,7 +310,7 @@ class Undo:
         for work in self._plan.tables:
             work.name_new_rows()
         self._begin()
-        advance = phase(bar, "undoing", self._plan.own_size)
+        advance = begin_phase(bar, "undoing", self._plan.own_size)
         try:
             tables = [work.insert_directly(advance) for work in self._plan.tables]
         except ServerError as error:
@@ -334,7 +334,7 @@ class Undo:
         self._report.applied = True
 
 
-def _shown(bar: Update, verb: str, tables: Sequence[TableWork]) -> Iterable[TableWork]:
+def _with_progress(bar: Update, verb: str, tables: Sequence[TableWork]) -> Iterable[TableWork]:
     for work in tables:
         bar(description=f"{verb} {work.shape.table}")
         yield work

@@ -93,7 +93,7 @@ class Session:
         with self._used() as client:
             return client.rows(query, arguments)
 
-    def ask_briefly(self, query: str) -> list[tuple[Any, ...]] | None:
+    def query_with_time_limit(self, query: str) -> list[tuple[Any, ...]] | None:
         """Run a SELECT with a time limit, and return its rows, or None if it times out.
 
         An ALTER TABLE would wait for a long query, and all writers would queue behind the ALTER
@@ -184,7 +184,7 @@ class Session:
         is_lax = needs_lax_mode(values)
         if len(head.encode()) + len(values) + 16 > self._packet_bytes:
             self._variables = 0
-            values = _LONG_VALUE.sub(self._sent_ahead, values)
+            values = _LONG_VALUE.sub(self._send_as_variable, values)
         if is_lax:
             self.has_lax_values = True
             self.run(LAX_MODE)
@@ -197,7 +197,7 @@ class Session:
             if is_lax:
                 self.run(STRICT_MODE)
 
-    def _sent_ahead(self, literal: re.Match[str]) -> str:
+    def _send_as_variable(self, literal: re.Match[str]) -> str:
         """Send a long literal to a user variable in pieces, and return the SQL that replaces the
         literal.
 

@@ -54,7 +54,9 @@ class ShadowTables:
     def leave_out(self) -> list[str]:
         """Remove the shadow tables from the mistake, and return a note for each."""
         self._check_swaps_ended()
-        shadows = dict((*self._by_triggers(), *self._by_name(), *self._by_history()))
+        shadows = dict(
+            (*self._shadows_by_triggers(), *self._shadows_by_name(), *self._shadows_by_history())
+        )
         for shadow, table in shadows.items():
             self._check_unique_keys(shadow, table)
         self.shadows = set(shadows)
@@ -74,7 +76,7 @@ class ShadowTables:
             for shadow, table in left.items()
         ]
 
-    def _by_history(self) -> Iterator[tuple[Table, Table]]:
+    def _shadows_by_history(self) -> Iterator[tuple[Table, Table]]:
         """Yield the shadow tables that were swapped in or dropped since, each with its original
         table.
         """
@@ -92,7 +94,7 @@ class ShadowTables:
                 if former and name in history.shadows(former, point):
                     yield shadow, table
 
-    def _by_name(self) -> Iterator[tuple[Table, Table]]:
+    def _shadows_by_name(self) -> Iterator[tuple[Table, Table]]:
         for own in self._uses:
             for other in self._present | self._uses.keys():
                 for shadow, table in (own, other), (other, own):
@@ -111,7 +113,7 @@ class ShadowTables:
             and self._are_changed_together(shadow, table)
         )
 
-    def _by_triggers(self) -> Iterator[tuple[Table, Table]]:
+    def _shadows_by_triggers(self) -> Iterator[tuple[Table, Table]]:
         """Yield the shadow tables that triggers fill, each with its original table.
 
         A table that triggers fill may be a permanent copy with columns of its own. It therefore
@@ -122,7 +124,7 @@ class ShadowTables:
             for copy in triggers.copies(table, own, self._uses):
                 if overwrites := any(t.kind == UPDATE and t.adds_to(copy) for t in own):
                     self._check_unique_keys(copy, table)
-                apart = self._kinds_apart(copy, table)
+                apart = self._kinds_only_in_copy(copy, table)
                 if apart == {INSERT} or (overwrites and UPDATE in self._kinds(table)):
                     if apart - {INSERT}:
                         raise RefusedError(
@@ -140,7 +142,7 @@ class ShadowTables:
     def _are_changed_together(self, one: Table, other: Table) -> bool:
         return not self._gtids(one).isdisjoint(self._gtids(other))
 
-    def _kinds_apart(self, copy: Table, table: Table) -> set[str]:
+    def _kinds_only_in_copy(self, copy: Table, table: Table) -> set[str]:
         """Return the kinds of changes made to `copy` by transactions that did not change
         `table`.
         """
@@ -180,12 +182,12 @@ class ShadowTables:
         """
         for table, use in self._uses.items():
             for name in set(use.names.values()) - {table}:
-                if self._may_echo(name, table):
+                if self._may_be_trigger_copy(name, table):
                     raise RefusedError(
                         f"{name} was replaced since by a table that may have been a copy of it"
                     )
 
-    def _may_echo(self, copy: Table, table: Table) -> bool:
+    def _may_be_trigger_copy(self, copy: Table, table: Table) -> bool:
         """Tell whether triggers may have turned updates of `table` into inserts into `copy`."""
         return (
             copy != table
@@ -204,7 +206,7 @@ class ShadowTables:
             return
         if not {shadow, table} <= self._present:
             return
-        old, new = map(self._catalogue.any_shape, (table, shadow))
+        old, new = map(self._catalogue.read_any_table, (table, shadow))
         for key in new.unique:
             if not any(set(unique) <= set(key) for unique in old.unique):
                 raise RefusedError(
@@ -224,7 +226,7 @@ class ShadowTables:
                 continue
             columns = {column.name for column in self._catalogue.columns(table)}
             for other in tables:
-                if not self._may_echo(other, table):
+                if not self._may_be_trigger_copy(other, table):
                     continue
                 shared = columns.intersection(c.name for c in self._catalogue.columns(other))
                 if 2 * len(shared) >= len(columns):

@@ -37,7 +37,7 @@ class StageTables:
         self._real = self._model = in_sql(logged.shape.table)
         self._bare = quoted(logged.shape.table.schema, f"#kingbus_o{number}")
 
-    def avoid(self, code: int) -> bool:
+    def work_around_error(self, code: int) -> bool:
         """Switch to table definitions that avoid the server error `code`; return False if none
         do.
         """

@@ -18,7 +18,7 @@ from enum import IntEnum
 from typing import Final
 
 from kingbus.procedures.mistakes.comparison import is_same
-from kingbus.procedures.mistakes.log.changes import Change, Fate, compared
+from kingbus.procedures.mistakes.log.changes import Change, LaterOutcome, compared
 from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
 from kingbus.procedures.mistakes.shapes import in_sql, quoted
 from kingbus.procedures.undo.stage_tables import StageTables
@@ -32,7 +32,7 @@ A clock column, such as one with ON UPDATE CURRENT_TIMESTAMP, is restored only i
 since the mistake.
 """
 _ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
-_ONE: Final = "LIMIT 1 LOCK IN SHARE MODE"
+_LOCK_FIRST_ROW: Final = "LIMIT 1 LOCK IN SHARE MODE"
 """A query suffix that takes the first row and locks the parent rows, as a foreign key check
 would.
 """
@@ -50,7 +50,7 @@ _PART_ROWS: Final = 2000
 _BINARY: Final = ("binary", "blob", "bit", "geom", "point", "line", "polygon", "vector")
 
 
-class Mark(IntEnum):
+class SkipReason(IntEnum):
     """The reason why an undo skips a row."""
 
     UNDONE = 1
@@ -102,7 +102,7 @@ class Staging:
         yield table("p", f", kind BINARY(6), {mask}, {facts}")
         yield table("m", ", mark TINYINT")
         yield table("d", ", digest BIGINT, KEY (digest)")
-        for alias in self._pieces("lfwh"):
+        for alias in self._with_second_halves("lfwh"):
             yield table(alias, places=self._places(alias))
 
     def drop(self) -> str:
@@ -112,7 +112,7 @@ class Staging:
         """Return the start of an INSERT for each temporary table, to which `Session.load` appends
         rows.
         """
-        return {alias: self.insert(alias) for alias in self._pieces("plfwm")}
+        return {alias: self.insert(alias) for alias in self._with_second_halves("plfwm")}
 
     def insert(self, alias: str) -> str:
         """Build the start of an INSERT into all columns of the table with this alias."""
@@ -159,9 +159,9 @@ class Staging:
             elif image:
                 yield alias, f"{number},{','.join(image)}"
         if change.is_broken:
-            yield "m", f"{number},{Mark.BETWEEN}"
-        elif change.fate == Fate.MOVED:
-            yield "m", f"{number},{Mark.MOVED}"
+            yield "m", f"{number},{SkipReason.BETWEEN}"
+        elif change.fate == LaterOutcome.MOVED:
+            yield "m", f"{number},{SkipReason.MOVED}"
 
     # -- comparing --------------------------------------------------------------------------
 
@@ -187,8 +187,9 @@ class Staging:
         """
         for alias, expected, undone in (("l", "p.copies", "0"), ("w", "0", "p.copies")):
             yield (
-                f"SELECT p.n, IF(IFNULL(x.copies, 0) = {undone}, {Mark.UNDONE}, {Mark.AMBIGUOUS})"
-                f" {self._counted(alias, lock)} <> {expected}"
+                f"SELECT p.n, IF(IFNULL(x.copies, 0) = {undone}, {SkipReason.UNDONE}, "
+                f"{SkipReason.AMBIGUOUS})"
+                f" {self._equal_count_clauses(alias, lock)} <> {expected}"
             )
 
     def plan(self, written: Iterable[ForeignKey]) -> Iterator[str]:
@@ -198,12 +199,15 @@ class Staging:
         `written` lists the foreign keys of child tables that were written since the mistake.
         """
         yield self.drop_marked()
-        for fate, mark in ((Fate.REWRITTEN, Mark.REWRITTEN), (Fate.ADOPTED, Mark.ADOPTED)):
+        for fate, mark in (
+            (LaterOutcome.REWRITTEN, SkipReason.REWRITTEN),
+            (LaterOutcome.ADOPTED, SkipReason.ADOPTED),
+        ):
             yield f"{self.insert('m')} SELECT n, {mark} FROM {self._from('p')} WHERE fate = {fate}"
         for key in written:
             own = self.named_columns("l", key.referenced)
             yield (
-                f"INSERT IGNORE INTO {self._names['m']} SELECT DISTINCT p.n, {Mark.INHERITED}"
+                f"INSERT IGNORE INTO {self._names['m']} SELECT DISTINCT p.n, {SkipReason.INHERITED}"
                 f" FROM {self._from('pl')} STRAIGHT_JOIN {in_sql(key.child)} c"
                 f" ON {pairs('c', key.columns, own)} WHERE p.tied AND p.kind = '{UPDATE}'"
                 f" AND {_PART}"
@@ -216,7 +220,7 @@ class Staging:
                 f"{self.insert('h')} SELECT p.n, {held}"
                 f" FROM {self._from('pl')} {found} WHERE {_PART}"
             )
-        for piece in self._pieces("w") if self._masked else ():
+        for piece in self._with_second_halves("w") if self._masked else ():
             yield (
                 f"{self.insert(piece)} SELECT p.n, {self._list('t', self._places(piece))}"
                 f" FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{UPDATE}' AND {_PART}"
@@ -232,14 +236,15 @@ class Staging:
     def _compare_by_key(self, lock: str) -> Iterator[str]:
         mark, absent = f"REPLACE INTO {self._names['m']} SELECT p.n,", self._absent("t")
         yield (
-            f"{mark} {Mark.UNDONE} FROM {self._from('pw')} {self._join('w')}"
+            f"{mark} {SkipReason.UNDONE} FROM {self._from('pw')} {self._join('w')}"
             f" WHERE {_PART} AND {self._same('t', 'w', self._known)}{lock}"
         )
         # A missing row may not be deleted: unless the log shows a DELETE, a cascade or trigger may
         # have changed its key.
-        unexplained = Mark.GONE if self._logged.is_followed else Mark.UNDONE
+        unexplained = SkipReason.GONE if self._logged.is_followed else SkipReason.UNDONE
         yield (
-            f"{mark} IF({absent}, IF(p.fate, {Mark.UNDONE}, {unexplained}), {Mark.CHANGED})"
+            f"{mark} IF({absent}, IF(p.fate, {SkipReason.UNDONE}, {unexplained}), "
+            f"{SkipReason.CHANGED})"
             f" FROM {self._from('pl')} {self._join('l', 'LEFT JOIN')}"
             f" WHERE {_PART} AND p.kind = '{DELETE}' AND ({absent}"
             f" OR NOT {self._same('t', 'l', self._known)}){lock}"
@@ -247,13 +252,14 @@ class Staging:
         if self._masked:
             yield (
                 f"{mark} CASE WHEN NOT {self._absent('u')} AND {self._same_in_mask('u', 'f')}"
-                f" THEN {Mark.UNDONE} WHEN {absent} THEN {Mark.GONE} ELSE {Mark.CHANGED} END"
+                f" THEN {SkipReason.UNDONE} WHEN {absent} THEN {SkipReason.GONE} ELSE "
+                f"{SkipReason.CHANGED} END"
                 f" FROM {self._from('pfl')} {self._join('l', 'LEFT JOIN')}"
                 f" {self._join('f', 'LEFT JOIN', 'u')}"
                 f" WHERE {_PART} AND ({absent} OR NOT {self._same_in_mask('t', 'l')}){lock}"
             )
 
-    def index_held(self) -> tuple[str, ...]:
+    def store_key_digests(self) -> tuple[str, ...]:
         """Return SQL that stores a digest of each planned row's current key, which `mark_taken`
         needs.
         """
@@ -270,21 +276,22 @@ class Staging:
             places = [self._logged.places.get(name, -1) for name in names]
             if -1 not in places and (inserts or self._masked.intersection(places)):
                 yield (
-                    f"REPLACE INTO {self._names['m']} SELECT p.n, {Mark.TAKEN}"
+                    f"REPLACE INTO {self._names['m']} SELECT p.n, {SkipReason.TAKEN}"
                     f" FROM {self._from('pw')} STRAIGHT_JOIN {self._from('t')}"
                     f" ON {self._equal('t', 'w', places)} LEFT JOIN {self._by_digest()}"
                     f" {self._by_number('h', 'd', 'LEFT JOIN')}"
                     f" AND {self._same('t', 'h', self._key)}"
-                    f" WHERE {_PART} AND {_writes(places)} GROUP BY p.n HAVING COUNT(h.n) = 0{lock}"
+                    f" WHERE {_PART} AND {_writes_any_column(places)} GROUP BY p.n HAVING "
+                    f"COUNT(h.n) = 0{lock}"
                 )
                 # A job may have deleted a row, and later also the row that replaced it.
                 if len(self._logged.use.gtids) > 1 and not set(places) >= set(self._key):
                     given = " AND ".join(f"NOT {self._column('w', at)} <=> NULL" for at in places)
                     yield (
-                        f"REPLACE INTO {self._names['m']} SELECT MIN(p.n), {Mark.TAKEN}"
+                        f"REPLACE INTO {self._names['m']} SELECT MIN(p.n), {SkipReason.TAKEN}"
                         f" FROM {self._from('pw')} WHERE {given}"
                         f" GROUP BY {self._list('w', places)}"
-                        f" HAVING COUNT(*) > 1 AND MAX({_writes(places)})"
+                        f" HAVING COUNT(*) > 1 AND MAX({_writes_any_column(places)})"
                     )
 
     def drop_marked(self) -> str:
@@ -294,7 +301,7 @@ class Staging:
     def count_planned(self) -> str:
         return f"SELECT kind, COUNT(*) FROM {self._from('p')} GROUP BY kind"
 
-    def parts_tied(self) -> str:
+    def splits_tied_rows_query(self) -> str:
         """Build a query that tells whether some, but not all, rows that exchanged keys are
         skipped.
         """
@@ -305,22 +312,26 @@ class Staging:
 
     def name_marked(self, limit: int) -> str:
         return (
-            f"SELECT m.mark, IF(l.n IS NULL, {self._shown('w')}, {self._shown('l')})"
+            f"SELECT m.mark, IF(l.n IS NULL, {self._row_label_sql('w')}, "
+            f"{self._row_label_sql('l')})"
             f" FROM {self._from('m')} {self._by_number('l', 'm', 'LEFT JOIN')}"
             f" {self._by_number('w', 'm', 'LEFT JOIN')}"
-            f" ORDER BY m.mark = {Mark.UNDONE}, m.n LIMIT {limit}"
+            f" ORDER BY m.mark = {SkipReason.UNDONE}, m.n LIMIT {limit}"
         )
 
     def skipped(self) -> str:
         """Build a query for the numbers and marks of the skipped rows, for `Session.pages`."""
-        return f"SELECT m.n, m.mark FROM {self._from('m')} WHERE m.mark <> {Mark.UNDONE}"
+        return f"SELECT m.n, m.mark FROM {self._from('m')} WHERE m.mark <> {SkipReason.UNDONE}"
 
     def count_written(self) -> str:
         return f"SELECT COUNT(*) FROM {self._from('p')} WHERE written"
 
     def name_written(self, limit: int) -> str:
         rows = self._from("pl")
-        return f"SELECT {self._shown('l')} FROM {rows} WHERE p.written ORDER BY p.n LIMIT {limit}"
+        return (
+            f"SELECT {self._row_label_sql('l')} FROM {rows} WHERE "
+            f"p.written ORDER BY p.n LIMIT {limit}"
+        )
 
     def name_values(self, literals: Sequence[str]) -> str:
         """Build a query that formats a row for the report, from the literals of its identifying
@@ -335,7 +346,7 @@ class Staging:
             return f"{text} AS c{at}"
 
         row = ", ".join(map(value, literals, self._logged.named))
-        return f"SELECT {self._shown('x')} FROM (SELECT {row}) x"
+        return f"SELECT {self._row_label_sql('x')} FROM (SELECT {row}) x"
 
     def count_removed_in(self, table: str, condition: str) -> str:
         """Build a query that counts the rows to delete, and how many of them match a row `r` of
@@ -375,23 +386,24 @@ class Staging:
     def copy_wanted(self, table: str) -> str:
         return self._insert_wanted().replace(self._names["t"], table, 1)
 
-    def mark_overtaken(self) -> Iterator[str]:
+    def mark_written_meanwhile(self) -> Iterator[str]:
         """Yield SQL that marks the updated rows that other sessions have written since the
         comparison.
         """
         if self._masked:
             kept = " AND ".join(
-                f"({_writes([at])} OR {self._same('t', 'w', [at])})" for at in self._written
+                f"({_writes_any_column([at])} OR {self._same('t', 'w', [at])})"
+                for at in self._written
             )
             yield (
-                f"{self.insert('m')} SELECT p.n, {Mark.CHANGED} FROM {self._from('plw')}"
+                f"{self.insert('m')} SELECT p.n, {SkipReason.CHANGED} FROM {self._from('plw')}"
                 f" {self._join('l', 'LEFT JOIN')}"
                 f" WHERE {_PART} AND NOT ({kept} AND {self._same_in_mask('t', 'l')})"
             )
 
     def held_rows(self, condition: str) -> str:
         rows = f"{self._from('phl')} WHERE {_PART} AND {condition}"
-        return f"SELECT p.n, p.kind, {self._shown('l')} FROM {rows}"
+        return f"SELECT p.n, p.kind, {self._row_label_sql('l')} FROM {rows}"
 
     def referring_rows(self, key: ForeignKey, condition: str) -> str:
         """Build a query for the restored rows that match `condition` and in which the undo sets
@@ -400,8 +412,8 @@ class Staging:
         places = [self._logged.places[name] for name in key.columns]
         given = " AND ".join(f"{self._column('w', at)} IS NOT NULL" for at in places)
         return (
-            f"SELECT p.n, {self._shown('w')} FROM {self._from('pw')}"
-            f" WHERE {_PART} AND {_writes(places)} AND {given} AND {condition}"
+            f"SELECT p.n, {self._row_label_sql('w')} FROM {self._from('pw')}"
+            f" WHERE {_PART} AND {_writes_any_column(places)} AND {given} AND {condition}"
         )
 
     # -- changing ---------------------------------------------------------------------------
@@ -421,7 +433,7 @@ class Staging:
         return f"UPDATE {self._from('plw')} {self._join('l')} SET {assigned}"
 
     def insert_rows(self, kind: str, among: Sequence[int] = ()) -> str:
-        return f"{self._insert_wanted()} WHERE p.kind = '{kind}' AND {_among(among)}"
+        return f"{self._insert_wanted()} WHERE p.kind = '{kind}' AND {_row_number_filter(among)}"
 
     def inserted_times(self, at: int) -> str:
         """Build a query for the rows to insert, each with the Unix time in column `at`, for
@@ -435,7 +447,7 @@ class Staging:
     def insert_lacking(self, among: Sequence[int] = ()) -> str:
         return (
             f"{self._insert_wanted()} {self._join('w', 'LEFT JOIN')}"
-            f" WHERE {self._absent('t')} AND {_among(among)}"
+            f" WHERE {self._absent('t')} AND {_row_number_filter(among)}"
         )
 
     def correct_rows(self, among: Sequence[int] = ()) -> str:
@@ -484,17 +496,24 @@ class Staging:
 
     def wrong_rows(self) -> str:
         if not self._key:
-            return f"SELECT 'without a key' {self._counted('w', ' FOR UPDATE')} <> p.copies LIMIT 1"
+            return (
+                f"SELECT 'without a key' {self._equal_count_clauses('w', ' FOR UPDATE')} "
+                "<> p.copies LIMIT 1"
+            )
         return (
-            f"SELECT {self._shown('w')} FROM {self._from('pw')} {self._join('w', 'LEFT JOIN')}"
+            f"SELECT {self._row_label_sql('w')} FROM {self._from('pw')} "
+            f"{self._join('w', 'LEFT JOIN')}"
             f" WHERE NOT {self._same('t', 'w', self._written)} LIMIT 1 FOR UPDATE"
         )
 
     def unremoved_rows(self) -> str:
         if not self._key:
-            return f"SELECT 'without a key' {self._counted('l', ' FOR UPDATE')} > 0 LIMIT 1"
+            return (
+                f"SELECT 'without a key' {self._equal_count_clauses('l', ' FOR UPDATE')} "
+                "> 0 LIMIT 1"
+            )
         return (
-            f"SELECT {self._shown('l')} FROM {self._from('pl')} {self._join('l')}"
+            f"SELECT {self._row_label_sql('l')} FROM {self._from('pl')} {self._join('l')}"
             f" WHERE p.kind = '{DELETE}' AND {self._same('t', 'l', self._key)} LIMIT 1 FOR UPDATE"
         )
 
@@ -505,12 +524,12 @@ class Staging:
         """
         if self._masked:
             yield (
-                f"SELECT {self._shown('f')} FROM {self._from('pfw')}"
+                f"SELECT {self._row_label_sql('f')} FROM {self._from('pfw')}"
                 f" WHERE NOT {self._same_in_mask('w', 'f')} LIMIT 1"
             )
 
     def without_parent(self, key: ForeignKey) -> str:
-        return f"SELECT {self._shown('w')} {self._from_parentless(key)} {_ONE}"
+        return f"SELECT {self._row_label_sql('w')} {self._from_parentless(key)} {_LOCK_FIRST_ROW}"
 
     def all_without_parent(self, key: ForeignKey) -> str:
         """Build a query for the numbers of all rows that lack their parent. The table must have a
@@ -525,11 +544,11 @@ class Staging:
         if self._key:
             rows = f"{self._from('pw')} {self._join('w')}"
             if -1 not in places:
-                written = _writes(places)
-        return f"FROM {rows} {_orphans(key, own, written)}"
+                written = _writes_any_column(places)
+        return f"FROM {rows} {_orphan_clauses(key, own, written)}"
 
     def with_orphans(self, key: ForeignKey) -> str:
-        return f"SELECT {self._shown('l')} {self._from_orphans(key)} {_ONE}"
+        return f"SELECT {self._row_label_sql('l')} {self._from_orphans(key)} {_LOCK_FIRST_ROW}"
 
     def all_with_orphans(self, key: ForeignKey) -> str:
         """Build a query for the numbers of all deleted rows that still have child rows."""
@@ -541,7 +560,7 @@ class Staging:
         return (
             f"FROM {self._from('phl')}"
             f" STRAIGHT_JOIN {in_sql(key.child)} c ON {pairs('c', key.columns, own)}"
-            f" {_orphans(key, own, 'TRUE')}"
+            f" {_orphan_clauses(key, own, 'TRUE')}"
         )
 
     def moves(self, names: Iterable[str]) -> bool:
@@ -554,7 +573,7 @@ class Staging:
         return f"{self.insert('t')} SELECT {self._list('w', self._written)} FROM {self._from('pw')}"
 
     def _is_wrong(self, among: Sequence[int]) -> str:
-        return f"NOT {self._same('t', 'w', self._written)} AND {_among(among)}"
+        return f"NOT {self._same('t', 'w', self._written)} AND {_row_number_filter(among)}"
 
     def _self_updating(self) -> set[int]:
         return {at for at in self._all if self._columns[at].updates_itself}
@@ -570,10 +589,10 @@ class Staging:
     def _by_number(self, alias: str, other: str, how: str = "STRAIGHT_JOIN") -> str:
         return " ".join(
             f"{how} {self._names[each]} {each} FORCE INDEX (PRIMARY) ON {each}.n = {other}.n"
-            for each in self._pieces(alias)
+            for each in self._with_second_halves(alias)
         )
 
-    def _pieces(self, aliases: str) -> list[str]:
+    def _with_second_halves(self, aliases: str) -> list[str]:
         """List these table aliases, followed by the aliases of the second halves of split
         tables.
         """
@@ -606,7 +625,7 @@ class Staging:
             f" AND {self._same('t', alias, self._written)}"
         )
 
-    def _counted(self, alias: str, lock: str) -> str:
+    def _equal_count_clauses(self, alias: str, lock: str) -> str:
         """Build FROM and WHERE clauses that end in the number of real rows equal to a planned row.
 
         The caller appends the comparison operator and its operand.
@@ -664,7 +683,7 @@ class Staging:
         each = (f"CRC32(CAST({value(at)} AS BINARY))" for at in self._key or self._written)
         return f"CRC32(CONCAT_WS(',', {', '.join(each)}))"
 
-    def _shown(self, alias: str) -> str:
+    def _row_label_sql(self, alias: str) -> str:
         parts = []
         for at in self._logged.named:
             column, value = self._columns[at], self._column(alias, at)
@@ -681,14 +700,14 @@ def count_orphans(key: ForeignKey) -> str:
     changes.
     """
     own = [f"c.{quoted(name)}" for name in key.columns]
-    return f"SELECT COUNT(*) FROM {in_sql(key.child)} c {_orphans(key, own, 'TRUE')}"
+    return f"SELECT COUNT(*) FROM {in_sql(key.child)} c {_orphan_clauses(key, own, 'TRUE')}"
 
 
 def _mask(at: int) -> str:
     return f"SUBSTRING(p.mask, {at + 1}, 1)"
 
 
-def _writes(places: Iterable[int]) -> str:
+def _writes_any_column(places: Iterable[int]) -> str:
     """Build the condition that the undo writes any of these columns.
 
     The condition is always true for an inserted row, whose mask is empty.
@@ -697,7 +716,7 @@ def _writes(places: Iterable[int]) -> str:
     return f"({' OR '.join(each)})"
 
 
-def _among(numbers: Sequence[int]) -> str:
+def _row_number_filter(numbers: Sequence[int]) -> str:
     return f"p.n IN ({', '.join(map(str, numbers))})" if numbers else "TRUE"
 
 
@@ -706,7 +725,7 @@ def pairs(alias: str, names: Sequence[str], values: Sequence[str]) -> str:
     return " AND ".join(f"{alias}.{quoted(name)} = {value}" for name, value in both)
 
 
-def _orphans(key: ForeignKey, values: Sequence[str], condition: str) -> str:
+def _orphan_clauses(key: ForeignKey, values: Sequence[str], condition: str) -> str:
     given = " AND ".join(f"{value} IS NOT NULL" for value in values)
     return (
         f"LEFT JOIN {in_sql(key.parent)} r ON {pairs('r', key.referenced, values)}"

@@ -21,7 +21,7 @@ from kingbus.procedures.mistakes.shapes import in_sql
 from kingbus.procedures.undo.session import Session
 from kingbus.rows.sessions import NULL
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.statements.course import Copy, Lineage, lineages
+from kingbus.statements.course import ColumnHistory, ShadowCopy, column_histories
 from kingbus.statements.statement import INSERT, Table
 
 _LISTED_MAX: Final = 50_000
@@ -53,7 +53,7 @@ def check_swaps(
         values = _CopiedValues(table, copy, decoders, chunks[:: len(chunks) // _CHUNKS_MAX + 1])
         history.read(list(values.chunks.values()), values)
         steps = (it for it in logged.course.steps if copy.created < it.point < copy.swap.point)
-        changed = [each for each in lineages(steps) if each.new]
+        changed = [each for each in column_histories(steps) if each.new]
         # A tool fills an added column with its constant default, so only varying values are
         # suspicious.
         if copy.is_by_tool:
@@ -84,7 +84,9 @@ class _CopiedValues(TransactionReader):
     values.
     """
 
-    def __init__(self, table: Table, copy: Copy, decoders: Decoders, chunks: list[Found]) -> None:
+    def __init__(
+        self, table: Table, copy: ShadowCopy, decoders: Decoders, chunks: list[Found]
+    ) -> None:
         super().__init__()
         self.chunks = {hit["gtid"]: hit for hit in chunks}
         self.values: dict[str, set[str]] = defaultdict(set)
@@ -129,5 +131,5 @@ def _is_default(session: Session, logged: LoggedTable, column: str, value: str) 
         return False
 
 
-def _is_constant(added: Lineage) -> bool:
+def _is_constant(added: ColumnHistory) -> bool:
     return not any(it.default is None or it.is_generated or it.is_numbered for _, it in added.specs)

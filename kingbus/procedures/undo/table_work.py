@@ -8,10 +8,10 @@ from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
 from kingbus.procedures.mistakes.shapes import quoted
 from kingbus.procedures.undo import triggers
-from kingbus.procedures.undo.hazards import moved_keys
+from kingbus.procedures.undo.hazards import keys_cascading_update
 from kingbus.procedures.undo.reports import TableReport
 from kingbus.procedures.undo.session import DUPLICATE, Session
-from kingbus.procedures.undo.stages import TIMES, Mark, Staging
+from kingbus.procedures.undo.stages import TIMES, SkipReason, Staging
 from kingbus.rows.sessions import LAX_MODE, STRICT_MODE
 from kingbus.servers.errors import ServerError
 from kingbus.servers.foreign_keys import ForeignKey
@@ -20,22 +20,22 @@ from kingbus.statements.statement import DELETE, INSERT, UPDATE
 _ROUNDS_MAX: Final = 50
 _TIME_MAX: Final = 2**31 - 1
 _REASONS: Final = {
-    Mark.UNDONE: "is as before the mistake already",
-    Mark.CHANGED: "has changed since",
-    Mark.GONE: "was deleted since, or has another key",
-    Mark.TAKEN: "another row now has its key or one of its unique values",
-    Mark.BETWEEN: "was changed by others between the transactions",
-    Mark.AMBIGUOUS: "cannot be distinguished from equal rows",
-    Mark.REWRITTEN: "was changed since, and then changed back to what the mistake left",
-    Mark.MOVED: "has another key now",
-    Mark.ADOPTED: "the key of its former parent has passed between rows",
-    Mark.NEEDED: "is referred to by rows that stay",
-    Mark.ORPHANED: "would refer to a row that is gone",
-    Mark.INHERITED: "has another row's key, and may have got children of its own since",
+    SkipReason.UNDONE: "is as before the mistake already",
+    SkipReason.CHANGED: "has changed since",
+    SkipReason.GONE: "was deleted since, or has another key",
+    SkipReason.TAKEN: "another row now has its key or one of its unique values",
+    SkipReason.BETWEEN: "was changed by others between the transactions",
+    SkipReason.AMBIGUOUS: "cannot be distinguished from equal rows",
+    SkipReason.REWRITTEN: "was changed since, and then changed back to what the mistake left",
+    SkipReason.MOVED: "has another key now",
+    SkipReason.ADOPTED: "the key of its former parent has passed between rows",
+    SkipReason.NEEDED: "is referred to by rows that stay",
+    SkipReason.ORPHANED: "would refer to a row that is gone",
+    SkipReason.INHERITED: "has another row's key, and may have got children of its own since",
 }
-_TIES: Final = {
-    Mark.NEEDED: "are referred to by rows that stay",
-    Mark.ORPHANED: "would refer to a row that is gone",
+_FOREIGN_KEY_REASONS: Final = {
+    SkipReason.NEEDED: "are referred to by rows that stay",
+    SkipReason.ORPHANED: "would refer to a row that is gone",
 }
 
 
@@ -107,12 +107,14 @@ class TableWork:
         """Whether some rows are skipped because of later changes that their current values do not
         show.
         """
-        return bool(self._marked.keys() & {Mark.REWRITTEN, Mark.ADOPTED, Mark.INHERITED})
+        return bool(
+            self._marked.keys() & {SkipReason.REWRITTEN, SkipReason.ADOPTED, SkipReason.INHERITED}
+        )
 
     @property
     def ties(self) -> list[str]:
         """One description for each way in which foreign keys have caused rows to be skipped."""
-        return [text for mark, text in _TIES.items() if mark in self._marked]
+        return [text for mark, text in _FOREIGN_KEY_REASONS.items() if mark in self._marked]
 
     def was_deleted_again(self, advance: Callable[[int], None]) -> bool:
         """Tell whether a deleted row may have been inserted and deleted again since the mistake.
@@ -163,7 +165,7 @@ class TableWork:
         try:
             self._session.run(*self.stage.create())
         except ServerError as error:
-            if not self.stage.tables.avoid(error.code):
+            if not self.stage.tables.work_around_error(error.code):
                 raise
             self._session.run(self.stage.drop())
             self._create_stages()
@@ -196,7 +198,7 @@ class TableWork:
             marking = list(stage.mark_taken(lock, inserts=INSERT in self.planned))
             if not marking:
                 break
-            run([*stage.index_held(), *marking])
+            run([*stage.store_key_digests(), *marking])
             if not session.run(stage.drop_marked()):
                 break
         else:
@@ -207,7 +209,11 @@ class TableWork:
         self.fired = set(self.planned)
         self._marked = {mark: count for mark, count, *_ in session.ask(stage.count_marked())}
         named = session.ask(stage.name_marked(limit)) if self._marked else []
-        reasons = _REASONS if self.shape.key else _REASONS | {Mark.MOVED: _REASONS[Mark.CHANGED]}
+        reasons = (
+            _REASONS
+            if self.shape.key
+            else _REASONS | {SkipReason.MOVED: _REASONS[SkipReason.CHANGED]}
+        )
         ((written,),) = session.ask(stage.count_written())
         written_keys = session.ask(stage.name_written(limit)) if written else []
         return self._new_report(
@@ -216,8 +222,8 @@ class TableWork:
             insert=self.planned.get(INSERT, 0),
             delete=self.planned.get(DELETE, 0),
             update=self.planned.get(UPDATE, 0),
-            changed=sum(count for mark, count in self._marked.items() if mark != Mark.UNDONE),
-            undone=self._marked.get(Mark.UNDONE, 0),
+            changed=sum(count for mark, count in self._marked.items() if mark != SkipReason.UNDONE),
+            undone=self._marked.get(SkipReason.UNDONE, 0),
             rows=[{"key": key, "reason": reasons[mark]} for mark, key in named],
         )
 
@@ -229,7 +235,7 @@ class TableWork:
         """
         queries = list(self.stage.scans(lock))
         if not lock:
-            found = [self._session.ask_briefly(f"{query} LIMIT 1") for query in queries]
+            found = [self._session.query_with_time_limit(f"{query} LIMIT 1") for query in queries]
             self.is_unscanned = None in found
             if self.is_unscanned or not any(found):
                 return
@@ -242,7 +248,7 @@ class TableWork:
         """
         table = self.shape.table
         if not self.shape.key and self._marked:
-            if self.planned or self._marked.keys() != {Mark.UNDONE}:
+            if self.planned or self._marked.keys() != {SkipReason.UNDONE}:
                 raise RefusedError(
                     f"{table} has no usable key, and its rows are ambiguous: some have changed "
                     "since, or equal others"
@@ -252,7 +258,10 @@ class TableWork:
                     f"{table} has no usable key, and its rows are ambiguous: it looks undone "
                     "already, but equal rows or later changes would look the same"
                 )
-        if self.logged.rows.is_entangled and self._session.ask(self.stage.parts_tied())[0][0]:
+        if (
+            self.logged.rows.is_entangled
+            and self._session.ask(self.stage.splits_tied_rows_query())[0][0]
+        ):
             raise RefusedError(
                 f"rows of {table} have taken each other's keys, and some have changed since"
             )
@@ -294,7 +303,7 @@ class TableWork:
                     f"{parent.key.parent} have passed to other rows, and some have changed since"
                 )
 
-    def find_tied(self, mark: Mark) -> set[int]:
+    def find_foreign_key_conflicts(self, mark: SkipReason) -> set[int]:
         """Return the numbers of the rows that violate a foreign key after `apply`.
 
         `mark` selects either deleted rows that still have children, or restored rows that have no
@@ -302,7 +311,7 @@ class TableWork:
         """
         if not (self.shape.key and self.planned):
             return set()
-        if mark == Mark.NEEDED:
+        if mark == SkipReason.NEEDED:
             keys = self.shape.children if DELETE in self.planned else ()
             queries = map(self.stage.all_with_orphans, keys)
         else:
@@ -314,7 +323,7 @@ class TableWork:
         for part in self.stage.in_parts(query):
             yield from self._session.ask(part)
 
-    def keep(self, numbers: Collection[int], mark: Mark) -> None:
+    def keep(self, numbers: Collection[int], mark: SkipReason) -> None:
         """Mark these rows to be skipped. Call this method between two transactions."""
         rows = (("m", f"{number},{mark}") for number in numbers)
         self._session.load({"m": self.stage.insert("m")}, rows)
@@ -347,18 +356,18 @@ class TableWork:
     def estimate_rows(self) -> int:
         """Count the table's rows, or use the server's statistics if that takes too long."""
         session, table = self._session, self.shape.table
-        found = session.ask_briefly(self.stage.count_rows()) or session.ask(
+        found = session.query_with_time_limit(self.stage.count_rows()) or session.ask(
             "SELECT IFNULL(MAX(table_rows), 0) FROM information_schema.tables"
             " WHERE table_schema = %s AND table_name = %s",
             (table.schema, table.name),
         )
         return int(found[0][0])
 
-    def drop_overtaken(self) -> int:
+    def drop_rows_written_meanwhile(self) -> int:
         """Remove from the plan the rows that were written during the dry run, and return their
         number.
         """
-        for statement in self.stage.mark_overtaken():
+        for statement in self.stage.mark_written_meanwhile():
             self._session.run(*self.stage.in_parts(statement))
         return self._session.run(self.stage.drop_marked())
 
@@ -401,13 +410,13 @@ class TableWork:
             # again.
             if not session.ask(stage.wrong_rows()) or session.ask(f"{stage.lacking()} LIMIT 1"):
                 return
-            self._fire(UPDATE)
+            self._permit_triggers(UPDATE)
             session.run(*way(()))
-            for moment, numbers in self._by_time(stage.wrong_times()):
+            for moment, numbers in self._group_by_time(stage.wrong_times()):
                 if moment:
                     session.run_at(moment, *way(numbers))
 
-    def _by_time(self, query: str) -> Iterator[tuple[Decimal, list[int]]]:
+    def _group_by_time(self, query: str) -> Iterator[tuple[Decimal, list[int]]]:
         """Group the row numbers that a query returns by their Unix times.
 
         Times that SET timestamp does not accept are grouped under 0.
@@ -419,7 +428,7 @@ class TableWork:
                 groups.setdefault(timestamp, []).append(number)
             yield from groups.items()
 
-    def _stamped(self) -> int | None:
+    def _trigger_set_time_column(self) -> int | None:
         """Return the index of an identifying time column that an INSERT trigger may set, or None.
 
         Rows are found by this column, so a later UPDATE could not correct it.
@@ -438,7 +447,7 @@ class TableWork:
             trigger.kind == kind and trigger.may_write for trigger in self.shape.triggers
         )
 
-    def _fire(self, kind: str) -> None:
+    def _permit_triggers(self, kind: str) -> None:
         if kind not in self.fired:
             self.fired.add(kind)
             self._permit()
@@ -454,8 +463,8 @@ class TableWork:
                 return stage.insert_lacking(among)
             return stage.insert_rows(INSERT, among)
 
-        if (stamped := self._stamped()) is not None:
-            for moment, numbers in self._by_time(stage.inserted_times(stamped)):
+        if (stamped := self._trigger_set_time_column()) is not None:
+            for moment, numbers in self._group_by_time(stage.inserted_times(stamped)):
                 session.run_at(moment, insert(numbers))
             return
         try:
@@ -466,13 +475,15 @@ class TableWork:
                 raise
             # A trigger may give all rows the same value in a unique key, so insert and correct the
             # rows one by one.
-            self._fire(UPDATE)
+            self._permit_triggers(UPDATE)
             for page in session.pages(stage.lacking()):
                 for row in page:
                     session.run(stage.insert_lacking(row), stage.correct_rows(row))
 
     def _cascades(self) -> bool:
-        return bool(moved_keys(self.shape, self.logged.use.cascading, self.logged.updated))
+        return bool(
+            keys_cascading_update(self.shape, self.logged.use.cascading, self.logged.updated)
+        )
 
     def _update(self) -> None:
         session, stage = self._session, self.stage

@@ -17,8 +17,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from kingbus.procedures.mistakes.log.mistakes import Use
-from kingbus.procedures.mistakes.shapes import Shape, Trigger
+from kingbus.procedures.mistakes.log.mistakes import TableChanges
+from kingbus.procedures.mistakes.shapes import TableStructure, Trigger
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
@@ -27,14 +27,14 @@ _OPPOSITE: Final = {INSERT: DELETE, UPDATE: UPDATE, DELETE: INSERT}
 _OVERWRITES: Final = re.compile(r"(?i)\bON\s+DUPLICATE\b|\bREPLACE\b(?!\s*\()")
 
 
-def writers_first(shapes: Sequence[Shape]) -> list[Shape]:
+def writers_first(shapes: Sequence[TableStructure]) -> list[TableStructure]:
     """Sort each table before the tables that its triggers write, unless the triggers form a cycle.
 
     A row that a trigger has inserted can be corrected afterwards, whereas a row that exists already
     would make the trigger fail.
     """
 
-    def writers(shape: Shape) -> int:
+    def writers(shape: TableStructure) -> int:
         found = {shape.table}
         while more := {each.table for each in shapes if _may_write(each, found)} - found:
             found |= more
@@ -43,7 +43,9 @@ def writers_first(shapes: Sequence[Shape]) -> list[Shape]:
     return sorted(shapes, key=lambda s: (not any(t.may_write for t in s.triggers), writers(s)))
 
 
-def journals(shapes: Sequence[Shape], uses: Mapping[Table, Use]) -> set[Table]:
+def ledger_tables(
+    shapes: Sequence[TableStructure], uses: Mapping[Table, TableChanges]
+) -> set[Table]:
     """Return the ledger tables, to which triggers add one row for a change and another for its
     reversal.
 
@@ -97,7 +99,9 @@ def copies(table: Table, own: Sequence[Trigger], known: Iterable[Table]) -> set[
     }
 
 
-def endangered(keys: Iterable[ForeignKey], fired: Sequence[Trigger]) -> list[ForeignKey]:
+def keys_triggers_may_break(
+    keys: Iterable[ForeignKey], fired: Sequence[Trigger]
+) -> list[ForeignKey]:
     """Return the foreign keys that these triggers may violate while the undo has key checks
     disabled.
     """
@@ -108,5 +112,5 @@ def endangered(keys: Iterable[ForeignKey], fired: Sequence[Trigger]) -> list[For
     ]
 
 
-def _may_write(shape: Shape, tables: set[Table]) -> bool:
+def _may_write(shape: TableStructure, tables: set[Table]) -> bool:
     return any(trigger.may_write_to(table) for trigger in shape.triggers for table in tables)

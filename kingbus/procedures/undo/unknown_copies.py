@@ -12,7 +12,7 @@ from typing import Final
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.comparison import is_same
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.shapes import Ask, Catalogue, Shape, in_sql, quoted
+from kingbus.procedures.mistakes.shapes import Ask, Catalogue, TableStructure, in_sql, quoted
 from kingbus.procedures.undo.plans import Plan
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.statements.history import is_shadow_name
@@ -23,13 +23,13 @@ _SHARED_MIN: Final = 0.8
 
 
 def find_originals(
-    mistake: Mistake, shapes: Sequence[Shape], catalogue: Catalogue, ask: Ask
-) -> dict[Table, list[Shape]]:
+    mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue, ask: Ask
+) -> dict[Table, list[TableStructure]]:
     """Find the possible originals of each table that separate transactions have filled.
 
     Raise KingbusError if such a table has since replaced another table.
     """
-    filled = set(_filled_separately(mistake))
+    filled = set(_separately_filled_tables(mistake))
     if not filled:
         return {}
     timeline = mistake.timeline
@@ -45,7 +45,7 @@ def find_originals(
     ):
         columns[Table(schema, each)].add(column.lower())
 
-    def may_be_original(other: Table, copy: Shape) -> bool:
+    def may_be_original(other: Table, copy: TableStructure) -> bool:
         own, theirs = columns.get(copy.table, set()), columns[other]
         return (
             len(own & theirs) >= max(2, _SHARED_MIN * min(len(own), len(theirs)))
@@ -57,7 +57,7 @@ def find_originals(
         )
 
     return {
-        shape.table: [catalogue.any_shape(it) for it in columns if may_be_original(it, shape)]
+        shape.table: [catalogue.read_any_table(it) for it in columns if may_be_original(it, shape)]
         for shape in shapes
         if shape.table in filled
     }
@@ -80,7 +80,7 @@ def check_copies(plan: Plan) -> None:
                 raise _refusal(table, shape.table)
 
 
-def _filled_separately(mistake: Mistake) -> Iterator[Table]:
+def _separately_filled_tables(mistake: Mistake) -> Iterator[Table]:
     """Yield the tables with inserts that some transactions change alone, and others do not
     change.
     """
@@ -96,7 +96,7 @@ def _filled_separately(mistake: Mistake) -> Iterator[Table]:
             yield table
 
 
-def _count_shared(work: TableWork, shape: Shape, other: TableWork | None) -> int:
+def _count_shared(work: TableWork, shape: TableStructure, other: TableWork | None) -> int:
     """Count the rows to be deleted that also exist in the table `shape`.
 
     Only a sample is counted, unless that table is undone too.

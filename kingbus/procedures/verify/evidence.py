@@ -85,7 +85,7 @@ class Evidence(Generic[_K]):
     def add_sample(self, rows: Sequence[Rows[_K]], *, is_quiet: bool) -> None:
         """Record rows that were read from both servers after both had caught up."""
         self._weight += weight(is_quiet=is_quiet)
-        self.add_glimpse(rows)
+        self.add_unsynchronized_read(rows)
         for key, cells in list(self.undecided.items()):
             for at, cell in list(cells.items()):
                 values = _values(rows, key, at)
@@ -99,7 +99,7 @@ class Evidence(Generic[_K]):
             if not cells or (wrong and self._weight >= SAMPLES_FOR_DIFFERENCE):
                 self._decide(rows, key, wrong)
 
-    def add_glimpse(self, rows: Sequence[Rows[_K]]) -> None:
+    def add_unsynchronized_read(self, rows: Sequence[Rows[_K]]) -> None:
         """Record values that were read without waiting for either server to catch up."""
         for key, cells in self.undecided.items():
             for at, cell in list(cells.items()):

@@ -110,7 +110,10 @@ class Queries:
         the key, so every row is in some chunk, whichever keys a server has.
         """
         ends = ((after, ">"), (last, "<"))
-        return " AND ".join(_beyond(self.order, key, sign) for key, sign in ends if key) or "TRUE"
+        return (
+            " AND ".join(_key_range_condition(self.order, key, sign) for key, sign in ends if key)
+            or "TRUE"
+        )
 
     def totals(self, chunk: str) -> str:
         """Build a query for a chunk's row count and the sum of its row hashes, which counts
@@ -235,7 +238,7 @@ def _equal(column: Column, value: str | None) -> str:
     return f"{name} IS NULL" if value is None else f"{name} = {_literal(column, value)}"
 
 
-def _beyond(columns: Sequence[Column], key: Key, sign: str) -> str:
+def _key_range_condition(columns: Sequence[Column], key: Key, sign: str) -> str:
     """Write the condition for the rows after a key (`>`), or up to and including it (`<`)."""
     same = list(map(_equal, columns, key))
     cases = [

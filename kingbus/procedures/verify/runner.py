@@ -12,7 +12,7 @@ from kingbus.procedures.member import Member
 from kingbus.procedures.progress import Update
 from kingbus.procedures.semi_sync import source_of
 from kingbus.procedures.shared.relay import relay_state
-from kingbus.procedures.shared.sightings import answer_to, sighting_of
+from kingbus.procedures.shared.sightings import send_sighting, sighting_of
 from kingbus.procedures.verify.definitions import Listing, list_tables
 from kingbus.procedures.verify.pair import LagError, Pair
 from kingbus.procedures.verify.tables import (
@@ -27,13 +27,13 @@ from kingbus.procedures.verify.tables import (
 from kingbus.servers.errors import ServerError, ServerLostError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
-from kingbus.servers.privileges import SEE_REPLICATION, Need, Needs
+from kingbus.servers.privileges import SEE_REPLICATION, Needs, PrivilegeNeed
 from kingbus.servers.server import Account, Server
 from kingbus.state.suspects import COMPARED
 from kingbus.statements.statement import Table
 from kingbus.texts import plain
 
-NEEDS: Final[Needs] = (Need(purpose="read all tables", both=("SELECT",)), *SEE_REPLICATION)
+NEEDS: Final[Needs] = (PrivilegeNeed(purpose="read all tables", both=("SELECT",)), *SEE_REPLICATION)
 """The required privileges. Without SELECT on `*.*`, a server hides tables, and a missing table
 would go unnoticed.
 """
@@ -96,7 +96,7 @@ class Verification:
             ]
             facts = [look(server, is_brief=True) for server in servers]
             self._check(servers, facts)
-            suspect_number = self._report_sightings(servers)
+            suspect_number = self._report_observations(servers)
             source = self._source(stack, servers, facts)
             pair = stack.enter_context(closing(Pair(servers, source, self._bar)))
             try:
@@ -146,7 +146,7 @@ class Verification:
             (it for it, own in zip(servers, facts, strict=True) if own.uuid == identity), source
         )
 
-    def _report_sightings(self, servers: list[Server]) -> int:
+    def _report_observations(self, servers: list[Server]) -> int:
         """Report both servers' last restarts and current filters, so the relay can mark them as
         suspect.
 
@@ -159,7 +159,7 @@ class Verification:
         ours = relay.own | relay.upstream
         try:
             own, _ = (
-                answer_to(self._member, channel, e, sighting_of(look(e), ours)) for e in servers
+                send_sighting(self._member, channel, e, sighting_of(look(e), ours)) for e in servers
             )
         except AdminApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:

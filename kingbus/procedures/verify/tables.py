@@ -156,11 +156,11 @@ class TableComparison:
         while True:
             last = None
             if queries.order:
-                ends = self._at_both(queries.chunk_end(self._after, self._chunk_rows))
+                ends = self._query_for_each_server(queries.chunk_end(self._after, self._chunk_rows))
                 found = self._pair.run(["", ends[1]])[1]
                 last = found[0] if found and found[0] != self._after else None
             chunk = queries.between(self._after, last)
-            read = partial(self._pair.run, self._at_both(queries.totals(chunk)))
+            read = partial(self._pair.run, self._query_for_each_server(queries.totals(chunk)))
             totals, is_quiet = self._pair.first_sample(read)
             if any(is_unreadable for ((_, _, is_unreadable),) in totals):
                 raise _UndecidedError(
@@ -202,7 +202,7 @@ class TableComparison:
         """Run a query on both servers, and repeat it if one matching result would not prove
         equality.
         """
-        read = partial(self._pair.run, self._at_both(query))
+        read = partial(self._pair.run, self._query_for_each_server(query))
         first, is_quiet = self._pair.sample(read)
         return first if is_quiet or self._pair.logs_rows else first + self._pair.sample(read)[0]
 
@@ -214,7 +214,11 @@ class TableComparison:
             return [_by_key(result, len(queries.key)) for result in results]
 
         def read() -> list[_Rows]:
-            return keyed(self._pair.run(self._at_both(queries.column_hashes(evidence.undecided))))
+            return keyed(
+                self._pair.run(
+                    self._query_for_each_server(queries.column_hashes(evidence.undecided))
+                )
+            )
 
         def prove() -> None:
             for key in random.sample(list(evidence.undecided), min(5, len(evidence.undecided))):
@@ -222,7 +226,7 @@ class TableComparison:
                 if results := self._read_locked(query, waits=queries.is_key_primary):
                     evidence.add_proof(keyed(results), key)
 
-        self._gather(evidence, read, prove, glimpses=self._pair.logs_rows)
+        self._collect_evidence(evidence, read, prove, glimpses=self._pair.logs_rows)
         for key in sorted(evidence.different, key=_natural_order)[:KEYS_SHOWN_MAX]:
             names = ", ".join(queries.columns[at].name for at in evidence.different[key])
             how = {0: "is missing", 1: "is extra"}.get(evidence.absent_at.get(key, -1))
@@ -243,7 +247,9 @@ class TableComparison:
         def read() -> list[_Rows]:
             nonlocal has_lost_rows
             query = queries.bucket_totals(queries.in_buckets(chunk, evidence.undecided))
-            rows = [_by_key(result, 1) for result in self._pair.run(self._at_both(query))]
+            rows = [
+                _by_key(result, 1) for result in self._pair.run(self._query_for_each_server(query))
+            ]
             for bucket in evidence.undecided:
                 new = rows[1].get(bucket, (0, 0))
                 old, latest[bucket] = latest.get(bucket, new), new
@@ -255,7 +261,7 @@ class TableComparison:
             latest, has_lost_rows = {}, False
             buckets: list[Any] = [(number,) for number in range(BUCKETS)]
             evidence = Evidence(buckets, 1, logs_rows=self._pair.logs_rows)
-            self._gather(evidence, read, lambda: None, glimpses=False)
+            self._collect_evidence(evidence, read, lambda: None, glimpses=False)
             if evidence.different or self._pair.logs_rows or not has_lost_rows:
                 return not evidence.different
             is_small = sum(count for count, _ in latest.values()) <= _LOCKED_ROWS_MAX
@@ -264,7 +270,7 @@ class TableComparison:
                 return not _unequal(results, 1)
         raise _UndecidedError("it has no unique key, and statements keep changing its rows")
 
-    def _gather(
+    def _collect_evidence(
         self,
         evidence: Evidence[Key],
         read: Callable[[], list[_Rows]],
@@ -277,7 +283,7 @@ class TableComparison:
         """
 
         def glimpse() -> None:
-            evidence.add_glimpse(read())
+            evidence.add_unsynchronized_read(read())
 
         samples, fruitless, left, advanced_at = 0, 0, len(evidence.undecided), time.monotonic()
         while evidence.undecided and not evidence.different:
@@ -306,10 +312,13 @@ class TableComparison:
         """
         if self._pair.source is None:
             return None
-        dialect, queries = self._pair.source.dialect(), self._at_both(query)
+        dialect, queries = self._pair.source.dialect(), self._query_for_each_server(query)
         has_nowait = dialect.version >= ((10, 3) if dialect.is_mariadb else (8,))
         if self._engines <= {"MYISAM", "ARIA", "MEMORY"}:
-            locking = [self._at_both(f"LOCK TABLES {Queries.TABLE} READ")[1], queries[1]]
+            locking = [
+                self._query_for_each_server(f"LOCK TABLES {Queries.TABLE} READ")[1],
+                queries[1],
+            ]
         elif self._engines == {"INNODB"} and (waits or has_nowait):
             clause = "LOCK IN SHARE MODE" if waits or dialect.is_mariadb else "FOR SHARE"
             locking = ["BEGIN", f"{queries[1]} {clause}{'' if waits else ' NOWAIT'}"]
@@ -317,7 +326,7 @@ class TableComparison:
             return None
         return self._pair.read_locked(locking, queries)
 
-    def _at_both(self, query: str) -> list[str]:
+    def _query_for_each_server(self, query: str) -> list[str]:
         names = (f"{sql_name(table.schema)}.{sql_name(table.name)}" for table in self._names)
         return [query.replace(Queries.TABLE, name) for name in names]
 

@@ -62,7 +62,7 @@ class Layout:
             [meta.caught_up_time for meta in metas],
         )
         packets = b"".join(tails)
-        meta = _joined(metas, lengths)
+        meta = _merge_batch_metadata(metas, lengths)
         return cls(meta=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
 
     def followed_by(self, other: Self, packets: bytes) -> "Layout":
@@ -70,7 +70,9 @@ class Layout:
         `packets`.
         """
         return Layout(
-            meta=_joined([self.meta, other.meta], [int(self.lengths.sum()), len(packets)]),
+            meta=_merge_batch_metadata(
+                [self.meta, other.meta], [int(self.lengths.sum()), len(packets)]
+            ),
             entries=np.concatenate((self.entries, other.entries), axis=1),
             crc=crc32(packets, self.crc),
         )
@@ -127,23 +129,23 @@ class Layout:
         except (zstandard.ZstdError, DecodeError, ValueError):
             return None
         meta = stored.meta
-        meta.packet_offsets = _sums(meta.packet_offsets)
-        meta.transaction_packets = _sums(meta.transaction_packets)
+        meta.packet_offsets = _undo_differences(meta.packet_offsets)
+        meta.transaction_packets = _undo_differences(meta.transaction_packets)
         return cls(meta=meta, entries=entries.cumsum(axis=1), crc=stored.crc)
 
 
-def _joined(metas: Sequence[EventBatch], lengths: Sequence[int]) -> EventBatch:
+def _merge_batch_metadata(metas: Sequence[EventBatch], lengths: Sequence[int]) -> EventBatch:
     """Merge the metadata of consecutive batches, as far as readers use it. `lengths` are their
     packets' sizes.
     """
     first, last = metas[0], metas[-1]
     packets = [meta.visible_packets for meta in metas]
-    starts = _counted_on([meta.transaction_packets for meta in metas], packets)
+    starts = _rebase_offsets([meta.transaction_packets for meta in metas], packets)
     whole = EventBatch(
         start_position=first.start_position,
         end_position=last.end_position,
         visible_position=last.end_position,
-        packet_offsets=_counted_on([meta.packet_offsets for meta in metas], lengths),
+        packet_offsets=_rebase_offsets([meta.packet_offsets for meta in metas], lengths),
         transaction_packets=starts,
         visible_packets=sum(packets),
         visible_transactions=len(starts) // 4,
@@ -170,7 +172,7 @@ def _add_runs(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
     whole.gtid_runs.add(uuid=uuid, tag=tag, first=first, last=last)
 
 
-def _counted_on(parts: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+def _rebase_offsets(parts: Sequence[bytes], sizes: Sequence[int]) -> bytes:
     """Concatenate arrays of offsets, each relative to its own part, into offsets relative to the
     first part.
     """
@@ -187,5 +189,5 @@ def _differences(numbers: Numbers, form: str) -> bytes:
     return np.diff(numbers, prepend=0).astype(form).tobytes()
 
 
-def _sums(differences: bytes) -> bytes:
+def _undo_differences(differences: bytes) -> bytes:
     return np.frombuffer(differences, "<u4").cumsum(dtype="<u4").tobytes()

@@ -19,7 +19,7 @@ from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row
 from kingbus.relay.spans.layout import Layout
-from kingbus.relay.spans.runs import SPAN_BYTES, Stored
+from kingbus.relay.spans.runs import SPAN_BYTES, IndexedRow
 
 NOTES_AT_ONCE: Final = 128
 NEAR_ENTRIES: Final = 8
@@ -42,7 +42,9 @@ class SpanRows(Protocol):
 class SpanEntries(Protocol):
     """The part of `LogStore` that reads the entries of spans."""
 
-    def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]: ...
+    def read_with_offsets(
+        self, lo: int, hi: int, max_bytes: int
+    ) -> tuple[list[Entry], list[int]]: ...
     def read_tails(self, indexes: Numbers, lengths: Numbers, places: Numbers) -> bytes | None: ...
     def open_note(self, stored: bytes) -> bytes | None: ...
 
@@ -56,7 +58,7 @@ class SpanReader:
 
     def rows(
         self, channel: int, after_index: int, limit: int, *, join_after: int, visible_index: int
-    ) -> tuple[list[Stored], list[Row]]:
+    ) -> tuple[list[IndexedRow], list[Row]]:
         """Return the single rows after `after_index` up to the next span note, and the spans' rows
         from there on.
 
@@ -67,7 +69,7 @@ class SpanReader:
         notes = [note for note in notes if note.last_index < visible_index]
         if not notes:
             return self._database.batch_rows(channel, after_index + 1, limit), []
-        stored: list[Stored] = []
+        stored: list[IndexedRow] = []
         if before := max(notes[0].after - after_index, 0):
             stored = self._database.batch_rows(channel, after_index + 1, min(limit, before))
             if len(stored) == limit and stored[-1][0] < notes[0].after:
@@ -141,7 +143,7 @@ class SpanReader:
         while len(entries) < len(wanted):
             first = int(wanted[len(entries)])
             last = int(lasts[lasts.searchsorted(first)])
-            read, read_places = self._log.read_placed(first, last + 1, SPAN_BYTES)
+            read, read_places = self._log.read_with_offsets(first, last + 1, SPAN_BYTES)
             own = wanted[len(entries) : wanted.searchsorted(first + len(read))] - first
             entries += map(read.__getitem__, own.tolist())
             places += map(read_places.__getitem__, own.tolist())

@@ -29,7 +29,7 @@ sent without being read.
 
 _NO_GTIDS: Final = GtidSet().encode()
 
-Stored = tuple[int, BatchRow]
+IndexedRow = tuple[int, BatchRow]
 """An entry's index and its row."""
 
 
@@ -63,13 +63,13 @@ def continues(before: BatchRow, row: BatchRow) -> bool:
     )
 
 
-def runs_of(rows: Sequence[Stored]) -> Iterator[tuple[list[Stored], bool]]:
+def runs_of(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool]]:
     """Group all rows but the last into runs, and yield each run with whether it consists of small,
     joinable rows.
 
     The last row only shows whether the transaction before it has ended.
     """
-    run: list[Stored] = []
+    run: list[IndexedRow] = []
     size = 0
     for stored, (_, following) in pairwise(rows):
         row = stored[1]
@@ -88,7 +88,7 @@ def runs_of(rows: Sequence[Stored]) -> Iterator[tuple[list[Stored], bool]]:
         yield run, True
 
 
-def joined_rows(rows: Sequence[Stored], after: int) -> list[Row]:
+def joined_rows(rows: Sequence[IndexedRow], after: int) -> list[Row]:
     """Convert stored rows to readers' rows, joining those after the index `after` into spans where
     possible.
     """

@@ -4,7 +4,7 @@ import numpy as np
 
 from kingbus.binlog.mariadb_compat import replacement, types_to_change
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.replicas.dump.made_events import Made, Piece, Stored
+from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
 from kingbus.replicas.dump.request import DumpRequest
 
 
@@ -31,26 +31,26 @@ class Adapter:
         packets = np.flatnonzero(self._to_change[batch.event_types] & batch.begins_event)
         held = 0  # the packets before this one belong to an event that is left out
         if self._leaves_out:
-            held = batch.behind_event(-1)
-            self._leaves_out = batch.goes_on_behind(held - 1)
+            held = batch.next_event_packet(-1)
+            self._leaves_out = batch.event_continues_after(held - 1)
         adapted: list[Piece] = []
         for piece in pieces:
-            if isinstance(piece, Made):
+            if isinstance(piece, GeneratedEvent):
                 adapted.append(piece)
                 continue
             first = max(piece.first, held)
             begin, end = np.searchsorted(packets, (first, piece.last))
             for packet in packets[begin:end].tolist():
                 if first < packet:
-                    adapted.append(Stored(first=first, last=packet))
-                if batch.goes_on_behind(packet):
-                    first = batch.behind_event(packet)
-                    self._leaves_out = batch.goes_on_behind(first - 1)
+                    adapted.append(StoredPackets(first=first, last=packet))
+                if batch.event_continues_after(packet):
+                    first = batch.next_event_packet(packet)
+                    self._leaves_out = batch.event_continues_after(first - 1)
                     continue
                 event = replacement(batch.event(packet), self._capability, crc=crc)
                 if event is not None:
-                    adapted.append(Made(event=event))
+                    adapted.append(GeneratedEvent(event=event))
                 first = packet + 1
             if first < piece.last:
-                adapted.append(Stored(first=first, last=piece.last))
+                adapted.append(StoredPackets(first=first, last=piece.last))
         return adapted

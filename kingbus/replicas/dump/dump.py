@@ -35,10 +35,10 @@ from kingbus.relay.served_rows import (
     Row,
 )
 from kingbus.replicas.dump.filtered_output import FilteredOutput
-from kingbus.replicas.dump.made_events import Made, Piece
+from kingbus.replicas.dump.made_events import GeneratedEvent, Piece
 from kingbus.replicas.dump.mariadb_start import ends_of
 from kingbus.replicas.dump.next_packets import NextPackets
-from kingbus.replicas.dump.output import ASK_SECONDS, DumpSink, Output
+from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS, DumpSink, Output
 from kingbus.replicas.dump.request import (
     ALL_SENT,
     FINISHED_FILE,
@@ -51,7 +51,7 @@ from kingbus.replicas.dump.request import (
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.shared_sender import SharedSender
 from kingbus.replicas.dump.source_reports import SourceReports
-from kingbus.replicas.dump.start import Begin
+from kingbus.replicas.dump.start import DumpStart
 from kingbus.replicas.dump.start_search import (
     CATCH_UP_SECONDS_MAX,
     ClusterReads,
@@ -65,7 +65,7 @@ ROWS: Final = 256
 """The number of rows of the log's index that a dump reads at once. Skipping all of them takes a few
 milliseconds. The minimum is 2, because the first row may have been sent already.
 """
-FREE_BYTES: Final = 4 << 20
+UNTHROTTLED_BYTES: Final = 4 << 20
 """The bytes that a dump may read before it is slowed down in favour of commits, so that a replica
 that merely reconnects never waits.
 """
@@ -99,7 +99,7 @@ async def run_dump(
     """
     if request.end is not None:
         # No catching up is needed: a node that knows a recovery's end has applied the log up to it.
-        relay, catch_up, sender = _until(request.end, relay, progress), None, None
+        relay, catch_up, sender = _log_ending_at(request.end, relay, progress), None, None
     start = StartSearch(
         relay, request, identity=identity, progress=progress, sink=sink, reports=reports
     )
@@ -111,7 +111,7 @@ async def run_dump(
             await dump.follow()
 
 
-def _until(end: LogEnd, relay: Readable, progress: DumpProgress) -> Readable:
+def _log_ending_at(end: LogEnd, relay: Readable, progress: DumpProgress) -> Readable:
     """Return a view of the log that stops at `end`. Raises DumpRefusedError if `end` is purged."""
 
     def reached() -> None:
@@ -178,10 +178,10 @@ class _Dump:
         visible = relay.state.visible
         self._newest = visible.file, visible.index  # the log's end when the dump began
         self._alone_until = 0  # entries up to this index are read singly, not as a span
-        self._pace = relay.pacing.reader(free_bytes=FREE_BYTES)
+        self._pace = relay.pacing.reader(free_bytes=UNTHROTTLED_BYTES)
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
 
-    async def open(self, begin: Begin) -> None:
+    async def open(self, begin: DumpStart) -> None:
         """Send the opening events of the dump, and find the first stored packet to send."""
         file = begin.file
         self.session.note_file(file, self._relay.state)
@@ -205,11 +205,11 @@ class _Dump:
         self._index, self._packet = file.first_index, 0
         if begin.position > FIRST_POSITION:
             await self._find(begin)
-        elif self.session.first_matters:
-            await self._note_first(file)
+        elif self.session.needs_first_transaction:
+            await self._record_first_transaction(file)
         self._progress.file, self._progress.position = file.served_name, begin.position
 
-    async def _note_first(self, file: FileRow) -> None:
+    async def _record_first_transaction(self, file: FileRow) -> None:
         """Report the file's first transaction to the session, searching only the first index
         rows.
         """
@@ -220,13 +220,13 @@ class _Dump:
                 batch = await self._batch(row)
                 first = batch.transaction_before(row.row.first_transaction + 1)
                 assert first is not None
-                self.session.note_first(first)
+                self.session.record_first_transaction(first)
                 return
 
-    async def _find(self, begin: Begin) -> None:
+    async def _find(self, begin: DumpStart) -> None:
         row = await self._row_at(begin)
         if row is None:
-            if begin.file.cut_position and self.session.is_held_in(self._relay.state):
+            if begin.file.cut_position and self.session.is_unpurged_in(self._relay.state):
                 return  # nothing is stored between the cut and the position
             raise self.session.purged()
         if self._filtered is not None and (
@@ -245,7 +245,7 @@ class _Dump:
         elif begin.position < row.row.end_position:
             raise self.session.inside_event()
 
-    async def _row_at(self, begin: Begin) -> Row | None:
+    async def _row_at(self, begin: DumpStart) -> Row | None:
         """Find the index row with the start position, and send heartbeats during the search."""
         found: Row | None = None
         failure: Exception | None = None
@@ -291,7 +291,7 @@ class _Dump:
             moved = False
             for row in rows:
                 if is_bounded and row.index > self._index and not row.row.begins_in_transaction:
-                    last = self.session.last_of_all()
+                    last = self.session.until_reached_event()
                     if last is not None:
                         await self._out.send([last])
                         return
@@ -300,16 +300,16 @@ class _Dump:
                     # replica gets every transaction up to that point.
                     self._alone_until, moved = row.index, True
                     break
-                moved |= await self._pass(row)
+                moved |= await self._send_row(row)
             await self._out.flush()
             # Join the shared sender as soon as possible. Under load the log grows during each
             # round, so a round that finds nothing new may never come.
-            if moved and not self._is_like_others(visible):
+            if moved and not self._can_use_shared_sender(visible):
                 await self._keep_alive()
                 continue
             self._read = None
-            self._check_held()
-            last = self.session.last_of_all()
+            self._check_not_purged()
+            last = self.session.until_reached_event()
             if last is not None:
                 await self._out.send([last])
                 return
@@ -321,16 +321,16 @@ class _Dump:
             await self._wait_beyond(visible)
             self._progress.state = SENDING
 
-    def _check_held(self) -> None:
+    def _check_not_purged(self) -> None:
         """Raise if something that the dump has yet to send is purged."""
-        if not self.session.is_held_in(self._relay.state):
+        if not self.session.is_unpurged_in(self._relay.state):
             raise self.session.purged()
 
     def _is_new(self, row: Row) -> bool:
         """Return whether the index row ends with an entry that was added after the dump began."""
         return (row.row.file, row.index) > self._newest
 
-    async def _pass(self, row: Row) -> bool:
+    async def _send_row(self, row: Row) -> bool:
         """Send the packets of an index row that the replica needs. Return False if none were
         left.
         """
@@ -339,7 +339,7 @@ class _Dump:
             return False
         session, state = self.session, self._relay.state
         file = state.file(row.row.file)
-        if file is None or not session.is_held_in(state):
+        if file is None or not session.is_unpurged_in(state):
             raise session.purged()
         if file.ordinal != session.file:
             await self._enter(file, state.file(session.file), row)
@@ -356,7 +356,7 @@ class _Dump:
         if not session.skips(row, first, file):
             await self._pace.give_way(row.row.bytes)
             if self._out.takes_files and session.is_whole(row, first, file):
-                await self._pass_whole(row, file)
+                await self._send_whole_row(row, file)
             else:
                 batch = await self._batch(row)
                 try:
@@ -400,7 +400,7 @@ class _Dump:
             await self._out.flush()
             raise refusal
 
-    async def _pass_whole(self, row: Row, file: FileRow) -> None:
+    async def _send_whole_row(self, row: Row, file: FileRow) -> None:
         """Send all packets of an index row, directly from the log's file to the socket if possible.
 
         Heartbeats are inserted until the stored packets' sequence numbers are the expected ones.
@@ -408,7 +408,7 @@ class _Dump:
         """
         session, out = self.session, self._out
         self._progress.unsent_time = row.row.last_time or self._progress.unsent_time
-        beats = session.beats_to_phase(row, file, out.next_sequence)
+        beats = session.heartbeats_to_align(row, file, out.next_sequence)
         if beats and not row.row.begins_in_transaction:
             out.add(session.beats(beats))
             beats = 0
@@ -416,7 +416,7 @@ class _Dump:
         if out.next_sequence == row.row.first_sequence and not self._has_read(row):
             # Without checksums in the events, nobody would notice damage to unread bytes.
             packets = self._relay.stored(row) if file.start.checksum_algorithm else None
-        if packets is None or not await out.send_unread(
+        if packets is None or not await out.send_from_file(
             packets, row.row.packets, self._relay.in_thread
         ):
             batch = await self._batch(row)
@@ -436,9 +436,9 @@ class _Dump:
         is_whole = row.index != self._index and not batch.meta.HasField("file_start")
         oldest = batch.meta.first_time if is_whole else batch.meta.last_time
         self._progress.unsent_time = oldest or self._progress.unsent_time
-        asked = self._asked(batch, row) if self._out.marks else 0
+        asked = self._ack_request_packet(batch, row) if self._out.marks else 0
         for piece in pieces:
-            if isinstance(piece, Made):
+            if isinstance(piece, GeneratedEvent):
                 self._out.add([piece])
             else:
                 first = piece.first
@@ -450,7 +450,7 @@ class _Dump:
         if transaction is not None:
             self._progress.last_transaction = transaction
 
-    def _asked(self, batch: ServedBatch, row: Row) -> int:
+    def _ack_request_packet(self, batch: ServedBatch, row: Row) -> int:
         """Return after how many packets to request a semi-sync acknowledgement, or 0 for no
         request.
 
@@ -481,7 +481,7 @@ class _Dump:
         requested.
         """
         period = max(self._request.heartbeat_period_s or math.inf, HEARTBEAT_SECONDS_MIN)
-        return min(period, ASK_SECONDS) if self._out.owes_request else period
+        return min(period, ACK_REQUEST_SECONDS) if self._out.owes_request else period
 
     @property
     def beats_at(self) -> float:
@@ -501,7 +501,7 @@ class _Dump:
         """Wait until the log grows beyond `visible`, or until the shared sender hands the dump
         back.
         """
-        if self._sender is not None and self._is_like_others(visible):
+        if self._sender is not None and self._can_use_shared_sender(visible):
             self.place = visible
             self.session.leave_out(self._relay.state.given_up)
             await self._sender.wait(self, asks=self._out.marks)
@@ -516,7 +516,7 @@ class _Dump:
 
     # -- served by the shared sender ----------------------------------------------------------
 
-    def _is_like_others(self, visible: VisibleEnd) -> bool:
+    def _can_use_shared_sender(self, visible: VisibleEnd) -> bool:
         """Return whether the shared sender can serve this dump from `visible` on, which may be
         stale.
         """

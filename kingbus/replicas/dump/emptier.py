@@ -16,9 +16,11 @@ from kingbus.binlog.mariadb import as_begin
 from kingbus.filtering import kinds
 from kingbus.filtering.event_filter import COMMIT, SUPPRESS_USE
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.replicas.dump.made_events import Made, Piece, Stored
+from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
 
-_STAYS: Final = np.isin(np.frombuffer(kinds.OF_TYPE, np.uint8), (kinds.FILE, kinds.INCIDENT))
+_IS_OUTSIDE_TRANSACTION: Final = np.isin(
+    np.frombuffer(kinds.OF_TYPE, np.uint8), (kinds.FILE, kinds.INCIDENT)
+)
 """For each event type, whether such an event can follow a transaction without being part of it."""
 
 
@@ -37,28 +39,31 @@ class Emptier:
         """Return `pieces` with each chosen transaction reduced to its GTID event and a COMMIT."""
         starts, found = batch.transaction_packets, list[Piece]()
         for piece in pieces:
-            if isinstance(piece, Made):
+            if isinstance(piece, GeneratedEvent):
                 found.append(piece)
                 continue
             spans = batch.cut(piece.first, piece.last, self._gtids, skipping=self._is_inside)
             for first, last, is_sent in spans:
                 self._is_inside = not is_sent
                 if is_sent:
-                    found.append(Stored(first=first, last=last))
+                    found.append(StoredPackets(first=first, last=last))
                     continue
                 begins = set(
                     starts[starts.searchsorted(first) : starts.searchsorted(last)].tolist()
                 )
-                stays = _STAYS[batch.event_types[first:last]] & batch.begins_event[first:last]
+                stays = (
+                    _IS_OUTSIDE_TRANSACTION[batch.event_types[first:last]]
+                    & batch.begins_event[first:last]
+                )
                 for packet in sorted(begins.union((first + np.flatnonzero(stays)).tolist())):
                     if packet in begins:
-                        found += _empty(batch, packet, crc=crc)
+                        found += _empty_transaction(batch, packet, crc=crc)
                     else:
-                        found.append(Stored(first=packet, last=packet + 1))
+                        found.append(StoredPackets(first=packet, last=packet + 1))
         return found
 
 
-def _empty(batch: ServedBatch, packet: int, *, crc: bool) -> list[Made]:
+def _empty_transaction(batch: ServedBatch, packet: int, *, crc: bool) -> list[GeneratedEvent]:
     """Build an empty transaction with the GTID of the event in `packet`.
 
     The result is no longer than any stored transaction, so the replica's position never runs ahead.
@@ -78,5 +83,5 @@ def _empty(batch: ServedBatch, packet: int, *, crc: bool) -> list[Made]:
             log_pos=end,
             flags=int.from_bytes(SUPPRESS_USE, "little"),
         )
-        made.append(Made(event=event))
+        made.append(GeneratedEvent(event=event))
     return made

@@ -23,7 +23,7 @@ from kingbus.pb.command_pb2 import EventBatch
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable
 from kingbus.replicas.dump.adapter import Adapter
-from kingbus.replicas.dump.made_events import Made, Piece, Stored
+from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
 from kingbus.replicas.dump.output import DumpSink, Output
 from kingbus.replicas.dump.prepared_search import PreparedSearch
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
@@ -79,7 +79,7 @@ class FilteredOutput(Output):
         """
         self._position = self.stream.out.start = position
 
-    def add(self, events: Sequence[Made]) -> None:
+    def add(self, events: Sequence[GeneratedEvent]) -> None:
         """Queue artificial events for sending.
 
         A replica stops if a heartbeat's position is behind the position that it has counted, so the
@@ -88,13 +88,13 @@ class FilteredOutput(Output):
         out = self.stream.out
         for made in events:
             if out.has_grown and made.event[EVENT_TYPE_AT] in HEARTBEAT_TYPES:
-                self._correct(self._position)
+                self._reset_replica_position(self._position)
                 out.has_grown = False
             elif made.event[EVENT_TYPE_AT] == EventType.ROTATE:
                 out.has_grown = False
             super().add([made])
 
-    def _correct(self, position: int) -> None:
+    def _reset_replica_position(self, position: int) -> None:
         if self._request.is_server:
             super().add(self._names.start_again(position))
 
@@ -146,7 +146,7 @@ class FilteredOutput(Output):
             if isinstance(step, Packets):
                 await self._send_packets(step, ask=step.end == asked)
             elif isinstance(step, Overrun):
-                self._correct(step.position)
+                self._reset_replica_position(step.position)
             elif isinstance(step, UnknownXid):
                 await self._look_up(step)
             elif isinstance(step, UnknownTriggers):
@@ -176,7 +176,7 @@ class FilteredOutput(Output):
                     if isinstance(step, Packets):
                         await self._send_packets(step, ask=False)
                     else:
-                        self._correct(step.position)
+                        self._reset_replica_position(step.position)
             await self._pause()
 
         end = self._file, unknown.position
@@ -193,16 +193,19 @@ class FilteredOutput(Output):
             begins_in_event=packets.begins_in_event,
         )
         batch = ServedBatch.of(b"", meta, packets.data)
-        pieces: list[Piece] = [Stored(first=0, last=batch.count)]
+        pieces: list[Piece] = [StoredPackets(first=0, last=batch.count)]
         if self._names.is_mariadb and self._adapter.is_needed:
             pieces = self._adapter.adapted(pieces, batch, crc=self._names.crc)
         for piece in pieces:
-            if isinstance(piece, Made):
+            if isinstance(piece, GeneratedEvent):
                 super().add([piece])
             else:
                 asks = ask and piece.last == batch.count
                 await super().send_stored(batch, piece.first, piece.last, ask=asks)
-        self._position, self._is_in_event = packets.end, batch.goes_on_behind(batch.count - 1)
+        self._position, self._is_in_event = (
+            packets.end,
+            batch.event_continues_after(batch.count - 1),
+        )
 
     async def _keep_alive(self) -> None:
         """Send a heartbeat or a filler event if one is due while a long transaction is filtered
@@ -216,7 +219,7 @@ class FilteredOutput(Output):
             if out.is_for_mysql and not out.stamps:
                 # MySQL would turn a heartbeat into a ROTATE, in the middle of the transaction.
                 event = filler(0, self._position, server_id=self._session.server_id, crc=made.crc)
-                super().add([Made(event=event)])
+                super().add([GeneratedEvent(event=event)])
                 out.has_grown = True
             elif made.may_beat(self._position) and not out.has_grown:
                 super().add([made.heartbeat(self._position)])

@@ -7,7 +7,7 @@ it is always stopped, and an operator attaches it again after the gap.
 from itertools import pairwise
 from typing import Final
 
-from kingbus.binlog.gtid import GtidSet, GtidsHad, GtidsLeftOut
+from kingbus.binlog.gtid import GtidSet, ReplicaGtids, SkippedGtids
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
@@ -20,7 +20,7 @@ _SET_CHARS_MAX: Final = 250
 
 
 def refusal_before(
-    file: FileRow, had: GtidsLeftOut | None, *, may_be_stale: bool = False
+    file: FileRow, had: SkippedGtids | None, *, may_be_stale: bool = False
 ) -> DumpRefusedError | None:
     """Return the error for a replica that lacks the transactions of a gap before `file`, or None.
 
@@ -40,7 +40,7 @@ def refusal_before(
 
 
 def refusal_at_gap(
-    request: DumpRequest, had: GtidsHad | None, file: FileRow, state: ServedState
+    request: DumpRequest, had: ReplicaGtids | None, file: FileRow, state: ServedState
 ) -> DumpRefusedError | None:
     """Return the gap error for a dump that would start in `file` directly before a gap, or None."""
     following = state.file(file.ordinal + 1)
@@ -61,16 +61,16 @@ def refusal_of_announced(request: DumpRequest, state: ServedState) -> DumpRefuse
     """
     for file, following in pairwise(state.files):
         # If the source is not past the next file name, this node may yet receive that file.
-        if not following.missing_before or following.name < _next(file.name):
+        if not following.missing_before or following.name < _next_file_name(file.name):
             continue
-        served = state.served_name_after(file, _next(file.name))
+        served = state.served_name_after(file, _next_file_name(file.name))
         shown = request.rising_names().after(file, served) if request.rising_names else served
         if request.file_name in {served, shown}:
             return refusal_before(following, None)
     return None
 
 
-def _next(name: str) -> str:
+def _next_file_name(name: str) -> str:
     """Return the name of the binlog file that a server writes after the file `name`."""
     stem, _, number = name.rpartition(".")
     return f"{stem}.{int(number) + 1:0{len(number)}}" if number.isdecimal() else name

@@ -34,7 +34,7 @@ HEARTBEAT_V1_POSITION_MAX: Final = 0xFFFF_FFFF
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Made:
+class GeneratedEvent:
     """An event that the dump builds itself: an artificial event, or a changed copy of a stored
     event.
     """
@@ -43,17 +43,17 @@ class Made:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stored:
+class StoredPackets:
     """Packets `first` to `last` - 1 of the current batch, as they are stored."""
 
     first: int
     last: int
 
 
-Piece = Made | Stored
+Piece = GeneratedEvent | StoredPackets
 
 
-class MadeEvents:
+class ArtificialEvents:
     """Makes the artificial events of one dump."""
 
     def __init__(self, request: DumpRequest, *, server_id: int) -> None:
@@ -72,7 +72,7 @@ class MadeEvents:
         yet.
         """
 
-    def rotate_to(self, file: FileRow, position: int) -> Made:
+    def rotate_to(self, file: FileRow, position: int) -> GeneratedEvent:
         """Build the artificial ROTATE event that a dump sends at the start of each file."""
         names = self._rising_names
         self.file_name = file.served_name if names is None else names().of(file)
@@ -92,27 +92,27 @@ class MadeEvents:
         self._event_types = start.event_types
         self.is_mariadb = self._event_types >= MARIADB_EVENT_TYPES_MIN
 
-    def start_again(self, position: int) -> list[Made]:
+    def start_again(self, position: int) -> list[GeneratedEvent]:
         """Build a ROTATE and a FORMAT_DESCRIPTION that reset the replica to `position`.
 
         Only a ROTATE can move a replica that computes its position from event lengths. The replica
         then starts a new relay log, which needs a FORMAT_DESCRIPTION.
         """
         described = format_description_for_dump(self._description, from_start=False)
-        return [self._rotate(position), Made(event=described)]
+        return [self._rotate(position), GeneratedEvent(event=described)]
 
-    def _rotate(self, position: int) -> Made:
+    def _rotate(self, position: int) -> GeneratedEvent:
         event = fake_rotate(self.file_name, position, server_id=self._server_id, crc=self.crc)
-        return Made(event=event)
+        return GeneratedEvent(event=event)
 
-    def gtid_list(self, gtids: Position, position: int, flags: int = 0) -> Made:
+    def gtid_list(self, gtids: Position, position: int, flags: int = 0) -> GeneratedEvent:
         """Build the GTID_LIST event that tells a MariaDB replica which GTIDs it has at this
         position.
         """
         event = fake_gtid_list(
             gtids, position, server_id=self._server_id, crc=self.crc, flags=flags
         )
-        return Made(event=event)
+        return GeneratedEvent(event=event)
 
     @property
     def beats_v2(self) -> bool:
@@ -128,7 +128,7 @@ class MadeEvents:
         """
         return self.beats_v2 or self._shown_position(position) <= HEARTBEAT_V1_POSITION_MAX
 
-    def heartbeat(self, position: int) -> Made:
+    def heartbeat(self, position: int) -> GeneratedEvent:
         """Build a heartbeat for this position of the current file. Call only if `may_beat` is
         true.
         """
@@ -136,7 +136,7 @@ class MadeEvents:
         event = make(
             self.file_name, self._shown_position(position), server_id=self._server_id, crc=self.crc
         )
-        return Made(event=event)
+        return GeneratedEvent(event=event)
 
     def _shown_position(self, position: int) -> int:
         return FIRST_POSITION if self.has_rotated else position

@@ -18,11 +18,11 @@ from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState, gtids_of
 from kingbus.replicas.dump.request import DumpRequest, PerhapsBehindError, refused
-from kingbus.state.gaps import before_files
+from kingbus.state.gaps import purged_before_first_file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fit:
+class ServablePosition:
     """The result of checking a MariaDB replica's GTID position that the relay can serve."""
 
     file: FileRow
@@ -31,13 +31,13 @@ class Fit:
     """Domains that the log does not have yet, from another or an earlier source of the replica."""
 
 
-def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
+def fit(position: Position, request: DumpRequest, state: ServedState) -> ServablePosition:
     """Check a MariaDB replica's GTID position, and find the file in which its dump starts.
 
     Raises DumpRefusedError, or PerhapsBehindError if this node may simply lag.
     """
     executed, ends, files = state.executed, state.mariadb_position.last, state.files
-    target = Position({**_forgotten(state), **position.last})
+    target = Position({**_deleted_domains(state), **position.last})
     # Transactions that were given up count only when deciding whether a needed file is purged.
     # Subtracting them may hide the order of the others, and a dump that starts a file too early
     # loses nothing.
@@ -50,7 +50,7 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
         key, gtid = key_of(domain, server), f"{domain}-{server}-{sequence}"
         if domain not in ends or executed.contains_gtid(key, "", sequence):
             continue
-        if _came_before(key, sequence, file, state):
+        if _may_predate_log(key, sequence, file, state):
             raise refused(errors.mariadb_state_purged())
         if executed.overlaps_run(key, "", sequence, SEQUENCE_MAX):
             # The log has later numbers of this server, but not this one.
@@ -67,7 +67,7 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
         extra = GtidSet()
         extra.add(key, "", sequence, sequence)
         raise PerhapsBehindError(error, extra)
-    return Fit(
+    return ServablePosition(
         file=file,
         unknown_domains=frozenset(domain for domain in position.last if domain not in ends),
     )
@@ -91,7 +91,7 @@ def begins_after(position: Position, file: FileRow, state: ServedState, given_up
     return bool(passed)
 
 
-def _came_before(key: bytes, sequence: int, file: FileRow, state: ServedState) -> bool:
+def _may_predate_log(key: bytes, sequence: int, file: FileRow, state: ServedState) -> bool:
     """Return whether a GTID that the log lacks may predate the log, or lie in an accepted gap.
 
     For those points the relay knows only the GTID position, not the sequence numbers of the
@@ -103,11 +103,11 @@ def _came_before(key: bytes, sequence: int, file: FileRow, state: ServedState) -
         return True
     if state.executed.overlaps_run(key, "", 1, sequence):
         return False
-    at_start = Position.of(before_files(state)).end_of(key)
+    at_start = Position.of(purged_before_first_file(state)).end_of(key)
     return sequence < at_start or (purged > 0 and key in state.executed.uuids())
 
 
-def _forgotten(state: ServedState) -> dict[int, tuple[int, int]]:
+def _deleted_domains(state: ServedState) -> dict[int, tuple[int, int]]:
     """Return the domains that the source has deleted, each with its last GTID.
 
     Replicas need not have the purged transactions of these domains. A deleted domain is missing in
@@ -121,7 +121,7 @@ def _forgotten(state: ServedState) -> dict[int, tuple[int, int]]:
     ends = state.mariadb_position.last
     return {
         domain: end
-        for domain, end in position_of(before_files(state), first.fallen).last.items()
+        for domain, end in position_of(purged_before_first_file(state), first.fallen).last.items()
         if domain not in known and ends[domain] == end
     }
 

@@ -25,7 +25,7 @@ from kingbus.state.batch_rows import Run
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
-TOGETHER_BYTES_MAX: Final = 512 << 10
+SHARED_BYTES_MAX: Final = 512 << 10
 """The most bytes that are prepared for shared sending; beyond this size each dump sends for itself.
 The limit covers the backlog after a pause of a busy node, and a stalled replica holds no more
 memory than it would on its own.
@@ -184,16 +184,16 @@ def next_packets(
         if batch.event_type(last - 1) == EventType.ROTATE:
             return None
         size += batch.offsets.item(last) - batch.offsets.item(first)
-        if size > TOGETHER_BYTES_MAX:
+        if size > SHARED_BYTES_MAX:
             return None
         parts.append((row, batch, first))
         position = row.row.end_position
     if not parts or (parts[-1][0].index, position) != (end.index, end.position):
         return None
-    return _joined(end, parts)
+    return _join_batches(end, parts)
 
 
-def _joined(end: VisibleEnd, parts: Sequence[tuple[Row, ServedBatch, int]]) -> NextPackets:
+def _join_batches(end: VisibleEnd, parts: Sequence[tuple[Row, ServedBatch, int]]) -> NextPackets:
     """Join the packets of several batches.
 
     Each part is an index row, its batch, and the number of the batch's first packet to send.

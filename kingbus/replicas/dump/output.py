@@ -15,13 +15,13 @@ from kingbus.errors import KingbusError
 from kingbus.relay.served_batch import (
     PACKET_HEADER,
     PACKET_PAYLOAD_MAX,
-    LargeMarked,
+    LargeSemiSyncEvent,
     ServedBatch,
     marked,
     renumbered,
 )
 from kingbus.relay.served_rows import PacketFile
-from kingbus.replicas.dump.made_events import Made
+from kingbus.replicas.dump.made_events import GeneratedEvent
 from kingbus.replicas.dump.next_packets import SharedPackets
 from kingbus.replicas.dump.request import DumpProgress
 from kingbus.replicas.wire.streams import FileNotSendableError, InThread
@@ -30,9 +30,9 @@ from kingbus.storage.errors import CorruptRecordError
 SLICE_BYTES: Final = 576 << 10
 """Bytes copied and sent at once. Large enough that a span takes two sends, and small enough that a
 thousand stalled replicas hold little more than half a gigabyte."""
-UNASKED: Final = bytes((MARK, 0))
+NO_ACK_HEADER: Final = bytes((MARK, 0))
 """The semi-sync header of an event that needs no acknowledgement."""
-ASK_SECONDS: Final = 0.25
+ACK_REQUEST_SECONDS: Final = 0.25
 """At the end of the log, a semi-sync replica is asked for at most one acknowledgement in this
 period. No commit waits for the acknowledgement, and reading it costs more than sending a batch.
 """
@@ -103,14 +103,16 @@ class Output:
             self._direct_sink = sink
         self._unfinished = 0  # the size of a buffer that is only partly sent
         self.marks = marks
-        self._large: LargeMarked | None = None
+        self._large: LargeSemiSyncEvent | None = None
         self._progress = progress
         self._sequence = progress.next_sequence
         self._gathered = bytearray()
 
     @property
     def takes_files(self) -> bool:
-        """Whether the sink may be able to send packets directly from a file, with `send_unread`."""
+        """Whether the sink may be able to send packets directly from a file, with
+        `send_from_file`.
+        """
         return self._file_sink is not None
 
     @property
@@ -118,7 +120,7 @@ class Output:
         """The sequence number of the next packet, 0 to 255."""
         return self._sequence & 0xFF
 
-    def add(self, events: Sequence[Made]) -> None:
+    def add(self, events: Sequence[GeneratedEvent]) -> None:
         """Buffer artificial events. Each event must fit into one packet."""
         for made in events:
             size = 1 + len(made.event) + (MARK_BYTES if self.marks else 0)
@@ -127,24 +129,24 @@ class Output:
             self._gathered.append(self._sequence & 0xFF)
             self._gathered.append(0)
             if self.marks:
-                self._gathered += UNASKED
+                self._gathered += NO_ACK_HEADER
             self._gathered += made.event
             self._sequence += 1
 
-    def add_heartbeat(self, heartbeat: Made) -> None:
+    def add_heartbeat(self, heartbeat: GeneratedEvent) -> None:
         """Buffer a heartbeat, which also requests an acknowledgement if a request was postponed."""
         self.add([heartbeat])
         if self.owes_request:
             self._gathered[-len(heartbeat.event) - 1] = 1
-            self._note_request()
+            self._record_ack_request()
 
-    def _note_request(self) -> None:
+    def _record_ack_request(self) -> None:
         """Record a request for an acknowledgement, after which both sides restart sequence
         numbers.
         """
         self._sequence, self.unasked_bytes, self.owes_request = 1, 0, False
 
-    async def send(self, events: Sequence[Made]) -> None:
+    async def send(self, events: Sequence[GeneratedEvent]) -> None:
         """Send the buffered packets and then these artificial events."""
         self.add(events)
         await self.flush()
@@ -165,7 +167,7 @@ class Output:
         offsets = batch.offsets
         if self.marks:
             self.unasked_bytes += int(offsets[last] - offsets[first])
-            await self._send_marked(batch, first, last, ask=ask)
+            await self._send_semi_sync(batch, first, last, ask=ask)
             return
         if len(self._gathered) + int(offsets[last] - offsets[first]) <= self._gather_bytes:
             # A single transaction: the usual case for a dump that waits for more.
@@ -196,12 +198,14 @@ class Output:
                 self._gathered += packets.data
             first = stop
 
-    async def _send_marked(self, batch: ServedBatch, first: int, last: int, *, ask: bool) -> None:
+    async def _send_semi_sync(
+        self, batch: ServedBatch, first: int, last: int, *, ask: bool
+    ) -> None:
         """Send stored packets like `send_stored`, adding the semi-sync header to each event."""
         offsets = batch.offsets
         while first < last:
-            if not batch.fits_marked(first):
-                await self._send_large_marked(batch, first)
+            if not batch.fits_semi_sync_header(first):
+                await self._send_large_semi_sync(batch, first)
                 first += 1
                 continue
             start = int(offsets[first])
@@ -211,7 +215,7 @@ class Output:
             packets = marked(batch.packets, offsets[first : stop + 1], self._sequence, ask=asks)
             self._sequence += stop - first
             if asks:
-                self._note_request()
+                self._record_ack_request()
             if len(self._gathered) + len(packets) > self._gather_bytes:
                 await self.flush()
             self._gathered += packets.data
@@ -219,7 +223,7 @@ class Output:
         if len(self._gathered) > self._gather_bytes:
             await self.flush()
 
-    async def _send_large_marked(self, batch: ServedBatch, packet: int) -> None:
+    async def _send_large_semi_sync(self, batch: ServedBatch, packet: int) -> None:
         """Send one packet of a multi-packet event to a semi-sync replica."""
         await self.flush()
         start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
@@ -227,7 +231,7 @@ class Output:
         if self._large is None:
             if not batch.begins_event[packet]:
                 return  # an empty closing packet; the event has been sent
-            self._large = LargeMarked(payload)
+            self._large = LargeSemiSyncEvent(payload)
             payload = payload[1:]
         for part in self._large.take(payload):
             part[3] = self._sequence & 0xFF
@@ -248,7 +252,7 @@ class Output:
             await self._put(batch.packets[start + PACKET_HEADER : end])
         await trio.lowlevel.checkpoint_if_cancelled()
 
-    async def send_unread(self, packets: PacketFile, count: int, in_thread: InThread) -> bool:
+    async def send_from_file(self, packets: PacketFile, count: int, in_thread: InThread) -> bool:
         """Send `count` packets directly from a file. Their stored sequence numbers must be correct.
 
         Return False, with nothing sent, if the sink cannot send from the file or the record is
@@ -293,15 +297,15 @@ class Output:
         first = self._sequence & 0xFF
         self._sequence += packets.count
         if self.marks:
-            period = trio.current_time() // ASK_SECONDS
+            period = trio.current_time() // ACK_REQUEST_SECONDS
             self.owes_request = may_ask_later and period == self._asked_in
             packets = packets.marked(ask=not self.owes_request)
             if not self.owes_request:
                 self._asked_in = period
-                self._note_request()
+                self._record_ack_request()
         return self._put_at_once(packets.numbered(first), packets.size)
 
-    def beat_at_once(self, heartbeat: Made) -> bool:
+    def beat_at_once(self, heartbeat: GeneratedEvent) -> bool:
         """Send a heartbeat without waiting. Return False if bytes remain; then call `finish`
         next.
         """

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.binlog.gtid import GtidSet, GtidsHad, MalformedGtidSetError, format_gtid
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, ReplicaGtids, format_gtid
 from kingbus.binlog.header import FIRST_POSITION, BytesLike
 from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position
 from kingbus.inputs.table_patterns import TablePatterns
@@ -47,7 +47,7 @@ class DumpRequest:
     kind: str
     file_name: str = ""
     position: int = FIRST_POSITION
-    gtid_set: GtidsHad | None = None
+    gtid_set: ReplicaGtids | None = None
     non_blocking: bool = False
     heartbeat_v2_accepted: bool = False
     heartbeat_period_s: float | None = None
@@ -89,7 +89,7 @@ class DumpRequest:
         """
         return self.kind == "position" and self.replica_uuid[14:15] not in {"", "5"}
 
-    def not_needed(self, given_up: GtidSet) -> GtidsHad | None:
+    def not_needed(self, given_up: GtidSet) -> ReplicaGtids | None:
         """Return the GTIDs not to send: the replica's own set and the transactions that were given
         up.
 

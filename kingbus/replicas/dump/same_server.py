@@ -45,12 +45,12 @@ async def refusal_at_start(
             return None
         return errors.equal_server_uuids(request.replica_uuid)
     newest = state.files[-1]
-    if await _writer_of(relay, newest) != request.server_id:
+    if await _writer_server_id(relay, newest) != request.server_id:
         return None
     return errors.equal_server_ids(request.server_id, newest.served_name)
 
 
-async def _writer_of(relay: Readable, file: FileRow) -> int:
+async def _writer_server_id(relay: Readable, file: FileRow) -> int:
     """Return the server id of the server that wrote the file, or 0 if the file was just purged."""
     description: bytes | memoryview = file.description
     if not description:
@@ -79,11 +79,11 @@ def would_skip(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
     elif not gtids:
         return True  # anonymous transactions
     if is_new or had is None:
-        return bool(gtids.uuids() - _own(request))
+        return bool(gtids.uuids() - _replica_uuids(request))
     return bool(gtids)
 
 
-def _own(request: DumpRequest) -> set[bytes]:
+def _replica_uuids(request: DumpRequest) -> set[bytes]:
     try:
         return {UUID(request.replica_uuid).bytes}
     except ValueError:

@@ -23,10 +23,10 @@ from kingbus.binlog.artificial import format_description_for_dump
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Rotate
-from kingbus.binlog.gtid import GtidSet, GtidsLeftOut
+from kingbus.binlog.gtid import GtidSet, SkippedGtids
 from kingbus.binlog.header import FIRST_POSITION, BytesLike, EventHeader
 from kingbus.binlog.mariadb import UNTIL_REACHED, decode_gtid_list
-from kingbus.binlog.mariadb_gtid import Position, Window, is_key, split_key
+from kingbus.binlog.mariadb_gtid import Position, SkipWindow, is_key, split_key
 from kingbus.binlog.mariadb_order import position_of
 from kingbus.mysql import errors
 from kingbus.pb.command_pb2 import FileStart
@@ -38,17 +38,17 @@ from kingbus.replicas.dump.emptier import Emptier
 from kingbus.replicas.dump.gap_stops import refusal_before
 from kingbus.replicas.dump.made_events import (
     HEARTBEAT_V1_POSITION_MAX,
-    Made,
-    MadeEvents,
+    ArtificialEvents,
+    GeneratedEvent,
     Piece,
-    Stored,
+    StoredPackets,
     renamed_rotate,
 )
 from kingbus.replicas.dump.mariadb_start import refusal_of_domain
 from kingbus.replicas.dump.next_packets import NextPackets, SharedPackets
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump.same_server import would_skip
-from kingbus.replicas.dump.start import Begin, Behind, Hold, where_to_begin
+from kingbus.replicas.dump.start import DumpStart, ReplicaAhead, WaitForFirstFile, where_to_begin
 from kingbus.state.changes import VisibleEnd
 
 PHASE_BYTES_MIN: Final = 8 << 20
@@ -60,21 +60,21 @@ That is done only if this many bytes of the file follow, and at most once per th
 class DumpSession:
     """Tracks one dump's position, and decides which events the dump sends.
 
-    Call `start` until it returns `Begin`, then call `open`, and then pass the index rows in log
+    Call `start` until it returns `DumpStart`, then call `open`, and then pass the index rows in log
     order.
     """
 
     def __init__(self, request: DumpRequest, *, server_id: int) -> None:
         self._request = request
-        self._made = MadeEvents(request, server_id=server_id)
+        self._made = ArtificialEvents(request, server_id=server_id)
         self.server_id = server_id
         self._adapter = Adapter(request)
         self._emptier = Emptier(request.emptied) if request.emptied else None
-        self._excluded: GtidsLeftOut | None = request.gtid_set
+        self._excluded: SkippedGtids | None = request.gtid_set
         self._given_up = GtidSet()
-        self._window: Window | None = None
+        self._window: SkipWindow | None = None
         if isinstance(request.gtid_set, Position):
-            self._excluded = self._window = Window(request.gtid_set, request.until)
+            self._excluded = self._window = SkipWindow(request.gtid_set, request.until)
         self._first_file = ""  # for error messages
         self._first_position = 0
         self._adapts = False  # the file may have events that this client does not know
@@ -92,11 +92,13 @@ class DumpSession:
         self._met = False  # the result of `_meets` for that row
 
     @property
-    def made(self) -> MadeEvents:
+    def made(self) -> ArtificialEvents:
         """The builder of the artificial events of the current file."""
         return self._made
 
-    def start(self, state: ServedState, *, caught_up: bool = False) -> Begin | Behind | Hold:
+    def start(
+        self, state: ServedState, *, caught_up: bool = False
+    ) -> DumpStart | ReplicaAhead | WaitForFirstFile:
         """Decide where the dump starts; see `start.where_to_begin`. Raises DumpRefusedError."""
         return where_to_begin(self._request, state, caught_up=caught_up)
 
@@ -114,7 +116,7 @@ class DumpSession:
 
     def hold(
         self, name: str, position: int, file: FileRow, format_description: BytesLike
-    ) -> list[Made]:
+    ) -> list[GeneratedEvent]:
         """Build the ROTATE and FORMAT_DESCRIPTION that let a waiting client accept heartbeats.
 
         The events put the client at `name` and `position`, with the event format of `file`. `open`
@@ -124,11 +126,11 @@ class DumpSession:
         self._made.describe(file.start, format_description)
         self.position = position
         described = format_description_for_dump(format_description, from_start=False, log_pos=0)
-        return [rotate, Made(event=described)]
+        return [rotate, GeneratedEvent(event=described)]
 
     # -- files ------------------------------------------------------------------------------
 
-    def open(self, begin: Begin, format_description: BytesLike) -> list[Made]:
+    def open(self, begin: DumpStart, format_description: BytesLike) -> list[GeneratedEvent]:
         """Start the dump at `begin`, and return the opening artificial events.
 
         `format_description` is the file's stored FORMAT_DESCRIPTION. A copy is among the returned
@@ -152,15 +154,15 @@ class DumpSession:
             # With a dump by position this event must not change the replica's position.
             log_pos=0 if self._excluded is None or file.cut_position else stored_log_pos,
         )
-        return [*events, Made(event=described)]
+        return [*events, GeneratedEvent(event=described)]
 
     @property
-    def first_matters(self) -> bool:
-        """Whether `note_first` must be called after `open`."""
+    def needs_first_transaction(self) -> bool:
+        """Whether `record_first_transaction` must be called after `open`."""
         request = self._request
         return isinstance(request.gtid_set, GtidSet) and not request.file_name
 
-    def note_first(self, transaction: tuple[bytes, str, int]) -> None:
+    def record_first_transaction(self, transaction: tuple[bytes, str, int]) -> None:
         """Record the first transaction of the file in which the dump starts.
 
         A replica that has this transaction has already seen the file's FORMAT_DESCRIPTION. If the
@@ -170,7 +172,7 @@ class DumpSession:
         excluded = self._excluded
         self._was_here = excluded is not None and excluded.contains_gtid(*transaction)
 
-    def is_held_in(self, state: ServedState) -> bool:
+    def is_unpurged_in(self, state: ServedState) -> bool:
         """Return whether the log still has everything from the dump's position on."""
         file = state.file(self.file)
         if file is not None:
@@ -180,7 +182,7 @@ class DumpSession:
 
     def enter(
         self, file: FileRow, *, left: FileRow | None, format_description: BytesLike = b""
-    ) -> list[Made]:
+    ) -> list[GeneratedEvent]:
         """Move the dump on to the next file, and return the artificial events for the change.
 
         The first events may still refer to the previous file, `left`, which is None if it was
@@ -328,11 +330,11 @@ class DumpSession:
             return False
         gtids = gtids_of(row.row.gtids)
         if gtids:
-            if not self._meets(row) or not self._excluded.contains(gtids):
+            if not self._has_skipped_gtids(row) or not self._excluded.contains(gtids):
                 return False
         elif row.row.first_transaction < row.row.packets:
             return False  # anonymous transactions are in no GTID set
-        self._join(row.row, first, file)
+        self._move_to_row(row.row, first, file)
         self._skipping = True
         self._owes_heartbeat = True
         self.position = row.row.end_position
@@ -347,7 +349,7 @@ class DumpSession:
         last = row.row.packets
         assert 0 <= first < last <= batch.count
         assert row.row.file == self.file
-        self._join(row.row, first, file)
+        self._move_to_row(row.row, first, file)
         pieces: list[Piece] = []
         for start, end, send in self._spans(row, batch, first, last):
             if not send:
@@ -356,18 +358,22 @@ class DumpSession:
             self._skipping = False
             if self._owes_heartbeat:
                 self.position = batch.position_of(start)
-                pieces += self.end_of_stretch()
-            pieces.append(Stored(first=start, last=end))
+                pieces += self.events_after_skip()
+            pieces.append(StoredPackets(first=start, last=end))
         self.position = row.row.end_position
         if batch.event_type(last - 1) == EventType.ROTATE:
             self._pass_rotate(pieces, batch, last - 1, file, state)
-        if row.row.start_position == FIRST_POSITION and not first and self._was_before(batch):
+        if (
+            row.row.start_position == FIRST_POSITION
+            and not first
+            and self._has_seen_description(batch)
+        ):
             pieces = self._with_description(pieces, batch)
         if self._emptier is not None:
             pieces = self._emptier.emptied(pieces, batch, crc=self._made.crc)
         return self._adapter.adapted(pieces, batch, crc=self._made.crc) if self._adapts else pieces
 
-    def _was_before(self, batch: ServedBatch) -> bool:
+    def _has_seen_description(self, batch: ServedBatch) -> bool:
         """Return whether the client has received the FORMAT_DESCRIPTION of this batch before.
 
         With MariaDB the answer follows from the GTID_LIST, which lists the GTIDs that precede the
@@ -389,12 +395,12 @@ class DumpSession:
         the same.
         """
         head = pieces[0]
-        assert isinstance(head, Stored) and not head.first, "a description is never left out"
+        assert isinstance(head, StoredPackets) and not head.first, "a description is never left out"
         description = batch.event(0)
         log_pos = EventHeader.decode(description).log_pos
         made = format_description_for_dump(description, from_start=False, log_pos=log_pos)
-        rest = [Stored(first=1, last=head.last)] if head.last > 1 else []
-        return [Made(event=made), *rest, *pieces[1:]]
+        rest = [StoredPackets(first=1, last=head.last)] if head.last > 1 else []
+        return [GeneratedEvent(event=made), *rest, *pieces[1:]]
 
     def is_whole(self, row: Row, first: int, file: FileRow) -> bool:
         """Return whether all packets of the index row can be sent exactly as they are stored.
@@ -411,9 +417,9 @@ class DumpSession:
             return False
         if self._skipping or self._owes_heartbeat or each.start_position != self.position:
             return False
-        return not self._meets(row)
+        return not self._has_skipped_gtids(row)
 
-    def _meets(self, row: Row) -> bool:
+    def _has_skipped_gtids(self, row: Row) -> bool:
         """Return whether any of the row's transactions is to be skipped. The last result is
         cached.
         """
@@ -427,7 +433,7 @@ class DumpSession:
         """Advance the position past an index row that was sent completely."""
         self.position = row.row.end_position
 
-    def beats_to_phase(self, row: Row, file: FileRow, sequence: int) -> int:
+    def heartbeats_to_align(self, row: Row, file: FileRow, sequence: int) -> int:
         """Return how many heartbeats align the dump's sequence numbers with the row's stored
         numbers.
 
@@ -446,7 +452,7 @@ class DumpSession:
             return 0
         return missing
 
-    def beats(self, count: int) -> list[Made]:
+    def beats(self, count: int) -> list[GeneratedEvent]:
         """Build `count` aligning heartbeats at the current position, which is between
         transactions.
         """
@@ -461,12 +467,12 @@ class DumpSession:
         starts = batch.transaction_packets
         if not count or not len(starts):
             self.position = end
-            return [Stored(first=0, last=last)]
+            return [StoredPackets(first=0, last=last)]
         start = int(starts[0])
         self.position = batch.position_of(start)
         beats = self.beats(count)
         self.position = end
-        return [Stored(first=0, last=start), *beats, Stored(first=start, last=last)]
+        return [StoredPackets(first=0, last=start), *beats, StoredPackets(first=start, last=last)]
 
     def takes_all_after(self, visible: VisibleEnd) -> bool:
         """Return whether the client is at this visible end, and `take` can handle the later
@@ -507,7 +513,7 @@ class DumpSession:
         if excluded is None:
             return [(first, last, True)]
         follows = self._skipping and (first or row.row.first_transaction)
-        if not follows and not self._meets(row):
+        if not follows and not self._has_skipped_gtids(row):
             return [(first, last, True)]
         return batch.cut(first, last, excluded, skipping=self._skipping)
 
@@ -524,28 +530,32 @@ class DumpSession:
         crc_bytes = CRC_BYTES if self._made.crc else 0
         rotate = Rotate.decode(event, crc_bytes=crc_bytes)
         served_name = self._made.announced(file, state.served_name_after(file, rotate.file_name))
-        is_sent = bool(pieces) and isinstance(pieces[-1], Stored) and pieces[-1].last > packet
+        is_sent = (
+            bool(pieces) and isinstance(pieces[-1], StoredPackets) and pieces[-1].last > packet
+        )
         if is_sent:
             sent = pieces.pop()
-            assert isinstance(sent, Stored)
+            assert isinstance(sent, StoredPackets)
             if sent.first < packet:
-                pieces.append(Stored(first=sent.first, last=packet))
+                pieces.append(StoredPackets(first=sent.first, last=packet))
         elif self._owes_heartbeat:
             behind, self.position = self.position, batch.position_of(packet)
-            pieces += self.end_of_stretch()
+            pieces += self.events_after_skip()
             self.position = behind
         if served_name == rotate.file_name:
-            if pieces and isinstance(pieces[-1], Stored) and pieces[-1].last == packet:
-                pieces[-1] = Stored(first=pieces[-1].first, last=packet + 1)
+            if pieces and isinstance(pieces[-1], StoredPackets) and pieces[-1].last == packet:
+                pieces[-1] = StoredPackets(first=pieces[-1].first, last=packet + 1)
             else:
-                pieces.append(Stored(first=packet, last=packet + 1))
+                pieces.append(StoredPackets(first=packet, last=packet + 1))
         else:
-            pieces.append(Made(event=renamed_rotate(event, served_name, crc=self._made.crc)))
+            pieces.append(
+                GeneratedEvent(event=renamed_rotate(event, served_name, crc=self._made.crc))
+            )
         self._owes_heartbeat = False
         self._made.file_name = served_name
         self._made.has_rotated = True
 
-    def _join(self, row: BatchRow, first: int, file: FileRow) -> None:
+    def _move_to_row(self, row: BatchRow, first: int, file: FileRow) -> None:
         """Move the position to the start of this row. Only a known gap may lie in between."""
         if first or row.start_position == self.position:
             return
@@ -562,7 +572,7 @@ class DumpSession:
 
     # -- heartbeats -------------------------------------------------------------------------
 
-    def at_end(self, visible: VisibleEnd) -> list[Made]:
+    def at_end(self, visible: VisibleEnd) -> list[GeneratedEvent]:
         """Return the events for the end of the log: a heartbeat if the last events were skipped."""
         if visible.file != self.file:
             return []
@@ -574,16 +584,16 @@ class DumpSession:
             return made.start_again(self.position)
         return self._end_in(visible.position)
 
-    def _end_in(self, end_position: int) -> list[Made]:
+    def _end_in(self, end_position: int) -> list[GeneratedEvent]:
         """Return the events that move the replica to the end of the file, which may end in a
         gap.
         """
         if end_position > self.position:
             self.position = end_position
             self._owes_heartbeat = True
-        return self.end_of_stretch()
+        return self.events_after_skip()
 
-    def end_of_stretch(self) -> list[Made]:
+    def events_after_skip(self) -> list[GeneratedEvent]:
         """Return the events that tell the replica its position after skipped events, if any are
         due.
         """
@@ -597,7 +607,7 @@ class DumpSession:
             return self._made.start_again(self.position)
         return [self.heartbeat()] if self.may_beat_early else []
 
-    def last_of_all(self) -> Made | None:
+    def until_reached_event(self) -> GeneratedEvent | None:
         """Return the final GTID_LIST of a dump that has reached its `until` position, or else None.
 
         Call this only outside a transaction, because the last transaction may continue over any
@@ -620,6 +630,6 @@ class DumpSession:
             return False  # MariaDB sends none unasked, and mariadb-binlog fails on one
         return self._made.may_beat(self.position)
 
-    def heartbeat(self) -> Made:
+    def heartbeat(self) -> GeneratedEvent:
         """Build a heartbeat with the client's position. Call this only if `may_beat` is true."""
         return self._made.heartbeat(self.position)

@@ -21,15 +21,15 @@ import trio
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row, ServedState
 from kingbus.replicas.dump.next_packets import NextPackets, next_packets, next_packets_steady
-from kingbus.replicas.dump.output import ASK_SECONDS
+from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
 ROWS_MAX: Final = 256
 """A dump that lags by more than this many index rows continues in its own task."""
-TURN_DUMPS: Final = 64
+DUMPS_PER_ROUND: Final = 64
 """How many dumps are served before other tasks run: one or two milliseconds, a few with TLS."""
-TURN_BYTES: Final = 4 << 20
+BYTES_PER_ROUND: Final = 4 << 20
 """How many bytes are sent to all dumps together before other tasks run."""
 BEAT_SECONDS: Final = 0.02
 """The shortest interval between checks for due heartbeats, so a heartbeat may be this late."""
@@ -123,7 +123,7 @@ class SharedSender:
             return
         waiting = _Waiting(dump, trio.lowlevel.current_task())
         self._waiting[waiting] = None
-        self._beat_by(dump.beats_at)
+        self._schedule_heartbeat_check(dump.beats_at)
 
         def abort(_: Callable[[], object]) -> trio.lowlevel.Abort:
             del self._waiting[waiting]
@@ -141,18 +141,18 @@ class SharedSender:
         packets = self._next(dump.place)
         return packets is not None and dump.take(packets)
 
-    def _beat_by(self, due: float) -> None:
+    def _schedule_heartbeat_check(self, due: float) -> None:
         """Schedule the next check for due heartbeats no later than `due`."""
         if due < self._beats_at:
             self._beats_at = self._until_beat.deadline = due
 
-    def _plan_requests(self) -> None:
+    def _schedule_ack_requests(self) -> None:
         """Schedule a heartbeat that requests an acknowledgement from semi-sync replicas.
 
         The packets just sent may be the last for a while, and may not have carried a request.
         """
         if self._asking:
-            self._beat_by(trio.current_time() + ASK_SECONDS)
+            self._schedule_heartbeat_check(trio.current_time() + ACK_REQUEST_SECONDS)
 
     async def _serve(self, dumps: Sequence[_Waiting], serve: Callable[[WaitingDump], bool]) -> None:
         """Call `serve` for each dump, and let other tasks run after each group of dumps."""
@@ -165,7 +165,7 @@ class SharedSender:
                     each.failure, stays = error, False
                 if not stays:
                     self._release(each)
-            if not number % TURN_DUMPS or self._turn_bytes >= TURN_BYTES:
+            if not number % DUMPS_PER_ROUND or self._turn_bytes >= BYTES_PER_ROUND:
                 self._turn_bytes = 0
                 await trio.lowlevel.checkpoint()
 
@@ -181,7 +181,7 @@ class SharedSender:
         """
         if not self._waiting:
             return True
-        if len(self._waiting) > min(TURN_DUMPS, TURN_BYTES // newest.packets.nbytes):
+        if len(self._waiting) > min(DUMPS_PER_ROUND, BYTES_PER_ROUND // newest.packets.nbytes):
             return False
         place, packets = newest.before, next_packets_steady(newest)
         for each in tuple(self._waiting):
@@ -196,7 +196,7 @@ class SharedSender:
             except Exception as error:  # noqa: BLE001 - it ends this dump, and no other
                 each.failure = error
             self._release(each)
-        self._plan_requests()
+        self._schedule_ack_requests()
         return True
 
     async def _send_after(self, visible: VisibleEnd) -> None:
@@ -218,7 +218,7 @@ class SharedSender:
 
         if behind := [each for each in self._waiting if each.dump.place is not visible]:
             await self._serve(behind, take)
-            self._plan_requests()
+            self._schedule_ack_requests()
 
     def _next(self, place: VisibleEnd) -> NextPackets | None:
         rows = self._log.recent_rows(place.index - 1, ROWS_MAX)

@@ -17,16 +17,16 @@ from kingbus.replicas.dump.gap_stops import refusal_at_gap, refusal_of_announced
 from kingbus.replicas.dump.mariadb_start import fit
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, PerhapsBehindError, refused
 from kingbus.state.by_position import gtids_by_position
-from kingbus.state.gaps import before_files
+from kingbus.state.gaps import purged_before_first_file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hold:
+class WaitForFirstFile:
     """The decision that the dump must wait, because the relay has no binlog file yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Behind:
+class ReplicaAhead:
     """The decision that the client is ahead of this node. Check whether the node lags before
     refusing.
     """
@@ -37,13 +37,15 @@ class Behind:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Begin:
+class DumpStart:
     """The decision that the dump starts in this file, at this position."""
 
     file: FileRow
     position: int
     counted: int = 0
-    """The replica's true position if no event starts at `position`; 0 if none. See `_counted`."""
+    """The replica's true position if no event starts at `position`; 0 if none. See
+    `_position_across_gaps`.
+    """
     unknown_domains: frozenset[int] = frozenset()
     """Domains of a MariaDB replica's position that the log does not have yet."""
     refusal: DumpRefusedError | None = None
@@ -52,22 +54,22 @@ class Begin:
 
 def where_to_begin(
     request: DumpRequest, state: ServedState, *, caught_up: bool
-) -> Begin | Behind | Hold:
+) -> DumpStart | ReplicaAhead | WaitForFirstFile:
     """Decide where a dump starts, or that it must wait. Raises DumpRefusedError.
 
     `caught_up` says that this node is known not to lag, so a client that is ahead is refused.
     """
     if not state.files:
-        return Hold()
+        return WaitForFirstFile()
     try:
         return _begin(request, state)
     except PerhapsBehindError as behind:
         if caught_up:
             raise behind.refusal from None
-        return Behind(refusal=behind.refusal, extra=behind.extra)
+        return ReplicaAhead(refusal=behind.refusal, extra=behind.extra)
 
 
-def _begin(request: DumpRequest, state: ServedState) -> Begin:
+def _begin(request: DumpRequest, state: ServedState) -> DumpStart:
     file: FileRow | None = state.files[0]
     unknown_domains: frozenset[int] = frozenset()
     had = request.not_needed(state.given_up)
@@ -97,23 +99,23 @@ def _begin(request: DumpRequest, state: ServedState) -> Begin:
         raise at_gap
     if file.cut_position > request.position:
         if request.gtid_set is None:
-            return _before_cut(request, file)
-        return Begin(file=file, position=file.cut_position, unknown_domains=unknown_domains)
+            return _start_in_purged_part(request, file)
+        return DumpStart(file=file, position=file.cut_position, unknown_domains=unknown_domains)
     if request.position > file.end_position:
         error = errors.position_past_end()
         raise refused(error) if file.closed else PerhapsBehindError(error)
-    counted = _counted(request, file)
+    counted = _position_across_gaps(request, file)
     # Only a relay uses this name, so no replica can have a valid position in a gap of that file.
     certain = counted if file.served_name != file.name else 0
     refusal = refusal_in_gap(file, request.position, counted)
     if refusal is not None and not certain:
         raise refusal
-    return Begin(
+    return DumpStart(
         file=file, position=request.position, counted=certain, unknown_domains=unknown_domains
     )
 
 
-def _before_cut(request: DumpRequest, file: FileRow) -> Begin:
+def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
     """Handle a request for a position in the purged beginning of the oldest file.
 
     Connectors expect that every listed file can be opened, as with MySQL. Other clients get
@@ -129,9 +131,9 @@ def _before_cut(request: DumpRequest, file: FileRow) -> Begin:
     if request.position > FIRST_POSITION:
         raise refusal
     if not request.file_name:
-        return Begin(file=file, position=file.cut_position)  # any oldest event will do
+        return DumpStart(file=file, position=file.cut_position)  # any oldest event will do
     # To find a time, Flink CDC reads the first event of listed files, and waits for it for ever.
-    return Begin(file=file, position=FIRST_POSITION, refusal=refusal)
+    return DumpStart(file=file, position=FIRST_POSITION, refusal=refusal)
 
 
 def _check_set(state: ServedState, gtids: GtidSet) -> None:
@@ -147,7 +149,9 @@ def _check_set(state: ServedState, gtids: GtidSet) -> None:
     if extra:
         raise PerhapsBehindError(errors.replica_has_more(str(extra)), extra)
     missing = state.purged.subtract(gtids)
-    if missing and missing.overlaps(before_files(state)):  # a later gap stops the dump there
+    if missing and missing.overlaps(
+        purged_before_first_file(state)
+    ):  # a later gap stops the dump there
         raise refused(errors.purged_required(str(gtids), str(missing)))
     early = gtids_by_position(state.source).subtract(gtids)
     if early:
@@ -169,7 +173,7 @@ def source_uuids(state: ServedState) -> set[bytes]:
     return found
 
 
-def _counted(request: DumpRequest, file: FileRow) -> int:
+def _position_across_gaps(request: DumpRequest, file: FileRow) -> int:
     """Return the true position of a replica that added up event lengths across a gap, or else 0.
 
     Earlier versions of kingbus announced a gap by a heartbeat, which such a replica ignores.

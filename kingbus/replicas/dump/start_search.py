@@ -34,7 +34,7 @@ from kingbus.replicas.dump.request import (
 from kingbus.replicas.dump.same_server import refusal_at_start
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
-from kingbus.replicas.dump.start import Begin, Behind, Hold, refusal_in_gap
+from kingbus.replicas.dump.start import DumpStart, ReplicaAhead, WaitForFirstFile, refusal_in_gap
 from kingbus.sql.replica_status import ReceiverRow
 from kingbus.state.changes import VisibleEnd
 
@@ -112,7 +112,7 @@ class StartSearch:
         self._give_up_at = math.inf
         self._is_held = False
 
-    async def wait(self, node: ClusterReads | None, seconds_max: float) -> Begin | None:
+    async def wait(self, node: ClusterReads | None, seconds_max: float) -> DumpStart | None:
         """Wait until the dump can start, and return where; None for a non-blocking dump of no log.
 
         Nothing is sent until a heartbeat is due, because a replica that gets an event before an
@@ -123,39 +123,43 @@ class StartSearch:
             visible = self._relay.state.visible
             out_of_time = trio.current_time() >= self._give_up_at
             match await self._start(caught_up=node is None):
-                case Begin() as begin:
+                case DumpStart() as begin:
                     refusal = await self._equal_to_source()
                     if refusal is None:
                         await self._check_arrived(begin)
                         if node is not None and self._request.non_blocking and not is_current:
                             await _learn_last_commit(node)
                         return await self._settled(begin)
-                    if node is None or out_of_time or (is_current and self._does_source_stay()):
+                    if (
+                        node is None
+                        or out_of_time
+                        or (is_current and self._is_not_former_primary())
+                    ):
                         raise refused(refusal)
                     if is_current:
                         await self._hold(visible)
                     else:
                         # This node may lag, and the cluster may have changed its source meanwhile.
                         is_current = await self._catch_up(node, seconds_max)
-                case Hold():
+                case WaitForFirstFile():
                     if self._request.non_blocking:
                         return None
                     self._progress.state = WAITING_FOR_FIRST_FILE
                     await self._relay.wait_beyond(visible)
-                case Behind() as behind if is_current:
-                    self._judge(behind, seconds_max)
+                case ReplicaAhead() as behind if is_current:
+                    self._refuse_unless_waiting(behind, seconds_max)
                     await self._hold(visible)
-                case Behind() if out_of_time:
+                case ReplicaAhead() if out_of_time:
                     # After this error a replica reconnects; error 1236 would stop it for good.
                     raise refused(errors.not_received_yet())
-                case Behind():
+                case ReplicaAhead():
                     assert node is not None
                     self._progress.state = CATCHING_UP
                     is_current = await self._catch_up(node, seconds_max)
 
     # -- ahead of the whole cluster ---------------------------------------------------------
 
-    def _judge(self, behind: Behind, seconds_max: float) -> None:
+    def _refuse_unless_waiting(self, behind: ReplicaAhead, seconds_max: float) -> None:
         """Raise DumpRefusedError unless a replica that is ahead of the cluster should keep
         waiting.
         """
@@ -216,7 +220,7 @@ class StartSearch:
             self._is_held = True
         await self._out.send([self.session.heartbeat()] if self.session.may_beat else [])
 
-    async def _check_arrived(self, begin: Begin) -> None:
+    async def _check_arrived(self, begin: DumpStart) -> None:
         """Raise DumpRefusedError if the transactions that arrived are not the replica's own.
 
         Only the replica's GTIDs or position are known. But a transaction that was written after the
@@ -236,11 +240,11 @@ class StartSearch:
         if trio.current_time() - self._arrived <= CLOCK_SECONDS:
             return  # a later time could only come from another clock
         if head_start.arrived_at_source is None:
-            head_start.note_clock(await self._answer() or self._own_clock)
+            head_start.note_clock(await self._wait_for_source_report() or self._own_clock)
         if head_start.is_later(written):
             raise refused(errors.replaced_meanwhile(what))
 
-    async def _answer(self) -> SourceReport | None:
+    async def _wait_for_source_report(self) -> SourceReport | None:
         """Return a report that the source has answered, or None after ANSWER_SECONDS_MAX."""
         assert self._reports is not None
         with trio.move_on_after(ANSWER_SECONDS_MAX):
@@ -251,7 +255,7 @@ class StartSearch:
                 await trio.sleep(POLL_SECONDS[0])
         return None
 
-    async def _start(self, *, caught_up: bool) -> Begin | Behind | Hold:
+    async def _start(self, *, caught_up: bool) -> DumpStart | ReplicaAhead | WaitForFirstFile:
         """Decide where the dump starts, like `DumpSession.start`, but also use the source's
         reports.
 
@@ -260,25 +264,27 @@ class StartSearch:
         """
         found = self.session.start(self._relay.state, caught_up=caught_up)
         had = self._request.gtid_set
-        if had is None and isinstance(found, Behind):
-            return self._after_skipped() or found
+        if had is None and isinstance(found, ReplicaAhead):
+            return self._start_after_skipped_range() or found
         if self._reports is None or not isinstance(had, Position):
             return found
-        if not isinstance(found, Begin) or not found.unknown_domains:
+        if not isinstance(found, DumpStart) or not found.unknown_domains:
             return found
-        report = await self._answer()
+        report = await self._wait_for_source_report()
         found = self.session.start(self._relay.state, caught_up=caught_up)
-        if report is not None and report.coming and isinstance(found, Begin):
+        if report is not None and report.coming and isinstance(found, DumpStart):
             for domain in sorted(found.unknown_domains):
                 gtid = str(Position({domain: had.last[domain]}))
                 server, sequence = had.last[domain]
                 extra = GtidSet()
                 extra.add(key_of(domain, server), "", sequence, sequence)
                 if report.coming.contains(extra):
-                    return Behind(refusal=refused(errors.mariadb_not_in_log(gtid)), extra=extra)
+                    return ReplicaAhead(
+                        refusal=refused(errors.mariadb_not_in_log(gtid)), extra=extra
+                    )
         return found
 
-    def _after_skipped(self) -> Begin | None:
+    def _start_after_skipped_range(self) -> DumpStart | None:
         """Return the client's position as the start if it is the end of a new source that is still
         idle.
 
@@ -289,7 +295,7 @@ class StartSearch:
             return None
         report = self._reports.known_since(self._arrived)
         if report and report.skipped == (file.ordinal, file.end_position, self._request.position):
-            return Begin(file=file, position=self._request.position)
+            return DumpStart(file=file, position=self._request.position)
         return None
 
     async def _time_of(self, gtids: GtidSet) -> int:
@@ -315,7 +321,7 @@ class StartSearch:
         receiver = identity.receiver if isinstance(identity, KnowsReceiver) else None
         return await refusal_at_start(self._relay, self._request, receiver)
 
-    def _does_source_stay(self) -> bool:
+    def _is_not_former_primary(self) -> bool:
         """Return whether a replica with the source's identity is known not to be a former primary.
 
         A failover tool attaches the old primary before the relay has noticed the switchover. By
@@ -330,7 +336,7 @@ class StartSearch:
             or report.primary_uuid == self._request.replica_uuid
         )
 
-    async def _settled(self, begin: Begin) -> Begin:
+    async def _settled(self, begin: DumpStart) -> DumpStart:
         """Choose between the requested position and `begin.counted`, by where an event really
         starts.
         """

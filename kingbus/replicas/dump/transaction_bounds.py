@@ -28,7 +28,7 @@ async def start_around(
         is_of_file = kinds.OF_TYPE[batch.event_type(packet)] == kinds.FILE
         if is_of_file or packet in batch.transaction_packets:
             return None
-    elif position >= row.row.end_position and not _goes_on(row, batch):
+    elif position >= row.row.end_position and not _ends_in_transaction(row, batch):
         return None
     while True:
         if row.row.first_transaction < row.row.packets:
@@ -41,7 +41,7 @@ async def start_around(
         row = await _row_before(relay, file, row)
 
 
-def _goes_on(row: Row, batch: ServedBatch) -> bool:
+def _ends_in_transaction(row: Row, batch: ServedBatch) -> bool:
     return row.row.packets == batch.count and batch.meta.ends_in_transaction
 
 
@@ -60,9 +60,9 @@ async def end_after(relay: Readable, row: Row, packet: int) -> int:
         for start in batch.transaction_packets.tolist():
             if packet < start < row.row.packets:
                 return batch.position_of(start)
-        if _goes_on(row, batch):
+        if _ends_in_transaction(row, batch):
             rows = rows or await relay.read_rows(row.index, _ROWS)
-        if not rows or not _goes_on(row, batch):
+        if not rows or not _ends_in_transaction(row, batch):
             return row.row.end_position
         row, rows, packet = rows[0], rows[1:], -1
 

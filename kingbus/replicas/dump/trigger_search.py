@@ -23,7 +23,7 @@ from kingbus.relay.contents import (
     types_of,
 )
 from kingbus.relay.served_rows import INDEX_BASE, PurgedWhileReadingError, Readable
-from kingbus.relay.walk import Step, Steps
+from kingbus.relay.walk import FilteredWalk, Step
 from kingbus.replicas.dump.prepared_search import ARCHIVED_FILES_MAX
 from kingbus.statements.side_effects import WORDS, SideEffects
 from kingbus.statements.statement import statement_of
@@ -55,7 +55,7 @@ async def _search(
 
     files = [each for each in log.state.files if each.ordinal <= end[0]]
     archived = sum(each.first_index >= INDEX_BASE for each in files)
-    steps = Steps(log, files[max(archived - ARCHIVED_FILES_MAX, 0) :], needs, end=end)
+    steps = FilteredWalk(log, files[max(archived - ARCHIVED_FILES_MAX, 0) :], needs, end=end)
     while (step := await steps.next()) is not None:
         if step.parts:
             await log.in_thread(partial(_read, step, found))

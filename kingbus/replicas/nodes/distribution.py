@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from kingbus.sql.source_list import SourceNode
 
 
-class Spreading:
+class ReplicaBalancer:
     """Assigns one channel's replicas to nodes, and caches the result until the nodes change."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
     takers = [node for node in can_take if not node.leads] or can_take
     if not takers or any(node.replicas is None for node in can_take):
         return {}  # a node of an earlier version does not report its replicas
-    alike = _alike(nodes)
+    alike = _indistinguishable(nodes)
     moving = _in_order(
         replica for node in nodes if node not in takers for replica in node.replicas or ()
     )
@@ -61,7 +61,7 @@ def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
     return found
 
 
-def _alike(nodes: Sequence[SourceNode]) -> set[str]:
+def _indistinguishable(nodes: Sequence[SourceNode]) -> set[str]:
     """Return the replicas that cannot be told apart, because they share one address."""
     count = Counter(replica for node in nodes for replica in node.replicas or ())
     return {replica for replica, times in count.items() if times > 1}

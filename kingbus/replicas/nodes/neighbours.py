@@ -158,7 +158,7 @@ class Neighbours:
         telling: set[int] = set()
 
         async def tell(member: int, body: bytes) -> None:
-            await self._tell(member, body)
+            await self._send_report(member, body)
             telling.remove(member)
 
         async with trio.open_nursery() as nursery:
@@ -177,7 +177,7 @@ class Neighbours:
                 with trio.move_on_at(next_beat(POLL_SECONDS)):
                     await self._changed.wait()
 
-    async def _tell(self, member: int, body: bytes) -> None:
+    async def _send_report(self, member: int, body: bytes) -> None:
         try:
             reply = await self._transport.call(member, CALL_METHOD, body, timeout=CALL_SECONDS_MAX)
             # Use the reply only if the member has sent no report yet. Its own reports arrive in

@@ -73,7 +73,7 @@ def _advertised(attributes: MemberAttributes | None, channel: int) -> Address | 
     return None
 
 
-def _refuses(status: NodeStatus, member_id: int) -> bool:
+def _is_process_down(status: NodeStatus, member_id: int) -> bool:
     """Return whether the member's process has ended. Such a member delays no replica, and may
     return.
     """
@@ -108,7 +108,9 @@ def source_nodes(
             is_up=serves if member.id == status.member_id else member.id in up,
             leads=member.id == status.leader_id,
             is_asked=member.id == status.member_id,
-            is_expelled=has_majority and member.id not in up and not _refuses(status, member.id),
+            is_expelled=has_majority
+            and member.id not in up
+            and not _is_process_down(status, member.id),
             is_leaving=neighbours.is_leaving(member.id, state.channel),
             replicas=neighbours.replicas(member.id, state.channel),
         )

@@ -22,7 +22,7 @@ from kingbus.replicas.proxy.source_statements import (
     rewritten,
 )
 from kingbus.servers.dialect import Dialect
-from kingbus.sql.routes import LOG_VARIABLES, SEMI_SYNC_SWITCHES, Route, Routed
+from kingbus.sql.routes import LOG_VARIABLES, SEMI_SYNC_SWITCHES, Route, RoutedStatement
 from kingbus.sql.session import Session
 from kingbus.sql.statements import Show
 from kingbus.sql.tables import shown
@@ -68,7 +68,7 @@ class LogView:
         self._session = session
         self._source_names: dict[str, str] = {}  # served name -> source's name, last position
 
-    def has_given(self, sql: str) -> bool:
+    def names_given_file(self, sql: str) -> bool:
         """Return whether the statement names the file of the last binlog position given to the
         client.
         """
@@ -102,7 +102,7 @@ class LogView:
             may_replicate=REPLICATION in self._session.rights,
         )
 
-    def amendment(self, sql: str, routed: Routed, command: bytes) -> Amendment | None:
+    def amendment(self, sql: str, routed: RoutedStatement, command: bytes) -> Amendment | None:
         """Return the extra work for a rewritten command, or None if its answer can simply be
         copied.
         """
@@ -111,7 +111,7 @@ class LogView:
             return None
         return Amendment(routed.route, sql if routed.route in AMENDED else "", *needs)
 
-    async def spelled(self, command: bytes, routed: Routed) -> bytes:
+    async def spelled(self, command: bytes, routed: RoutedStatement) -> bytes:
         """Translate a SHOW command into the syntax that this source accepts."""
         show = routed.statement
         if not isinstance(show, Show):
@@ -149,7 +149,7 @@ class LogView:
         """Replace the source's values in `result` by the relay's, in place."""
         session, route, sql = self._session, amendment.route, amendment.sql
         if route in {Route.POSITION, Route.LOG_TABLE, Route.STATUS} and (
-            places := source_answers.file_places(result, route, sql)
+            places := source_answers.find_file_names(result, route, sql)
         ):
             served_name = await self._source.served_names()
             self._source_names = source_answers.rename_files(places, served_name)

@@ -21,14 +21,18 @@ from kingbus.mysql.raw_result import RawResult
 from kingbus.mysql.resultset import ResultSet
 from kingbus.mysql.server import Event, ServerConnection
 from kingbus.replicas.proxy.log_view import AMENDED, Amendment, LogView
-from kingbus.replicas.proxy.source_session import UNANSWERED, SourceSession
+from kingbus.replicas.proxy.source_session import COMMANDS_WITHOUT_ANSWER, SourceSession
 from kingbus.sql.prepared import PreparedStatements
-from kingbus.sql.routes import Route, Routed, first_words, may_show_events, route_of
+from kingbus.sql.routes import Route, RoutedStatement, first_words, may_show_events, route_of
 from kingbus.sql.session import Session
 from kingbus.sql.statements import Kill, Set
 
-_OF_STATEMENTS: Final = UNANSWERED | {Command.STMT_EXECUTE, Command.STMT_RESET, Command.STMT_FETCH}
-_PASSED: Final = frozenset(
+_PREPARED_COMMANDS: Final = COMMANDS_WITHOUT_ANSWER | {
+    Command.STMT_EXECUTE,
+    Command.STMT_RESET,
+    Command.STMT_FETCH,
+}
+_FORWARDED_COMMANDS: Final = frozenset(
     {Command.INIT_DB, Command.FIELD_LIST, Command.REFRESH, Command.PROCESS_INFO}
 )
 _REFRESH_RESETS: Final = 0xC0
@@ -104,20 +108,20 @@ class PassThrough:
                 return await self._pass_on(command)
             case InitDb(name=name):
                 self._use(name)
-        if code in _OF_STATEMENTS:
-            return await self._of_statement(command)
+        if code in _PREPARED_COMMANDS:
+            return await self._handle_prepared(command)
         if code == Command.PROCESS_KILL:
             sql = f"KILL {int.from_bytes(command[_ID], 'little')}"
             return await self._query(sql, query_command(sql))
         if code == Command.REFRESH and any(flags & _REFRESH_RESETS for flags in command[1:2]):
             raise not_supported("a command that resets the source's log, through a relay")
-        return await self._pass_on(command) if code in _PASSED else None
+        return await self._pass_on(command) if code in _FORWARDED_COMMANDS else None
 
     def _use(self, database: str) -> None:
         self._database = database
         self._session.database = ""  # forget the login's database; it may not exist
 
-    async def _route(self, sql: str) -> Routed:
+    async def _route(self, sql: str) -> RoutedStatement:
         if self._session.is_filtered and may_show_events(sql):
             raise reads_some_tables("A statement that could show events of the log")
         routed = route_of(sql, is_server=self._session.is_server, database=self._database)
@@ -125,19 +129,19 @@ class PassThrough:
             await self._view.require_source_names()
         return routed
 
-    def _is_own(self, sql: str, routed: Routed) -> bool:
+    def _is_answered_by_relay(self, sql: str, routed: RoutedStatement) -> bool:
         match routed.route, routed.statement:
             case Route.PREVIOUS, _:
                 return not self._was_passed
             case Route.KILL, Kill(thread_id=thread_id):
                 return self._is_greeted(thread_id)
             case Route.GTID_POSITION, _:
-                return not self._view.has_given(sql)
+                return not self._view.names_given_file(sql)
         return routed.route in {Route.RELAY, Route.FILES}
 
     async def _query(self, sql: str, command: bytes) -> bytes:
         routed, source = await self._route(sql), self.source
-        if self._is_own(sql, routed):
+        if self._is_answered_by_relay(sql, routed):
             return await self._own_answer(sql, routed)
         if routed.route is Route.BOTH:
             await self._ask_relay(sql)
@@ -158,7 +162,9 @@ class PassThrough:
             self._use(sql.rsplit(maxsplit=1)[-1].strip("`;"))
         if routed.route in AMENDED and (amendment := self._view.amendment(sql, routed, command)):
             await self._settle()
-            return await self._amended(await self._view.spelled(command, routed), amendment)
+            return await self._exchange_and_amend(
+                await self._view.spelled(command, routed), amendment
+            )
         return await self._pass_on(command)
 
     async def _pass_on(self, command: bytes) -> bytes:
@@ -166,7 +172,7 @@ class PassThrough:
         self._was_passed = True
         return self._protocol.send_nothing()
 
-    async def _amended(self, command: bytes, amendment: Amendment) -> bytes:
+    async def _exchange_and_amend(self, command: bytes, amendment: Amendment) -> bytes:
         payloads = await (await self.source.connected()).exchange(command)
         result = RawResult.decode(payloads, binary=command[0] == Command.STMT_EXECUTE)
         if result is not None:
@@ -190,7 +196,7 @@ class PassThrough:
         # an unused id, so that a failure does not leave an earlier statement as the last
         self._last_id = 0
         routed = await self._route(sql)
-        is_own = self._is_own(sql, routed) and routed.route is not Route.PREVIOUS
+        is_own = self._is_answered_by_relay(sql, routed) and routed.route is not Route.PREVIOUS
         is_own = is_own or routed.route is Route.BOTH
         if is_own or (routed.is_known and not await self.source.is_reachable()):
             await self._settle()
@@ -210,14 +216,14 @@ class PassThrough:
         self._amendments[self._last_id] = amendment
         return self._protocol.send_payloads(payloads)
 
-    async def _of_statement(self, command: bytes) -> bytes:
+    async def _handle_prepared(self, command: bytes) -> bytes:
         code, number = command[0], int.from_bytes(command[_ID], "little")
         if number == _LAST_ID:
             number = self._last_id
             command = command[:1] + number.to_bytes(4, "little") + command[_ID.stop :]
         if number in _OWN_IDS:
-            return await self._of_own_statement(code, number - _OWN_IDS.start)
-        if code in UNANSWERED and self.source.link is None:
+            return await self._handle_relay_prepared(code, number - _OWN_IDS.start)
+        if code in COMMANDS_WITHOUT_ANSWER and self.source.link is None:
             return self._protocol.send_nothing()
         if code == Command.STMT_CLOSE:
             self._amendments.pop(number, None)
@@ -229,12 +235,14 @@ class PassThrough:
         if amendment.route not in AMENDED:
             return await self._pass_on(command)
         # Clear the cursor flag. A server may always decide to answer without a cursor.
-        return await self._amended(command[: _ID.stop] + b"\0" + command[_ID.stop + 1 :], amendment)
+        return await self._exchange_and_amend(
+            command[: _ID.stop] + b"\0" + command[_ID.stop + 1 :], amendment
+        )
 
-    async def _of_own_statement(self, code: int, number: int) -> bytes:
+    async def _handle_relay_prepared(self, code: int, number: int) -> bytes:
         if code == Command.STMT_CLOSE:
             self._prepared.close(number)
-        if code in UNANSWERED:
+        if code in COMMANDS_WITHOUT_ANSWER:
             return self._protocol.send_nothing()
         sql = self._prepared.text(number)
         if code == Command.STMT_EXECUTE:
@@ -249,7 +257,9 @@ class PassThrough:
 
     # Answers that the relay writes ---------------------------------------------------------------
 
-    async def _own_answer(self, sql: str, routed: Routed, *, binary: bool = False) -> bytes:
+    async def _own_answer(
+        self, sql: str, routed: RoutedStatement, *, binary: bool = False
+    ) -> bytes:
         await self._settle()
         variables = self._session.system_variables
         # When the relay answers instead of the source, it must report the source's identity.

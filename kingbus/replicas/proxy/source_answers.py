@@ -14,7 +14,7 @@ _FILE_IN_JSON: Final = re.compile(rb'"binary_log_file": ?"(?:\./)?([^"]{1,512}+)
 _WHOLE_FILE: Final = re.compile(rb'"?(?:\./)?((?![\d.-]++"?$)[^"\s]{1,512}\.\d{6,}+)"?')
 """Matches the name of a binlog file, but not a number with six decimal places."""
 _NAME_BYTES_MAX: Final = 512
-_OF_GTIDS: Final = 4
+_GTID_SET_COLUMN: Final = 4
 """The index of the Executed_Gtid_Set column of SHOW BINARY LOG STATUS."""
 
 _SECRET: Final = re.compile(rb"(PASSWORD|USING| AS) (?:'(?:[^'\\]|\\.)*'|0x\w+)", re.DOTALL)
@@ -26,13 +26,13 @@ _LISTED_EARLIER: Final = re.compile(
     rb"|SHOW DATABASES|SUPER|CREATE TEMPORARY TABLES|LOCK TABLES|EXECUTE"
 )
 
-Place = tuple[Row, int, slice]
+FileNameLocation = tuple[Row, int, slice]
 """The location of a file name in a result: the row, the column index, and the slice of the
 value.
 """
 
 
-def file_places(result: RawResult, route: Route, sql: str) -> list[Place]:
+def find_file_names(result: RawResult, route: Route, sql: str) -> list[FileNameLocation]:
     """Find the locations in a result that name the source's current binlog file."""
     if route is Route.POSITION:
         cells = [(row, 0) for row in result.rows]
@@ -41,7 +41,7 @@ def file_places(result: RawResult, route: Route, sql: str) -> list[Place]:
     else:
         texts = [at for at, column in enumerate(result.columns) if not column.width]
         cells = [(row, at) for row in result.rows for at in texts]
-    places: list[Place] = []
+    places: list[FileNameLocation] = []
     for row, at in cells:
         value = row[at] or b""
         found = _FILE_IN_JSON.search(value)
@@ -52,7 +52,9 @@ def file_places(result: RawResult, route: Route, sql: str) -> list[Place]:
     return places
 
 
-def rename_files(places: Sequence[Place], served_name: Callable[[str], str]) -> dict[str, str]:
+def rename_files(
+    places: Sequence[FileNameLocation], served_name: Callable[[str], str]
+) -> dict[str, str]:
     """Replace the file names at `places` by served names, and return served name -> source's
     name.
     """
@@ -71,7 +73,7 @@ def remove_gtids(status: RawResult) -> None:
     Flink CDC would otherwise order events by a set that it never advances.
     """
     for row in status.rows:
-        row[_OF_GTIDS:] = [b"" for _ in row[_OF_GTIDS:]]
+        row[_GTID_SET_COLUMN:] = [b"" for _ in row[_GTID_SET_COLUMN:]]
 
 
 def set_values(result: RawResult, sql: str, values: Mapping[str, str | None]) -> None:

@@ -22,18 +22,18 @@ from kingbus.replicas.proxy.answer_copy import AnswerCopy
 from kingbus.replicas.proxy.source_access import PROBE_SECONDS, SourceAccess, SourceServer
 from kingbus.replicas.wire.streams import Stream
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.statement_link import StatementLink, probe_often
+from kingbus.servers.statement_link import StatementLink, set_short_keepalive
 from kingbus.servers.wire.driver import ClientTraits
 
 _CHECK_SECONDS: Final = 1.0
 _KILL_SECONDS_MAX: Final = 2.0
-_BRIEF_SECONDS: Final = 2.0
+_BRIEF_LOGIN_SECONDS: Final = 2.0
 """The time limit for a login when the relay could also answer the statement itself. Maxwell's
 library gives up if its dump has not begun within 3 s.
 """
 _SETTINGS_BYTES_MAX: Final = 16 << 10
 _HUNG_UP: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
-UNANSWERED: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
+COMMANDS_WITHOUT_ANSWER: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
 
 _T = TypeVar("_T")
 
@@ -167,7 +167,7 @@ class SourceSession:
         """Return whether a session on the source exists, after a brief attempt to open one."""
         if self.link is None and trio.current_time() >= self._next_try_at:
             try:
-                opened = await self._open(_BRIEF_SECONDS)
+                opened = await self._open(_BRIEF_LOGIN_SECONDS)
             except MySQLError:
                 self._next_try_at = trio.current_time() + PROBE_SECONDS
             else:
@@ -193,7 +193,7 @@ class SourceSession:
             link.close()
             raise
         self._server, self.link = server, link
-        probe_often(self._socket)
+        set_short_keepalive(self._socket)
         assert self._nursery is not None
         self._nursery.start_soon(self._guarded, self._watch)
         self._nursery.start_soon(self._guarded, self._watch_silence)
@@ -257,17 +257,17 @@ class SourceSession:
 
     async def pass_on(self, command: bytes) -> None:
         """Send a command; its answer is copied to the client in the background."""
-        if self._copy is not None and command[0] not in UNANSWERED:
+        if self._copy is not None and command[0] not in COMMANDS_WITHOUT_ANSWER:
             self._copy.expect_answer()
         link = await self.connected()
-        if self._copy is None and command[0] not in UNANSWERED:
-            self._copy = AnswerCopy(link, self._client, self._rests)
+        if self._copy is None and command[0] not in COMMANDS_WITHOUT_ANSWER:
+            self._copy = AnswerCopy(link, self._client, self._mark_idle)
             self._copy.expect_answer()
             assert self._nursery is not None
             self._nursery.start_soon(self._guarded, self._copy.run)
         await link.send(command)
 
-    def _rests(self) -> None:
+    def _mark_idle(self) -> None:
         self._connection.doing(SLEEP, now=self._session.clock())
 
     async def finish(self) -> None:

@@ -14,10 +14,10 @@ from kingbus.mysql.resultset import Value
 from kingbus.sql.routes import LOG_VARIABLES, first_words
 from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Kind, Token, tokens_of
 
-_NOTABLE: Final = (*LOG_VARIABLES, "user_privileges", "binlog_gtid_pos")
+_REWRITE_KEYWORDS: Final = (*LOG_VARIABLES, "user_privileges", "binlog_gtid_pos")
 _EDITS_MAX: Final = 32
 """The most replacements in one statement. Each replacement may insert a long GTID set."""
-_EVALUATED: Final = frozenset({"SELECT", "SET", "DO", "WITH", ""})
+_REWRITABLE_VERBS: Final = frozenset({"SELECT", "SET", "DO", "WITH", ""})
 """The first words of statements that may be rewritten. Definitions of views and routines are not,
 because they would keep the current values for good.
 """
@@ -75,23 +75,25 @@ def rewritten(
         return text
     # Bytes that are not UTF-8 come back as they were.
     sql = text.decode(errors="surrogateescape")
-    if first_words(sql)[0] not in _EVALUATED or not any(map(sql.lower().__contains__, _NOTABLE)):
+    if first_words(sql)[0] not in _REWRITABLE_VERBS or not any(
+        map(sql.lower().__contains__, _REWRITE_KEYWORDS)
+    ):
         return text
     try:
         tokens = tokens_of(sql)
     except MySQLError:
         return text
     found = chain(
-        _of_variables(tokens, variable),
-        _of_file_names(tokens, source_names),
-        _of_privileges(tokens) if may_replicate else (),
+        _variable_edits(tokens, variable),
+        _file_name_edits(tokens, source_names),
+        _privilege_edits(tokens) if may_replicate else (),
     )
     edits = list(islice(found, _EDITS_MAX + 1))
     if len(edits) > _EDITS_MAX:
         raise too_much_work("uses of the relay's values in a statement", _EDITS_MAX)
     parts: list[str] = []
     done = 0
-    for start, end, replacement in sorted([*edits, *_labels(sql, tokens, edits)]):
+    for start, end, replacement in sorted([*edits, *_alias_edits(sql, tokens, edits)]):
         parts += (sql[done:start], replacement)
         done = end
     return " ".join((*parts, sql[done:])).encode(errors="surrogateescape")
@@ -118,7 +120,7 @@ def file_variables(served: str, name: str) -> str:
     return "SET " + ", ".join(f"@kingbus_{key} = {constant(text)}" for key, text in values.items())
 
 
-def _of_variables(
+def _variable_edits(
     tokens: Sequence[Token], variable: Callable[[str], str | None]
 ) -> Iterator[_Edit]:
     is_set = tokens[0].is_word("SET")
@@ -132,7 +134,7 @@ def _of_variables(
             yield token.start, token.end, value
 
 
-def _of_file_names(tokens: Sequence[Token], source_names: Mapping[str, str]) -> Iterator[_Edit]:
+def _file_name_edits(tokens: Sequence[Token], source_names: Mapping[str, str]) -> Iterator[_Edit]:
     for function, file in zip(tokens, tokens[2:], strict=False):
         if not function.is_word("BINLOG_GTID_POS"):
             continue
@@ -142,7 +144,7 @@ def _of_file_names(tokens: Sequence[Token], source_names: Mapping[str, str]) -> 
             yield file.start, file.end, constant(name)
 
 
-def _of_privileges(tokens: Sequence[Token]) -> Iterator[_Edit]:
+def _privilege_edits(tokens: Sequence[Token]) -> Iterator[_Edit]:
     for schema, dot, table, after in zip(tokens, tokens[1:], tokens[2:], tokens[3:], strict=False):
         name = (schema.text + dot.text + table.text).lower()
         if name == "information_schema.user_privileges" and after.text != ".":
@@ -151,7 +153,7 @@ def _of_privileges(tokens: Sequence[Token]) -> Iterator[_Edit]:
             yield schema.start, table.end, _PRIVILEGES + ("" if is_named else f" {table.text}")
 
 
-def _labels(sql: str, tokens: Sequence[Token], edits: Sequence[_Edit]) -> Iterator[_Edit]:
+def _alias_edits(sql: str, tokens: Sequence[Token], edits: Sequence[_Edit]) -> Iterator[_Edit]:
     """Yield an alias for each changed column that has none, since servers name it after its
     text.
     """

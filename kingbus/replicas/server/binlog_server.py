@@ -302,9 +302,9 @@ class BinlogServer:
         """
         self._handed_over.add(connection)
 
-    def end_overtaken(self, is_held: Callable[[str], bool]) -> None:
+    def end_dumps_in_purged_files(self, is_held: Callable[[str], bool]) -> None:
         """End dumps that are reading purged files; see `ConnectionRegistry`."""
-        self.connections.end_overtaken(is_held)
+        self.connections.end_dumps_in_purged_files(is_held)
 
     def reading(self) -> Iterator[tuple[str, str]]:
         """Yield the replica uuid and current file of every running dump."""

@@ -28,7 +28,7 @@ COMMON_NAME: Final = "kingbus_Auto_Generated_Server_Certificate"
 KEY_BITS: Final = 2048
 VALID: Final = timedelta(days=3650)
 RENEWED_BEFORE: Final = timedelta(days=30)
-CLOCKS_APART: Final = timedelta(days=1)
+CLOCK_SKEW_MAX: Final = timedelta(days=1)
 """Certificates are backdated by this much, for clients with slow clocks."""
 
 KEY_PURPOSE: Final = "server-certificate-key"
@@ -36,7 +36,7 @@ LOGIN_KEY_PURPOSE: Final = "server-login-key"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MadeCertificate:
+class GeneratedCertificate:
     """A certificate with its keys. `number` counts the cluster's certificates from 1."""
 
     number: int
@@ -61,7 +61,7 @@ class MadeCertificate:
     def _signed(cls, now: datetime, *, number: int, login_key: Secret) -> Self:
         key = _new_key()
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, COMMON_NAME)])
-        begin = now - CLOCKS_APART
+        begin = now - CLOCK_SKEW_MAX
         signed = (
             x509.CertificateBuilder()
             .subject_name(name)
@@ -83,7 +83,7 @@ class MadeCertificate:
     @property
     def x509(self) -> x509.Certificate:
         """The parsed certificate."""
-        return _parsed(self.certificate)
+        return _parse_certificate(self.certificate)
 
     @property
     def fingerprint(self) -> bytes:
@@ -161,7 +161,7 @@ class LoginKey:
 
 
 @lru_cache(maxsize=2)
-def _parsed(certificate: str) -> x509.Certificate:
+def _parse_certificate(certificate: str) -> x509.Certificate:
     return x509.load_pem_x509_certificate(certificate.encode())
 
 

@@ -65,7 +65,7 @@ IDLE_SECONDS_MAX = 28800.0
 """MySQL's wait_timeout: an idle connection is closed after this time."""
 REASON_SECONDS_MAX = 30.0
 """How long an idle client can still learn why its session at the source has ended."""
-TELL_SECONDS_MAX = 2.0
+REPORT_SECONDS_MAX = 2.0
 """The time limit for reporting a refused dump to the other members."""
 
 _log = get_logger("binlog_server")
@@ -97,14 +97,14 @@ class Client:
         """Serve the connection until it ends. The caller closes the socket."""
         try:
             with self._connection.scope:
-                await self._live()
+                await self._serve_client()
             if self._connection.stopping and self._connection.command == SLEEP:
                 # An idle client gets the error, because no packet is partly sent. A dump just ends.
-                await self._farewell(server_shutdown())
+                await self._send_final_error(server_shutdown())
         except (ClientGoneError, trio.BrokenResourceError, trio.ClosedResourceError):
             return
 
-    async def _live(self) -> None:
+    async def _serve_client(self) -> None:
         try:
             await self._wire.send(self._protocol.greeting())
             if await self._login.run() and (command := await self._until_dump()):
@@ -117,9 +117,9 @@ class Client:
             )
             if self._wire.compressed is not None:
                 self._wire.compressed.answer_follows()
-            await self._farewell(error)
+            await self._send_final_error(error)
 
-    async def _farewell(self, error: MySQLError) -> None:
+    async def _send_final_error(self, error: MySQLError) -> None:
         """Send a final error to the client, unless it would land inside an answer of the source."""
         if self._passing is None or self._passing.source.takes_error:
             await self._wire.farewell(error)
@@ -149,11 +149,11 @@ class Client:
             raise
         except MySQLError as error:
             _log.info("a session was ended", user=self._login.user, reason=error.message)
-            if (source is not None and source.is_busy) or await self._is_asked():
-                await self._farewell(error)
+            if (source is not None and source.is_busy) or await self._wait_for_command():
+                await self._send_final_error(error)
             return None
 
-    async def _is_asked(self) -> bool:
+    async def _wait_for_command(self) -> bool:
         """Wait briefly for a command, and return whether the client now expects an answer.
 
         Clients show an error only if it is the answer to a command.
@@ -219,7 +219,7 @@ class Client:
     async def _respond(self, event: Event) -> None:
         data = None
         if self._passing is not None:
-            info = _shown(event.sql) if isinstance(event, Query) else ""
+            info = _processlist_text(event.sql) if isinstance(event, Query) else ""
             self._connection.doing(QUERY, now=self.server.clock(), info=info)
             data = await self._passing.answer(event)
         if data is None:
@@ -267,7 +267,7 @@ class Client:
             return protocol.send_error(error)
 
     async def _ask_relay(self, sql: str) -> ResultSet | None:
-        self._connection.doing(QUERY, now=self.server.clock(), info=_shown(sql))
+        self._connection.doing(QUERY, now=self.server.clock(), info=_processlist_text(sql))
         result = await answer(sql, session=self._session, connections=self.server.connections)
         await self._note_kill()
         other, self._connection.interrupting = self._connection.interrupting, None
@@ -319,7 +319,9 @@ class Client:
         if request.file_name == PROBE_FILE:
             # This is kingbus's own trial login. It must not end the server's real dump, nor be
             # recorded.
-            await self._farewell(fatal_dump_error("The trial login of kingbus has succeeded"))
+            await self._send_final_error(
+                fatal_dump_error("The trial login of kingbus has succeeded")
+            )
             return
         self._protocol.begin_dump(command)
         dump = ClientDump(self.server, self._connection, self._wire.stream, request)
@@ -338,13 +340,13 @@ class Client:
         """
         try:
             if refusal_of(error):
-                with trio.move_on_after(TELL_SECONDS_MAX):
+                with trio.move_on_after(REPORT_SECONDS_MAX):
                     await self.server.tell_members()
         finally:
-            await self._farewell(error)
+            await self._send_final_error(error)
 
 
-def _shown(sql: str) -> str:
+def _processlist_text(sql: str) -> str:
     """Return a statement's text for SHOW PROCESSLIST, or "" if it may contain a password."""
     first = sql.lstrip()[:6].upper()
     return sql[: INFO_CHARACTERS_MAX + 1] if first.startswith(("SHOW", "SELECT")) else ""

@@ -136,7 +136,7 @@ class ClientDump:
             replaced = mariadb_replaced if is_mariadb else replaced_by_same_replica
             failure = replaced(request.file_name, request.position, at.file, at.position)
         elif dump.overtaken:
-            failure = self._overtaken()
+            failure = self._purged_file_error()
         elif dump.refused is not None:
             failure = dump.refused
         if sink.is_broken:
@@ -155,7 +155,7 @@ class ClientDump:
             raise failure
         return finished
 
-    def _overtaken(self) -> MySQLError:
+    def _purged_file_error(self) -> MySQLError:
         """Build the error for a dump that a purge has ended.
 
         Error 1236 stops a replica for good, so it is used only if the file can really no longer be

@@ -9,7 +9,7 @@ from kingbus.accounts.users import ServerUser
 from kingbus.log import get_logger
 from kingbus.mysql import programs
 from kingbus.mysql.constants import (
-    NEWER_FORMS,
+    FORMAT_CAPABILITIES,
 )
 from kingbus.mysql.errors import (
     MySQLError,
@@ -34,7 +34,7 @@ from kingbus.replicas.server.context import ServerContext
 from kingbus.replicas.server.session_rights import check_login
 from kingbus.replicas.wire.compressed_stream import CompressedStream
 from kingbus.replicas.wire.secure_stream import accept_tls
-from kingbus.security.requirement import Secured, secured
+from kingbus.security.requirement import ConnectionTls, secured
 from kingbus.sql.queries import Session
 
 LOGIN_SECONDS_MAX = 10.0
@@ -94,7 +94,7 @@ class ClientLogin:
                 case LoginRequest(user=user, attributes=attributes):
                     self.user = user
                     self.is_server = programs.is_server(attributes)
-                    self._is_prompt = programs.is_prompt(attributes)
+                    self._is_prompt = programs.is_command_line_client(attributes)
                     self._replica = programs.replica_of(attributes, self._connection.host)
                     self._tool_process = programs.toolkit_process(attributes)
                     if self._is_repetition():
@@ -128,7 +128,7 @@ class ClientLogin:
                 case event:
                     raise AssertionError(event)
 
-    async def _secure(self, context: ssl.SSLContext, unread: bytes) -> Secured:
+    async def _secure(self, context: ssl.SSLContext, unread: bytes) -> ConnectionTls:
         """Begin TLS. Raises trio.BrokenResourceError."""
         try:
             self._wire.stream, negotiated = await accept_tls(
@@ -216,7 +216,7 @@ class ClientLogin:
     def _begin(self, session: Session, login: ServerUser, database: str) -> None:
         if login.queries is None:
             session.use(database)
-        elif self._protocol.capabilities & NEWER_FORMS:
+        elif self._protocol.capabilities & FORMAT_CAPABILITIES:
             raise internal_error(f"user {login.name} has changed during the login; connect again")
         else:
             session.database = database  # checked by the source, if it is ever needed

@@ -53,13 +53,13 @@ class ClientWire:
         self.compressed: CompressedStream | None = None
         self.is_sending = False
         self.protocol = ServerConnection(
-            server_version=greeted_version(server.properties.version),
+            server_version=greeting_version(server.properties.version),
             thread_id=connection.thread_id,
             salt=auth.make_salt(secrets.token_bytes(SALT_SIZE)),
             rsa_key=server.rsa_key,
             offer_tls=server.ssl_context is not None,
             require_tls=server.require_tls,
-            auth_plugin=greeted_plugin(server.properties.flavor),
+            auth_plugin=greeting_plugin(server.properties.flavor),
             offer_newer_forms=not server.passes_through,
         )
 
@@ -92,12 +92,12 @@ class ClientWire:
         return event
 
 
-def greeted_plugin(flavor: str) -> str:
+def greeting_plugin(flavor: str) -> str:
     """Return the login plugin for the greeting. MariaDB's clients may lack MySQL's default."""
     return MYSQL_NATIVE_PASSWORD if flavor == MARIADB else CACHING_SHA2_PASSWORD
 
 
-def greeted_version(version: str) -> str:
+def greeting_version(version: str) -> str:
     """Return the version for the greeting, with the prefix that MariaDB 10 adds for old
     replicas.
     """

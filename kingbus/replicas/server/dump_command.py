@@ -1,6 +1,6 @@
 """Builds a dump request from a client's dump command and the user variables that it has set."""
 
-from kingbus.binlog.gtid import GtidsHad
+from kingbus.binlog.gtid import ReplicaGtids
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.binlog.mariadb_gtid import MARIADB, Position
 from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid
@@ -39,7 +39,7 @@ def request_of(
     """
     properties = session.properties
     variables = session.user_variables
-    gtid_set: GtidsHad | None = None
+    gtid_set: ReplicaGtids | None = None
     until: Position | None = None
     is_mariadb = properties.flavor == MARIADB
     if is_mariadb and isinstance(command, BinlogDumpGtid):

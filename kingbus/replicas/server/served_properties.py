@@ -27,7 +27,7 @@ from kingbus.relay.ended_log import EndedLog, files_until
 from kingbus.relay.gtid_position import position_before
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import PurgedWhileReadingError
-from kingbus.replicas.nodes.distribution import Spreading
+from kingbus.replicas.nodes.distribution import ReplicaBalancer
 from kingbus.servers.server_info import POSITION
 from kingbus.servers.session_plan import reported_address
 from kingbus.sql.administration import Administration, Note
@@ -133,7 +133,7 @@ class Purge(Protocol):
     async def __call__(self, *, to: str, before: float | None) -> Sequence[Note]: ...
 
 
-class ServedBefore(Protocol):
+class ArchivedFiles(Protocol):
     """Files that are served from the archive after they were purged from the log."""
 
     def files(self) -> Sequence[FileRow]:
@@ -189,7 +189,7 @@ class ServedProperties(ClusterIdentity):
         self._advertised = advertised
         self.channel_name = channel_name
         self.source_nodes = source_nodes
-        self._spreading = Spreading()
+        self._spreading = ReplicaBalancer()
         self._others = others
         super().__init__(cluster_id, lambda: relay.state, drawn)
         self._relay = relay
@@ -200,7 +200,7 @@ class ServedProperties(ClusterIdentity):
         self.administration = administration
         self._until_purge = until_purge
         self.semi_sync = semi_sync
-        self.before: ServedBefore | None = None
+        self.before: ArchivedFiles | None = None
         """The files that are served from the archive; None if there is no archive."""
         self.hostname = hostname
         self.rising_names: Callable[[], RisingNames] | None = None
@@ -415,9 +415,9 @@ class ServedProperties(ClusterIdentity):
         if not events or self.rising_names is None:
             return events
         row = self._state().file_named(events[0].file)
-        return None if row is None else [self._renamed(event, row) for event in events]
+        return None if row is None else [self._with_rising_name(event, row) for event in events]
 
-    def _renamed(self, event: BinlogEventRow, file: FileRow) -> BinlogEventRow:
+    def _with_rising_name(self, event: BinlogEventRow, file: FileRow) -> BinlogEventRow:
         state, info = self._state(), event.info
         if event.event_type == "Rotate" and info:
             name, _, position = info.rpartition(";")

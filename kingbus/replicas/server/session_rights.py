@@ -27,7 +27,9 @@ def check_login(connection: Connection, server: ServerContext) -> None:
     if user is None or not has_password:
         raise access_denied(session.user, session.host, using_password=True)
     if (user.tables, user.queries) != (login.tables, login.queries):
-        raise _changed(user, "--tables" if user.tables != login.tables else "--queries-as")
+        raise _user_changed_error(
+            user, "--tables" if user.tables != login.tables else "--queries-as"
+        )
     if session.changed_password:
         connection.login, session.changed_password = user, False
     session.rights, session.bound_to = user.rights, user.channel
@@ -41,10 +43,10 @@ def refusal_of_dump(connection: Connection, server: ServerContext) -> MySQLError
         return access_denied(connection.user, connection.host, using_password=True)
     if REPLICATION not in user.rights:
         return privilege_required("REPLICATION SLAVE")
-    return _changed(user, "--tables") if user.tables != connection.login.tables else None
+    return _user_changed_error(user, "--tables") if user.tables != connection.login.tables else None
 
 
-def _changed(user: ServerUser, option: str) -> MySQLError:
+def _user_changed_error(user: ServerUser, option: str) -> MySQLError:
     return internal_error(f"{option} of user {user.name} has changed; connect again")
 
 

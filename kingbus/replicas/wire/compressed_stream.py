@@ -14,17 +14,17 @@ import trio
 from kingbus.mysql.compression import BytesLike, Codec, FrameReader, encode_frame, pieces
 from kingbus.replicas.wire.streams import Stream, direct
 
-AT_ONCE_BYTES: Final = 16 << 10
+INLINE_COMPRESS_BYTES: Final = 16 << 10
 """Data up to this size is compressed on the event loop. That takes about 0.03 ms, less than the
 switch to a thread.
 """
 
-COMPRESSING_MAX: Final = 4
+COMPRESS_THREADS_MAX: Final = 4
 """The most compression threads for all connections together. More would only compete for the
 cores.
 """
 
-_threads = trio.CapacityLimiter(COMPRESSING_MAX)
+_threads = trio.CapacityLimiter(COMPRESS_THREADS_MAX)
 
 
 class CompressedStream:
@@ -57,7 +57,7 @@ class CompressedStream:
 
         Large data is left to `send_rest` entirely, which compresses it in a thread.
         """
-        if len(data) > AT_ONCE_BYTES:
+        if len(data) > INLINE_COMPRESS_BYTES:
             self._for_thread = data
             return False
         if not data:
@@ -74,7 +74,7 @@ class CompressedStream:
     async def send_all(self, data: BytesLike) -> None:
         """Send complete frames, so that the client can read them without waiting for more."""
         for piece in pieces(data):
-            if len(piece) <= AT_ONCE_BYTES:
+            if len(piece) <= INLINE_COMPRESS_BYTES:
                 frame = encode_frame(self._codec, piece, self._sequence)
             else:
                 frame = await trio.to_thread.run_sync(

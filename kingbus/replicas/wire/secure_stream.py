@@ -13,7 +13,12 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.replicas.wire.streams import FINISH_SECONDS_MAX, Stream, socket_of, taken_at_once
+from kingbus.replicas.wire.streams import (
+    FINISH_SECONDS_MAX,
+    Stream,
+    send_without_waiting,
+    socket_of,
+)
 
 TLS_BYTES: Final = 512 << 10
 """The most bytes that are encrypted at once. This covers every send of a dump except the largest
@@ -82,7 +87,7 @@ class SecureStream:
         if self._socket is None:
             return False
         leaves = self._leaves.read()
-        sent = taken_at_once(self._socket, leaves)
+        sent = send_without_waiting(self._socket, leaves)
         if sent == len(leaves):
             return True
         self._leaves.write(leaves[sent:])

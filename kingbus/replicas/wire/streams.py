@@ -28,7 +28,7 @@ FINISH_SECONDS_MAX = 1.0
 reason can only follow a whole packet.
 """
 
-TURN_BYTES = 1 << 20
+YIELD_AFTER_BYTES = 1 << 20
 """How many bytes are sent before other tasks get to run. That takes about 0.3 ms, from a file or
 from memory.
 """
@@ -82,7 +82,9 @@ def socket_of(stream: Stream) -> trio.socket.SocketType | None:
     return stream.socket if isinstance(stream, trio.SocketStream) else None
 
 
-def taken_at_once(connection: trio.socket.SocketType, data: bytes | bytearray | memoryview) -> int:
+def send_without_waiting(
+    connection: trio.socket.SocketType, data: bytes | bytearray | memoryview
+) -> int:
     """Send without waiting, and return how many bytes were sent. Errors are left to the next
     send.
     """
@@ -107,7 +109,7 @@ class _PlainStream:
     takes_files = sends_at_once
 
     def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
-        sent = taken_at_once(self._socket, data) if self._socket is not None else 0
+        sent = send_without_waiting(self._socket, data) if self._socket is not None else 0
         if sent == len(data):
             return True
         self._rest = memoryview(data)[sent:]
@@ -160,10 +162,10 @@ class SendingSink:
     async def send(self, buffers: bytes | bytearray | memoryview) -> None:
         """Send a buffer. Raises trio.BrokenResourceError when the client is gone or too slow."""
         if len(buffers) > AT_ONCE_BYTES_MAX:
-            await self._whole(partial(self._stream.send_all, buffers))
+            await self._send_shielded(partial(self._stream.send_all, buffers))
         elif not self.send_at_once(buffers):
             await self.send_rest()
-        elif self._sent_at_once < TURN_BYTES:
+        elif self._sent_at_once < YIELD_AFTER_BYTES:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
             self._sent_at_once = 0
@@ -188,7 +190,7 @@ class SendingSink:
 
     async def send_rest(self) -> None:
         """Send the bytes that `send_at_once` left over, waiting as `send` does."""
-        await self._whole(self._direct.send_rest)
+        await self._send_shielded(self._direct.send_rest)
 
     @property
     def takes_files(self) -> bool:
@@ -204,19 +206,19 @@ class SendingSink:
         assert self.takes_files
         connection = self.connection
         sending = (
-            _ThroughMemory(packets, self._stream)
+            _BufferedFileSender(packets, self._stream)
             if connection is None
-            else _BySendfile(packets, connection)
+            else _SendfileSender(packets, connection)
         )
         try:
-            await self._whole(partial(sending.run, in_thread))
+            await self._send_shielded(partial(sending.run, in_thread))
         except KingbusError:
             self.is_broken = sending.has_begun
             raise
         finally:
             sending.close()
 
-    async def _whole(self, send: Callable[[], Awaitable[None]]) -> None:
+    async def _send_shielded(self, send: Callable[[], Awaitable[None]]) -> None:
         self.is_broken = True
         deadline = trio.current_time() + self._seconds_max
         with trio.CancelScope(shield=True, deadline=deadline) as self._sending:
@@ -239,7 +241,7 @@ class SendingSink:
             self._sending.deadline = min(self._sending.deadline, deadline)
 
 
-class _FromFile:
+class _FileSender:
     """The base class for sending a range of packets from a file. Call `close` afterwards."""
 
     def __init__(self, packets: PacketFile) -> None:
@@ -266,7 +268,7 @@ class _FromFile:
         self._left -= count
 
 
-class _ThroughMemory(_FromFile):
+class _BufferedFileSender(_FileSender):
     """Sends packets from a file to a stream that has to encrypt them, without parsing them.
 
     Data in the page cache is read on the event loop, and all other data in a thread.
@@ -302,7 +304,7 @@ class _ThroughMemory(_FromFile):
         return may_block or self._count > 0
 
 
-class _BySendfile(_FromFile):
+class _SendfileSender(_FileSender):
     """Sends packets from a file to a socket with `sendfile`, so that they are never copied here.
 
     What is in the page cache is sent from the event loop, because switching to a thread takes about
@@ -319,7 +321,7 @@ class _BySendfile(_FromFile):
         """Send all the packets, waiting whenever the socket is full."""
         while True:
             if self._is_in_memory():
-                is_full = self._send(min(self._left, TURN_BYTES))
+                is_full = self._send(min(self._left, YIELD_AFTER_BYTES))
                 await trio.lowlevel.checkpoint()
             else:
                 is_full = await in_thread(self._send_rest)
@@ -332,7 +334,7 @@ class _BySendfile(_FromFile):
         """Return whether the next part of the file is in the page cache, judging by samples."""
         try:
             self._open(may_block=False)
-            end = self._offset + min(self._left, TURN_BYTES)
+            end = self._offset + min(self._left, YIELD_AFTER_BYTES)
             for at in (*range(self._offset, end, SAMPLE_BYTES), end - 1):
                 read_cached(self._file, _SAMPLE, at)
         except OSError:

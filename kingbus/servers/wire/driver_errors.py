@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 import pymysql
 from pymysql.constants import ER
 
-from kingbus.binlog.errors import PASSING_CODES
+from kingbus.binlog.errors import TEMPORARY_ERROR_CODES
 from kingbus.inputs.reasons import driver_message
 from kingbus.mysql.errors import ProtocolError
 from kingbus.servers.errors import (
@@ -98,9 +98,9 @@ def error_of(address: str, error: pymysql.err.MySQLError) -> ServerError:
         return SourceUnreachableError(
             f"{address}: no answer in time", hint="If that is normal, set source.connect-timeout."
         )
-    is_trouble = code in PASSING_CODES or 2000 <= code < 3000 or code == 0
+    is_trouble = code in TEMPORARY_ERROR_CODES or 2000 <= code < 3000 or code == 0
     if is_trouble and code not in _CLIENT_REFUSALS:
-        is_busy = code in PASSING_CODES and code != ER.SERVER_SHUTDOWN
+        is_busy = code in TEMPORARY_ERROR_CODES and code != ER.SERVER_SHUTDOWN
         return (SourceBusyError if is_busy else SourceUnreachableError)(f"{address}: {text}", code)
     if code in _ACCOUNT_REFUSALS:
         return SourceAccountError(f"{address}: {text} (error {code})", code)

@@ -18,11 +18,11 @@ from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.certificate_files import (
     Authorities,
     CertificateError,
-    Pair,
+    CertificatePair,
     read_authorities,
     read_pair,
 )
-from kingbus.security.reloaded_files import CertificateState, KeptFiles
+from kingbus.security.reloaded_files import CertificateState, ReloadedFiles
 from kingbus.servers.errors import SourceUnfitError
 from kingbus.servers.wire.driver import bare_context
 
@@ -32,7 +32,7 @@ _log = get_logger("source")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Files:
     context: ssl.SSLContext
-    pair: Pair | None
+    pair: CertificatePair | None
     authorities: Authorities | None
 
     @property
@@ -59,7 +59,7 @@ class SourceContexts:
     """
 
     def __init__(self) -> None:
-        self._kept: dict[bytes, KeptFiles[_Files]] = {}
+        self._kept: dict[bytes, ReloadedFiles[_Files]] = {}
         self._problems: dict[bytes, str] = {}
         self._lock = threading.Lock()
 
@@ -106,7 +106,7 @@ class SourceContexts:
             ]
         return [each for each in found if each.expires is not None or each.problem]
 
-    def _files(self, tls: TlsOptions) -> KeptFiles[_Files]:
+    def _files(self, tls: TlsOptions) -> ReloadedFiles[_Files]:
         key = _key(tls)
         with self._lock:
             kept = self._kept.get(key)
@@ -114,7 +114,7 @@ class SourceContexts:
             kept.refresh()
             return kept
         files = [Path(each) for each in (tls.ca, tls.cert, tls.key) if each]
-        kept = KeptFiles("tls.source", files, partial(_read, tls), _Files.outdated)
+        kept = ReloadedFiles("tls.source", files, partial(_read, tls), _Files.outdated)
         with self._lock:
             return self._kept.setdefault(key, kept)
 

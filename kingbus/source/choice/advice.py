@@ -17,12 +17,18 @@ from kingbus.problems import CLOCK_SECONDS_MAX
 from kingbus.servers import expiry
 from kingbus.servers.group import OUTSIDE
 from kingbus.servers.reader import LOGS_APPLIED
-from kingbus.servers.semi_sync import BEFORE_MOVING, breach, loopholes
+from kingbus.servers.semi_sync import BEFORE_MOVING, unsafe_commits_problem, unsafe_settings
 from kingbus.servers.server_info import GTID, SourceInfo, warnings_of
 from kingbus.servers.survey import Survey
 from kingbus.source.choice.codes import Code
-from kingbus.source.choice.decision import Context, Known, ServerReport, decide, wrong_settings
-from kingbus.texts import unmarked
+from kingbus.source.choice.decision import (
+    Context,
+    ServerReport,
+    StoredState,
+    decide,
+    wrong_settings,
+)
+from kingbus.texts import without_backticks
 
 RETENTION_SECONDS_MIN: Final = 86400.0
 """The shortest binlog retention that is advised, so that an outage overnight leaves no gap."""
@@ -40,7 +46,9 @@ This is not a warning, since such a setting is seldom wrong and the relay works 
 """
 
 _RETENTION_HINT_SECONDS: Final = 7 * 86400
-_KEEPS_NOTHING: Final = "it deletes binary logs at once, so a short interruption causes a gap"
+_NO_RETENTION_PROBLEM: Final = (
+    "it deletes binary logs at once, so a short interruption causes a gap"
+)
 _NEVER_PROMOTED: Final = (
     "as a replica it cannot be promoted, because its binary log lacks what it has applied"
 )
@@ -79,7 +87,7 @@ def checks_of(
     server id, or 0 if not chosen yet. `flavor` is the expected server flavor, if any.
     """
     config = SourceConfig(mode=mode, flavor=flavor)
-    known = Known(config=config, choice=SourceChoice(address=info.address), own_id=own_id)
+    known = StoredState(config=config, choice=SourceChoice(address=info.address), own_id=own_id)
     refused = dict(wrong_settings(known, info))
     decision = decide(known, ServerReport(address=info.address, info=info), Context())
     if decision.code == Code.CUT_OFF:
@@ -109,9 +117,9 @@ def _checks(info: SourceInfo, survey: Survey, *, clock: float, own_id: int) -> I
     yield _server_id(info, survey, own_id)
     if not info.has_binlog:
         return  # the other checks concern the binary log
-    yield from _group(info, survey)
-    yield from _applied(info, survey)
-    yield from _contents(info, survey)
+    yield from _check_group(info, survey)
+    yield from _check_logs_applied(info, survey)
+    yield from _check_binlog_contents(info, survey)
     yield _retention(info, survey)
     yield from _durability(info, survey)
     yield _semi_sync(info, survey, own_id)
@@ -124,7 +132,10 @@ def _binlog_hint(info: SourceInfo, survey: Survey) -> str:
     each needs its own advice.
     """
     if "aurora_version" in survey.variables:
-        return f"{_set(info, survey, 'binlog_format', 'ROW')} Reboot it, and name the writer."
+        return (
+            f"{_set_variable_hint(info, survey, 'binlog_format', 'ROW')} "
+            "Reboot it, and name the writer."
+        )
     if survey.is_rds:
         return "Switch its automated backups on: a backup retention period above 0."
     if "-google" in info.version:
@@ -139,7 +150,7 @@ def _gtid_mode(info: SourceInfo, survey: Survey) -> Check:
         "OFF_PERMISSIVE, ON_PERMISSIVE and ON; and both in its configuration file. Or relay it "
         "without GTIDs: --mode position"
     )
-    if place := _console(info, survey):
+    if place := _provider_settings_place(info, survey):
         steps = (
             f"In {place}, step by step: enforce_gtid_consistency = ON, then gtid_mode = "
             "OFF_PERMISSIVE, ON_PERMISSIVE and ON. Or relay it without GTIDs: --mode position"
@@ -159,7 +170,7 @@ def _strict_mode(info: SourceInfo, survey: Survey) -> Check:
         value=value,
         verdict=WARNING,
         problem="a write at a replica may reuse a sequence number, and strict replicas stop at it",
-        hint=_set(info, survey, "gtid_strict_mode", "ON"),
+        hint=_set_variable_hint(info, survey, "gtid_strict_mode", "ON"),
         wanted=_options(info, survey, gtid_strict_mode="ON"),
     )
 
@@ -193,7 +204,7 @@ def _server_id(info: SourceInfo, survey: Survey, own_id: int) -> Check:
     return Check(name="server_id", value=value)
 
 
-def _group(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+def _check_group(info: SourceInfo, survey: Survey) -> Iterator[Check]:
     name = "replication_group"
     if info.is_galera:
         yield Check(name=name, value="Galera")
@@ -217,7 +228,7 @@ def _group(info: SourceInfo, survey: Survey) -> Iterator[Check]:
         )
 
 
-def _applied(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+def _check_logs_applied(info: SourceInfo, survey: Survey) -> Iterator[Check]:
     """Check that the server logs the transactions that it applies as a replica.
 
     A MariaDB server needs that even if it does not replicate yet, because it cannot be promoted
@@ -256,10 +267,10 @@ _RIGHT_VALUES: Final = {
 """Maps each binlog variable to its recommended value, and to the consequence of any other value."""
 
 
-def _contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+def _check_binlog_contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
     """Check the settings that decide what the binary log contains."""
     for name, (right, problem) in _RIGHT_VALUES.items():
-        yield from _setting(info, survey, name, right, problem)
+        yield from _check_variable(info, survey, name, right, problem)
     yield from _row_metadata(info, survey)
     if survey.filters is None:
         yield Check(
@@ -293,7 +304,7 @@ def _row_metadata(info: SourceInfo, survey: Survey) -> Iterator[Check]:
             name=name,
             value=value,
             hint="With FULL, an undo can match the logged columns by name after an ALTER TABLE: "
-            + _set(info, survey, name, "FULL"),
+            + _set_variable_hint(info, survey, name, "FULL"),
             wanted=_options(info, survey, **{name: "FULL"}),
         )
 
@@ -314,12 +325,12 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
     if survey.rds_retention is not None:
         hint = _RDS_RETENTION
         if not survey.rds_retention.isdecimal():
-            is_aurora = seconds != expiry.AT_ONCE
+            is_aurora = seconds != expiry.PURGED_AT_ONCE
             return Check(
                 name=name,
                 value="binlog retention hours: NULL",
                 verdict=WARNING if is_aurora else ERROR,
-                problem=_KEEPS_NOTHING,
+                problem=_NO_RETENTION_PROBLEM,
                 hint=hint,
             )
         setting = "binlog retention hours"
@@ -327,19 +338,23 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
         setting, advised = "expire_logs_days", _RETENTION_HINT_SECONDS // 86400
         if "binlog_expire_logs_seconds" in variables or _is_azure(info, survey):
             setting, advised = "binlog_expire_logs_seconds", _RETENTION_HINT_SECONDS
-        hint = _set(info, survey, setting, str(advised))
+        hint = _set_variable_hint(info, survey, setting, str(advised))
         wanted = _options(info, survey, **{setting: str(advised)})
-    if seconds == expiry.AT_ONCE:
+    if seconds == expiry.PURGED_AT_ONCE:
         return Check(
-            name=name, value=f"{setting}: 0", verdict=ERROR, problem=_KEEPS_NOTHING, hint=hint
+            name=name,
+            value=f"{setting}: 0",
+            verdict=ERROR,
+            problem=_NO_RETENTION_PROBLEM,
+            hint=hint,
         )
     if not seconds:
         return Check(name=name, value="until purged")
     if seconds >= RETENTION_SECONDS_MIN:
-        return Check(name=name, value=_span(seconds))
+        return Check(name=name, value=_format_duration(seconds))
     return Check(
         name=name,
-        value=_span(seconds),
+        value=_format_duration(seconds),
         verdict=WARNING,
         problem="a longer interruption causes a gap: the source purges the missing files",
         hint=hint,
@@ -350,7 +365,7 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
 def _durability(info: SourceInfo, survey: Survey) -> Iterator[Check]:
     problem = "if its machine crashes, it may lose transactions that replicas already have"
     for name in ("sync_binlog", "innodb_flush_log_at_trx_commit"):
-        yield from _setting(info, survey, name, "1", problem)
+        yield from _check_variable(info, survey, name, "1", problem)
 
 
 def _semi_sync(info: SourceInfo, survey: Survey, own_id: int) -> Check:
@@ -374,15 +389,17 @@ def _semi_sync(info: SourceInfo, survey: Survey, own_id: int) -> Check:
         problem = f"{problem}. {moving}" if moving else problem
         return Check(name=name, value=value, verdict=WARNING, problem=problem, hint=hint)
 
-    broken = breach(info.address, semi_sync, others=semi_sync.clients - has_relay)
+    broken = unsafe_commits_problem(info.address, semi_sync, others=semi_sync.clients - has_relay)
     if broken is not None:
-        return warning("ON", broken.text, unmarked(broken.advice))
-    if found := list(loopholes(semi_sync, is_in_group=bool(info.group_name))):
+        return warning("ON", broken.text, without_backticks(broken.advice))
+    if found := list(unsafe_settings(semi_sync, is_in_group=bool(info.group_name))):
         return warning(
             ", ".join(["ON", *(loophole.shown for loophole in found)]),
             "; ".join(loophole.effect for loophole in found),
             "; ".join(
-                _set(info, survey, semi_sync.variable(loophole.setting), loophole.remedy)
+                _set_variable_hint(
+                    info, survey, semi_sync.variable(loophole.setting), loophole.remedy
+                )
                 for loophole in found
             ),
         )
@@ -416,7 +433,7 @@ def _clock(info: SourceInfo, clock: float) -> Check:
     )
 
 
-def _setting(
+def _check_variable(
     info: SourceInfo, survey: Survey, name: str, right: str, problem: str
 ) -> Iterator[Check]:
     """Check that a variable has the `right` value, unless the server's version lacks it."""
@@ -429,7 +446,7 @@ def _setting(
             value=value,
             verdict=WARNING,
             problem=problem,
-            hint=_set(info, survey, name, right),
+            hint=_set_variable_hint(info, survey, name, right),
             wanted=_options(info, survey, **{name: right}),
         )
 
@@ -438,9 +455,9 @@ def _grant_hint(privilege: str) -> str:
     return f"Check as an administrator, or GRANT {privilege} ON *.* TO this user"
 
 
-def _set(info: SourceInfo, survey: Survey, name: str, value: str) -> str:
+def _set_variable_hint(info: SourceInfo, survey: Survey, name: str, value: str) -> str:
     """Return advice on how to set a variable permanently at this server."""
-    if place := _console(info, survey):
+    if place := _provider_settings_place(info, survey):
         return f"Set {name} = {value} in {place}."
     if version_of(info.version).is_mysql_from(8):
         return f"SET PERSIST {name} = {value}"
@@ -449,10 +466,10 @@ def _set(info: SourceInfo, survey: Survey, name: str, value: str) -> str:
 
 def _options(info: SourceInfo, survey: Survey, **options: str) -> dict[str, str]:
     """Return these options for `Check.wanted`, unless a provider configures the server."""
-    return {} if _console(info, survey) else options
+    return {} if _provider_settings_place(info, survey) else options
 
 
-def _console(info: SourceInfo, survey: Survey) -> str:
+def _provider_settings_place(info: SourceInfo, survey: Survey) -> str:
     """Return where a cloud provider's managed server is configured, since nobody may SET GLOBAL
     there. Return "" for any other server.
     """
@@ -469,7 +486,7 @@ def _is_azure(info: SourceInfo, survey: Survey) -> bool:
     return expiry.is_azure(info.version, survey.variables)
 
 
-def _span(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     if seconds < 86400:
         return f"{seconds / 3600:.3g} hours"
     return f"{seconds / 86400:.3g} days"

@@ -27,7 +27,7 @@ from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import Context, missing_at, wrong_settings
 from kingbus.source.choice.fitness import Judgement, Verdict, ranked
 from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.inquiry import Examined, Inquiry, Login, until_ready
+from kingbus.source.choice.inquiry import ExaminationResult, Inquiry, Login, until_ready
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.choice.samples import find_stored
 from kingbus.texts import for_channel, shell_words
@@ -94,7 +94,7 @@ def slow_login_hint(seconds: float) -> str:
     return f"If its logins are only slow, set source.connect-timeout to {SLOW_SECONDS_MAX:.0f}s."
 
 
-def compared(examined: Examined) -> Judgement:
+def compared(examined: ExaminationResult) -> Judgement:
     """Convert the decision about a failover candidate to a row of `kingbus source candidates`."""
     known, report, decision = examined.known, examined.report, examined.decision
     if isinstance(report.failure, PasswordWithheldError):
@@ -176,7 +176,9 @@ class Candidates:
         self._records = records
         self.refused: Login | None = None
 
-    async def examine(self, login: Login, context: Context, *, waits: bool = True) -> Examined:
+    async def examine(
+        self, login: Login, context: Context, *, waits: bool = True
+    ) -> ExaminationResult:
         """Examine a server for a request that may change the source. If its history differs from
         the relay's, record that in the log.
         """
@@ -294,10 +296,12 @@ class Candidates:
         with trio.move_on_after(SEARCH_SECONDS_MAX):
             for name, each in once.items():
                 if each.verdict == "behind":
-                    once[name] = replace(each, seconds_behind=await self._behind(each.missing_set))
+                    once[name] = replace(
+                        each, seconds_behind=await self._seconds_behind(each.missing_set)
+                    )
         return ranked(once.values())
 
-    async def _behind(self, missing: GtidSet) -> int | None:
+    async def _seconds_behind(self, missing: GtidSet) -> int | None:
         """Return a candidate's lag: the seconds from its first missing transaction to the relay's
         last event, or None if unknown.
         """

@@ -29,14 +29,16 @@ CONTENT_BYTES_MAX: Final = 64 << 10
 
 _FINGERPRINT_BYTES: Final = 1024
 _STATEMENT, _UNREADABLE = "statement", "unreadable"
-_OTHER_ROWS: Final = frozenset({PARTIAL, *COMPRESSED})
+_INCOMPARABLE_ROW_EVENTS: Final = frozenset({PARTIAL, *COMPRESSED})
 """The row event types whose bytes depend on the server's settings. For these, only the table is
 compared.
 """
-_UNREAD: Final = frozenset(
+_UNPARSED_EVENTS: Final = frozenset(
     {EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY}
 )
-_REWRITTEN: Final = re.compile(rb"/\*.*?\*/|`|\bif (?:not )?exists\b|\bor replace\b", re.DOTALL)
+_REPLICA_ADDITIONS: Final = re.compile(
+    rb"/\*.*?\*/|`|\bif (?:not )?exists\b|\bor replace\b", re.DOTALL
+)
 """Matches the parts that a replica may add when it logs a statement: comments, backticks, IF EXISTS
 and OR REPLACE.
 """
@@ -150,7 +152,7 @@ class SampleReader:
                 self._tables[table_id(event)] = _table_of(event)
             elif type_ in ROW_EVENTS:
                 self._rows(event, time)
-            elif type_ in _UNREAD:
+            elif type_ in _UNPARSED_EVENTS:
                 self._changes.append(Change(kind=_UNREADABLE, time=0))
                 return False
             elif type_ in {EventType.XID, EventType.XA_PREPARE}:
@@ -168,7 +170,7 @@ class SampleReader:
             self._has_begun = True
             return
         self._is_whole = kind == EventClass.END or not self._has_begun
-        words = _REWRITTEN.sub(b"", text[:CONTENT_BYTES_MAX].lower()).split()
+        words = _REPLICA_ADDITIONS.sub(b"", text[:CONTENT_BYTES_MAX].lower()).split()
         if kind == EventClass.END or (self._has_begun and words[:1] in ([b"xa"], [b"savepoint"])):
             return
         # Servers of different versions reword statements other than DML, so compare only their
@@ -180,7 +182,7 @@ class SampleReader:
         kind = ROW_EVENTS[event[4]]
         table, columns = self._tables[table_id(event)]
         change = Change(kind=kind, time=time, table=table)
-        if event[4] not in _OTHER_ROWS:
+        if event[4] not in _INCOMPARABLE_ROW_EVENTS:
             _, bitmaps = head_of(event)
             at, end = bitmaps.start, bitmaps.stop
             form = b" ".join((self._series, columns, event[at:end]))
@@ -202,7 +204,9 @@ def _table_of(event: bytes) -> tuple[bytes, bytes]:
     return (table.schema + b"." + table.name).lower(), event[table.types_at : table.metadata_end]
 
 
-def is_another(stored: TransactionSample, found: TransactionSample, *, is_origin: bool) -> bool:
+def is_different_transaction(
+    stored: TransactionSample, found: TransactionSample, *, is_origin: bool
+) -> bool:
     """Return whether a server's transaction `found` differs from the relay's transaction `stored`
     with the same GTID.
 

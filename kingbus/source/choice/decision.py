@@ -1,8 +1,8 @@
 """Decides whether the relay pulls from a server: continue, change, wait or stop. This module does
 no I/O.
 
-`decide` takes the relay's stored state (`Known`), the server's own report (`ServerReport`) and the
-reason for asking (`Context`). The first rule of `RULES` that applies gives the answer. The
+`decide` takes the relay's stored state (`StoredState`), the server's own report (`ServerReport`)
+and the reason for asking (`Context`). The first rule of `RULES` that applies gives the answer. The
 receiver, the monitor, and the commands `source check`, `start`, `candidates` and `failover` all use
 this module, and `status` and `doctor` show the answers. The table in
 docs/reference/source-decision.md is generated from `ROWS`.
@@ -43,7 +43,7 @@ from kingbus.state.choice import (
 from kingbus.state.filtered_replicas import filtered_as
 from kingbus.state.identity import GALERA_MARK, identity_of
 from kingbus.state.promotion import open_promotion
-from kingbus.texts import seed_command, shell_word, unmarked
+from kingbus.texts import seed_command, shell_word, without_backticks
 
 Action: TypeAlias = Literal["continue", "change", "wait", "stop"]
 """What the receiver does about a server. The cause of `wait` may end by itself, whereas `stop`
@@ -73,7 +73,7 @@ missing because it only refuses a command.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Known:
+class StoredState:
     """The relay's stored state on which a decision about a server is based."""
 
     config: SourceConfig
@@ -162,7 +162,7 @@ class ServerReport:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Former:
+class OldSourceReport:
     """The state of the current source, which a change to another server would replace."""
 
     address: str
@@ -200,7 +200,7 @@ class Context:
     """The transactions that the server has written since the monitor began to watch it, except
     those of the last seconds.
     """
-    former: Former | None = None
+    former: OldSourceReport | None = None
     others: tuple[SourceInfo, ...] = ()
     """The remaining candidates of a failover."""
     accepts_unproven: bool = False
@@ -226,7 +226,7 @@ class Decision:
     @property
     def hint(self) -> str:
         """The text of `advice` without backticks, for use in an error message."""
-        return unmarked(self.advice)
+        return without_backticks(self.advice)
 
     def text_about(self, address: str) -> str:
         """Return the decision's text, prefixed with `address` unless the text already contains
@@ -272,7 +272,7 @@ class Rule(NamedTuple):
 
     code: Code
     action: Action
-    check: "Callable[[_Case], Ruling | None]"
+    check: "Callable[[_ServerCase], Ruling | None]"
     meaning: str
 
 
@@ -283,7 +283,7 @@ _REFUSED: Final = Row(
 )
 
 
-def decide(known: Known, report: ServerReport, context: Context) -> Decision:
+def decide(known: StoredState, report: ServerReport, context: Context) -> Decision:
     """Decide whether the relay pulls from the reported server. For a change of source, the
     decision's code is the reason that gets stored.
     """
@@ -295,7 +295,7 @@ def decide(known: Known, report: ServerReport, context: Context) -> Decision:
             action=action, code=code, text=str(failure), advice=failure.hint, problem=problem
         )
     assert report.info is not None
-    case = _Case(known, report, report.info, context)
+    case = _ServerCase(known, report, report.info, context)
     for rule in RULES:
         found = rule.check(case)
         if found is not None:
@@ -304,7 +304,7 @@ def decide(known: Known, report: ServerReport, context: Context) -> Decision:
     raise AssertionError("the last rule always applies")
 
 
-def wrong_settings(known: Known, info: SourceInfo) -> Iterator[tuple[str, str]]:
+def wrong_settings(known: StoredState, info: SourceInfo) -> Iterator[tuple[str, str]]:
     """Yield the name of each server setting that keeps the relay from pulling, with the reason."""
     flavor, own_uuid = given_flavor(known.config), known.own_uuid
     if known.flavor and known.config.flavor in {"", known.flavor}:
@@ -341,7 +341,7 @@ def awaits_promotion(choice: SourceChoice) -> bool:
     return choice.is_replica and choice.reason == FAILOVER
 
 
-def is_on_purpose(known: Known) -> bool:
+def wants_replica_as_source(known: StoredState) -> bool:
     """Return whether the operator intends the source to be a replica, so that another replica would
     serve as well.
 
@@ -354,7 +354,7 @@ def is_on_purpose(known: Known) -> bool:
     return choice.is_replica or not choice.server_uuid
 
 
-def missing_at(known: Known, info: SourceInfo) -> GtidSet:
+def missing_at(known: StoredState, info: SourceInfo) -> GtidSet:
     """Return the transactions that a server lacks but must have to become the source."""
     sets = sets_of(info)
     found = sets.lacking(known.needed, known.source, known.position)
@@ -363,7 +363,7 @@ def missing_at(known: Known, info: SourceInfo) -> GtidSet:
     return found.union(sets.overlooked(known.needed, known.purged, known.live_domains))
 
 
-def suspects_of(known: Known, info: SourceInfo) -> GtidSet:
+def possibly_errant(known: StoredState, info: SourceInfo) -> GtidSet:
     """Return the transactions of a new source that may be errant.
 
     These are transactions that the relay lacks, and that were not written by the servers whose
@@ -383,11 +383,11 @@ def suspects_of(known: Known, info: SourceInfo) -> GtidSet:
     return found
 
 
-class _Case:
+class _ServerCase:
     """One server under examination, with the derived conditions that the decision rules test."""
 
     def __init__(
-        self, known: Known, report: ServerReport, info: SourceInfo, context: Context
+        self, known: StoredState, report: ServerReport, info: SourceInfo, context: Context
     ) -> None:
         self.known, self.report, self.info, self.context = known, report, info, context
         self.choice, self.address = known.choice, report.address
@@ -476,7 +476,7 @@ class _Case:
         if self.is_twin:
             return True
         is_fed = self.info.replication != "stopped" and not self.report.is_attached
-        return is_on_purpose(self.known) and is_fed and not self.info.unlogged
+        return wants_replica_as_source(self.known) and is_fed and not self.info.unlogged
 
     @cached_property
     def claim(self) -> str:
@@ -543,7 +543,7 @@ class _Case:
         if self.is_twin or not self.needs_claim or self.claim:
             return GtidSet()
         if former is None or former.info is None:
-            return GtidSet() if is_on_purpose(self.known) else self.written
+            return GtidSet() if wants_replica_as_source(self.known) else self.written
         may_get_them = self.choice.is_replica or former.info.replication == "running"
         is_unfed = former.info.replication in {"stopped", "none"} or (
             former.info.replication != "running" and self.context.is_stalled
@@ -552,7 +552,7 @@ class _Case:
             return GtidSet()  # the source replicates from this server
         return self.written.subtract(former.info.gtid_executed)
 
-    def left_at(self, other: SourceInfo) -> GtidSet:
+    def gtids_only_at(self, other: SourceInfo) -> GtidSet:
         """Return the transactions that the server `other` has, and that both the relay and the
         examined server lack.
         """
@@ -567,12 +567,12 @@ class _Case:
 # Rules on whether the server can be pulled from at all ------------------------------------------
 
 
-def _unfit(case: _Case) -> Ruling | None:
+def _rule_unfit(case: _ServerCase) -> Ruling | None:
     reason = next((text for _, text in wrong_settings(case.known, case.info)), "")
     return Ruling(f"{case.address}: {reason}") if reason else None
 
 
-def _cut_off(case: _Case) -> Ruling | None:
+def _rule_cut_off(case: _ServerCase) -> Ruling | None:
     known, group = case.known, case.info.group
     reason = case.info.galera_problem or (group.problem if group is not None else "")
     if not reason and not case.is_named:
@@ -587,7 +587,7 @@ def _cut_off(case: _Case) -> Ruling | None:
     return Ruling(f"{case.address}: {reason}", hint if has_left else "", cause=reason)
 
 
-def _other_server(case: _Case) -> Ruling | None:
+def _rule_other_server(case: _ServerCase) -> Ruling | None:
     if not case.by_position or case.known.is_empty or is_present(case.info, case.known.source):
         return None
     return Ruling(
@@ -600,21 +600,21 @@ def _other_server(case: _Case) -> Ruling | None:
 # Rules on whether the server may be the source --------------------------------------------------
 
 
-def _loop(case: _Case) -> Ruling | None:
+def _rule_loop(case: _ServerCase) -> Ruling | None:
     if (
         case.is_chosen
         and case.report.is_attached
         and not (case.is_named or awaits_promotion(case.choice))
     ):
-        return _attached(case)
+        return _ruling_for_replica(case)
     return None
 
 
-def _attached(case: _Case) -> Ruling:
+def _ruling_for_replica(case: _ServerCase) -> Ruling:
     return Ruling(f"{case.address} replicates from this relay; it can be used once it is promoted")
 
 
-def _second_writer(case: _Case) -> Ruling | None:
+def _rule_second_writer(case: _ServerCase) -> Ruling | None:
     if case.info.read_only or not case.stranded:
         return None
     # If two primaries replicate from each other, only continued writes reveal the second writer.
@@ -636,7 +636,7 @@ def _second_writer(case: _Case) -> Ruling | None:
     )
 
 
-def _stranded(case: _Case) -> Ruling | None:
+def _rule_stranded(case: _ServerCase) -> Ruling | None:
     if case.retired is None or not case.stranded:
         return None
     return Ruling(
@@ -649,7 +649,7 @@ def _stranded(case: _Case) -> Ruling | None:
     )
 
 
-def _filtered(case: _Case) -> Ruling | None:
+def _rule_filtered(case: _ServerCase) -> Ruling | None:
     key = identity_of(case.sets.replica_uuid, case.info.server_id)
     user = filtered_as(case.choice, key)
     # A client that gives the source's id as its own must not stop the receiver.
@@ -663,7 +663,7 @@ def _filtered(case: _Case) -> Ruling | None:
     )
 
 
-def _ahead(case: _Case) -> Ruling | None:
+def _rule_ahead(case: _ServerCase) -> Ruling | None:
     former = case.context.former
     if not case.needs_claim or case.claim or not case.context.is_stalled or former is None:
         return None
@@ -680,17 +680,17 @@ def _ahead(case: _Case) -> Ruling | None:
     )
 
 
-def _retired(case: _Case) -> Ruling | None:
+def _rule_retired(case: _ServerCase) -> Ruling | None:
     if case.needs_claim and not case.claim and case.retired is not None and not case.is_at_address:
         return Ruling(f"{case.address} was replaced as the source", f"To go back: {case.failover}")
     return None
 
 
-def _standby(case: _Case) -> Ruling | None:
+def _rule_standby(case: _ServerCase) -> Ruling | None:
     if not case.needs_claim or case.claim:
         return None
     if case.report.is_attached:
-        return _attached(case)
+        return _ruling_for_replica(case)
     if case.is_promoted or case.is_peer:
         return Ruling(f"{case.address} is not written to, and the source is not lost")
     return Ruling(f"{case.address} is a standby; it can be used once it is promoted")
@@ -699,11 +699,11 @@ def _standby(case: _Case) -> Ruling | None:
 # Rules on whether the server's history matches the relay's --------------------------------------
 
 
-def _differs(differs: HistoryDiffers) -> Ruling:
+def _ruling_for_difference(differs: HistoryDiffers) -> Ruling:
     return Ruling(differs.reason, remedies(differs), differs)
 
 
-def _on_record(case: _Case) -> Ruling | None:
+def _rule_on_record(case: _ServerCase) -> Ruling | None:
     differs = case.known.differs_of(case.uuid)
     if differs is None:
         return None
@@ -711,10 +711,10 @@ def _on_record(case: _Case) -> Ruling | None:
         is_open = case.report.proof is None or case.proof.is_back
         if is_open or case.context.accepts_unproven:
             return None
-    return _differs(differs)
+    return _ruling_for_difference(differs)
 
 
-def _gap(case: _Case) -> Ruling | None:
+def _rule_gap(case: _ServerCase) -> Ruling | None:
     info = case.info
     had = case.known.executed if case.has_sets else case.needed
     before = case.known.before_start
@@ -731,7 +731,7 @@ def _gap(case: _Case) -> Ruling | None:
     )
 
 
-def _stray(case: _Case) -> Ruling | None:
+def _rule_stray(case: _ServerCase) -> Ruling | None:
     if case.lost or not case.lacks or not (case.is_promoted or case.is_past) or case.is_member:
         return None
     if not (case.has_sets and can_give_up(case.info, case.lacks)):
@@ -741,12 +741,12 @@ def _stray(case: _Case) -> Ruling | None:
         return None  # its replication may only be stopped, and the operator may wait for it
     if case.is_past:
         way = "has all that came later, so it will not get them. Choose another server."
-    elif obstacle := _obstacle(case):
+    elif obstacle := _catch_up_obstacle(case):
         way = f"does not replicate, so it will not get them. {obstacle}"
     else:
         way = (
             "does not replicate, so it will not get them. Let it replicate them from the relay "
-            f"(`{_ATTACH}`), and detach it again.{_unhindered(case)}"
+            f"(`{_ATTACH}`), and detach it again.{_semi_sync_off_advice(case)}"
         )
     if case.sets.takes_empty_transactions:
         way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
@@ -757,13 +757,13 @@ def _stray(case: _Case) -> Ruling | None:
     )
 
 
-def _lagging(case: _Case) -> Ruling | None:
+def _rule_lagging(case: _ServerCase) -> Ruling | None:
     if case.lost or not case.lacks:
         return None
     hint = ""
     if not (case.report.is_attached or case.is_member):
         hint = f"Unless it only lags, let it replicate them from the relay (`{_ATTACH}`)."
-        hint = _obstacle(case) or hint + _unhindered(case)
+        hint = _catch_up_obstacle(case) or hint + _semi_sync_off_advice(case)
         if case.has_sets and can_give_up(case.info, case.lacks):
             hint += (
                 f" Or see what they changed, and do without: kingbus source give-up {case.lacks}"
@@ -771,7 +771,7 @@ def _lagging(case: _Case) -> Ruling | None:
     return Ruling(f"the relay has transactions that the source lacks: {case.lacks}", hint)
 
 
-def _obstacle(case: _Case) -> str:
+def _catch_up_obstacle(case: _ServerCase) -> str:
     """Return why the server cannot get its missing transactions by replicating from the relay, or
     "" if it can.
     """
@@ -791,7 +791,7 @@ def _obstacle(case: _Case) -> str:
     return ""
 
 
-def _unhindered(case: _Case) -> str:
+def _semi_sync_off_advice(case: _ServerCase) -> str:
     """Return the advice to switch semi-sync off while a promoted server catches up, or "" if that
     is not needed.
 
@@ -809,7 +809,7 @@ def can_give_up(info: SourceInfo, gtids: GtidSet) -> bool:
     return not (own_of(info, gtids) or info.is_galera)
 
 
-def _uncompared(case: _Case) -> Ruling | None:
+def _rule_uncompared(case: _ServerCase) -> Ruling | None:
     if not case.has_sets or case.report.proof is not None:
         return None
     is_trusted = case.context.accepts_unproven or (
@@ -821,22 +821,22 @@ def _uncompared(case: _Case) -> Ruling | None:
     return Ruling(f"{case.address} has not shown its last transactions yet")
 
 
-def _lost(case: _Case) -> Ruling | None:
+def _rule_lost(case: _ServerCase) -> Ruling | None:
     if not case.lost:
         return None
     lost = case.lost.union(case.proof.replaced)
-    return _differs(record_of_loss(case.info, lost, case.known.source))
+    return _ruling_for_difference(record_of_loss(case.info, lost, case.known.source))
 
 
-def _replaced(case: _Case) -> Ruling | None:
+def _rule_replaced(case: _ServerCase) -> Ruling | None:
     gtids = case.proof.replaced
     if not gtids:
         return None
     kind = Difference.EMPTIED if case.proof.is_emptied else Difference.REPLACED
-    return _differs(differing(case.info, kind, gtids))
+    return _ruling_for_difference(differing(case.info, kind, gtids))
 
 
-def _abandoned(case: _Case) -> Ruling | None:
+def _rule_abandoned(case: _ServerCase) -> Ruling | None:
     if not case.proof.abandoned:
         return None
     return Ruling(
@@ -847,11 +847,11 @@ def _abandoned(case: _Case) -> Ruling | None:
     )
 
 
-def _errant(case: _Case) -> Ruling | None:
+def _rule_errant(case: _ServerCase) -> Ruling | None:
     errant = case.proof.errant
     if case.context.is_failover and not case.is_promoted and not case.is_twin:
         # The candidate is not promoted yet, so any transaction that it wrote itself is errant.
-        errant = errant.union(written_by(case.uuid, suspects_of(case.known, case.info)))
+        errant = errant.union(written_by(case.uuid, possibly_errant(case.known, case.info)))
     if not errant:
         return None
     return Ruling(
@@ -864,7 +864,7 @@ def _errant(case: _Case) -> Ruling | None:
     )
 
 
-def _unproven(case: _Case) -> Ruling | None:
+def _rule_unproven(case: _ServerCase) -> Ruling | None:
     if not case.proof.refusal:
         return None
     return Ruling(
@@ -878,7 +878,7 @@ def _unproven(case: _Case) -> Ruling | None:
 # Rules on whether a change of source would lose transactions ------------------------------------
 
 
-def _undrained(case: _Case) -> Ruling | None:
+def _rule_undrained(case: _ServerCase) -> Ruling | None:
     former = case.context.former
     if former is None or case.is_chosen or case.is_twin or not case.has_sets:
         return None
@@ -889,7 +889,7 @@ def _undrained(case: _Case) -> Ruling | None:
         return Ruling(f"the old source may have more transactions: {former.doubt}", lose)
     if former.info is None or case.known.differs_of(former.info.server_uuid) is not None:
         return None
-    left = case.left_at(former.info)
+    left = case.gtids_only_at(former.info)
     is_replica = case.info.replication == "running" and not case.report.is_attached
     is_fed = is_replica and not case.info.unlogged
     if left:
@@ -906,13 +906,13 @@ def _undrained(case: _Case) -> Ruling | None:
     )
 
 
-def _elsewhere(case: _Case) -> Ruling | None:
+def _rule_elsewhere(case: _ServerCase) -> Ruling | None:
     if not case.has_sets or case.is_twin or case.known.source is None:
         return None
     if case.context.former is not None and case.context.former.info is not None:
         return None  # the old source answers, and has all its own transactions
     for other in case.context.others:
-        if left := written_by(case.known.source.source_uuid, case.left_at(other)):
+        if left := written_by(case.known.source.source_uuid, case.gtids_only_at(other)):
             return Ruling(
                 f"{other.address} has transactions of the old source that {case.address} and the "
                 f"relay lack: {left}",
@@ -923,15 +923,15 @@ def _elsewhere(case: _Case) -> Ruling | None:
     return None
 
 
-def _because(reason: str) -> Callable[[_Case], Ruling | None]:
+def _rule_for_reason(reason: str) -> Callable[[_ServerCase], Ruling | None]:
     return lambda case: Ruling() if case.needs_claim and case.claim == reason else None
 
 
-def _named(case: _Case) -> Ruling | None:
+def _rule_named(case: _ServerCase) -> Ruling | None:
     return None if case.is_chosen else Ruling()
 
 
-def _present(_case: _Case) -> Ruling:
+def _rule_current_source(_case: _ServerCase) -> Ruling:
     return Ruling()
 
 
@@ -939,87 +939,96 @@ RULES: Final = (
     Rule(
         Code.UNFIT,
         "stop",
-        _unfit,
+        _rule_unfit,
         "has the wrong flavor, no binary log, no GTIDs, or the relay's own id",
     ),
     Rule(
-        Code.CUT_OFF, "wait", _cut_off, "is not part of its replication group or Galera cluster now"
+        Code.CUT_OFF,
+        "wait",
+        _rule_cut_off,
+        "is not part of its replication group or Galera cluster now",
     ),
     Rule(
         Code.OTHER_SERVER,
         "stop",
-        _other_server,
+        _rule_other_server,
         "is not the last source, and the relay goes by position",
     ),
-    Rule(Code.LOOP, "wait", _loop, "is the source, and has become a replica of the relay"),
+    Rule(Code.LOOP, "wait", _rule_loop, "is the source, and has become a replica of the relay"),
     Rule(
         Code.SECOND_WRITER,
         "stop",
-        _second_writer,
+        _rule_second_writer,
         "is not the source, is writable, and has commits that the relay will not get",
     ),
-    Rule(Code.STRANDED, "stop", _stranded, "is retired and read-only, and has such transactions"),
+    Rule(
+        Code.STRANDED, "stop", _rule_stranded, "is retired and read-only, and has such transactions"
+    ),
     Rule(
         Code.FILTERED,
         "stop",
-        _filtered,
+        _rule_filtered,
         "has replicated as a user with `--tables`, and has not been declared reseeded",
     ),
-    Rule(Code.AHEAD, "stop", _ahead, "receives transactions that the read-only source does not"),
-    Rule(Code.RETIRED, "wait", _retired, "was replaced, and has no claim"),
-    Rule(Code.STANDBY, "wait", _standby, "has no claim"),
-    Rule(Code.ON_RECORD, "stop", _on_record, "was found to have another history before"),
-    Rule(Code.GAP, "stop", _gap, "has purged what the relay lacks"),
-    Rule(Code.ERRANT, "stop", _errant, "is new, and has errant transactions"),
+    Rule(
+        Code.AHEAD, "stop", _rule_ahead, "receives transactions that the read-only source does not"
+    ),
+    Rule(Code.RETIRED, "wait", _rule_retired, "was replaced, and has no claim"),
+    Rule(Code.STANDBY, "wait", _rule_standby, "has no claim"),
+    Rule(Code.ON_RECORD, "stop", _rule_on_record, "was found to have another history before"),
+    Rule(Code.GAP, "stop", _rule_gap, "has purged what the relay lacks"),
+    Rule(Code.ERRANT, "stop", _rule_errant, "is new, and has errant transactions"),
     Rule(
         Code.ELSEWHERE,
         "stop",
-        _elsewhere,
+        _rule_elsewhere,
         "lacks transactions of a lost source that another stored candidate has",
     ),
     Rule(
         Code.UNDRAINED,
         "wait",
-        _undrained,
+        _rule_undrained,
         "would replace a source that answers, and has more or is still written to",
     ),
     Rule(
         Code.STRAY,
         "stop",
-        _stray,
+        _rule_stray,
         "lacks transactions of the relay, and is promoted or already past them",
     ),
-    Rule(Code.LAGGING, "wait", _lagging, "lacks transactions of the relay, and may yet get them"),
+    Rule(
+        Code.LAGGING, "wait", _rule_lagging, "lacks transactions of the relay, and may yet get them"
+    ),
     Rule(
         Code.UNCOMPARED,
         "wait",
-        _uncompared,
+        _rule_uncompared,
         "has yet to show its last transactions; the relay asks for them",
     ),
     Rule(
         Code.LOST,
         "stop",
-        _lost,
+        _rule_lost,
         "lacks transactions that it wrote itself, or has used their numbers",
     ),
     Rule(
         Code.DIFFERS,
         "stop",
-        _replaced,
+        _rule_replaced,
         "has other transactions, or empty ones, under GTIDs of the relay",
     ),
     Rule(
         Code.ABANDONED,
         "stop",
-        _abandoned,
+        _rule_abandoned,
         "has a transaction whose loss was accepted, where the replicas have another",
     ),
-    Rule(Code.UNPROVEN, "stop", _unproven, "refuses to show a transaction that it has"),
-    Rule(Code.PEER, "change", _because(PEER), "has the claim of a peer"),
-    Rule(Code.MOVED, "change", _because(MOVED), "has the claim of the address"),
-    Rule(Code.PROMOTED, "change", _because(PROMOTED), "has the claim of a promotion"),
-    Rule(Code.FAILOVER, "change", _named, "is named by an operator"),
-    Rule(Code.SOURCE, "continue", _present, "is the source"),
+    Rule(Code.UNPROVEN, "stop", _rule_unproven, "refuses to show a transaction that it has"),
+    Rule(Code.PEER, "change", _rule_for_reason(PEER), "has the claim of a peer"),
+    Rule(Code.MOVED, "change", _rule_for_reason(MOVED), "has the claim of the address"),
+    Rule(Code.PROMOTED, "change", _rule_for_reason(PROMOTED), "has the claim of a promotion"),
+    Rule(Code.FAILOVER, "change", _rule_named, "is named by an operator"),
+    Rule(Code.SOURCE, "continue", _rule_current_source, "is the source"),
 )
 """The decision rules for a server that has answered, in the order in which they are tried."""
 

@@ -27,7 +27,7 @@ FULL_PAUSE_SECONDS: Final = 0.02
 the reserved connection for a moment, so the relay may need many attempts to get it.
 """
 
-Opened: TypeAlias = tuple[SourceConnection, SourceInfo]
+ConnectionWithInfo: TypeAlias = tuple[SourceConnection, SourceInfo]
 TakeSpare: TypeAlias = Callable[[], Awaitable[SourceConnection | None]]
 
 
@@ -42,7 +42,7 @@ class Fallback:
         *,
         log_in: Callable[[], Awaitable[SourceConnection]],
         take_spare: TakeSpare,
-        ask: Callable[[SourceConnection], Awaitable[Opened]],
+        ask: Callable[[SourceConnection], Awaitable[ConnectionWithInfo]],
     ) -> None:
         self._log_in = log_in
         self._take_spare = take_spare
@@ -65,11 +65,11 @@ class Fallback:
             head_start.cancel()
             await trio.sleep(FULL_PAUSE_SECONDS)
 
-    async def open(self) -> Opened:
+    async def open(self) -> ConnectionWithInfo:
         """Return the connection that answers first, new or spare. Raises the login's error if
         neither answers.
         """
-        opened: list[Opened] = []
+        opened: list[ConnectionWithInfo] = []
         failures: list[KingbusError] = []
         head_start, taking = trio.move_on_after(HEAD_START_SECONDS), trio.CancelScope()
 

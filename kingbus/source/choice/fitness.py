@@ -141,11 +141,15 @@ def judge(
         found = replace(found, priority=entry.priority)
     links: list[ReplicaStatus] = []
     identity = facts.uuid if facts else found.server_uuid.lower()
-    obstacles = [] if entry is None else list(on_record(entry, identity))
+    obstacles = [] if entry is None else list(recorded_obstacles(entry, identity))
     if facts is not None:
         found = replace(found, version=facts.version)
         links = [link for link in facts.links if leads_to(link, ours)]
-        obstacles += [*_of_server(facts), *_of_data(facts, links), *_of_channels(facts, links)]
+        obstacles += [
+            *_server_obstacles(facts),
+            *_data_obstacles(facts, links),
+            *_channel_obstacles(facts, links),
+        ]
     if entry is not None and entry.role == SOURCE:
         return replace(found, verdict="source")
     # Report a "suspect" mark last, since its cause, such as a replication filter, has to be removed
@@ -191,7 +195,7 @@ def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
     def rank(each: Judgement) -> tuple[int, ...]:
         if not each.is_promotable:
             return (VERDICTS.index(each.verdict),)
-        group, older = VERDICTS.index("ready"), len(_older(each.version, versions))
+        group, older = VERDICTS.index("ready"), len(_older_servers(each.version, versions))
         if each.verdict == "ready":
             return group, -each.priority, older
         seconds = each.seconds_behind or 0
@@ -199,7 +203,7 @@ def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
         return group, -lowest_ready, older, *lag
 
     def warned(each: Judgement) -> Judgement:
-        warning = newer_than(versions, each.address, each.version)
+        warning = newer_version_warning(versions, each.address, each.version)
         if not each.is_promotable or warning in each.reason:
             return each
         return replace(each, reason="; ".join(filter(None, (warning, each.reason))))
@@ -207,17 +211,17 @@ def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
     return [warned(each) for each in sorted(found, key=rank)]
 
 
-def newer_than(versions: Mapping[str, str], address: str, version: str) -> str:
+def newer_version_warning(versions: Mapping[str, str], address: str, version: str) -> str:
     """Return a warning if the server runs a later release than some of the servers in `versions`,
     or else "".
     """
-    if not (older := _older(version, versions)):
+    if not (older := _older_servers(version, versions)):
         return ""
     others = ", ".join(f"{each} ({versions[each]})" for each in older)
     return f"{address} ({version}) is newer than {others}, which may fail to apply its changes"
 
 
-def _older(version: str, versions: Mapping[str, str]) -> list[str]:
+def _older_servers(version: str, versions: Mapping[str, str]) -> list[str]:
     own = version_of(version).series
     return [address for address, other in versions.items() if () < version_of(other).series < own]
 
@@ -237,7 +241,7 @@ def named(filters: Mapping[str, str]) -> str:
 # The obstacles to a promotion, the lasting ones first -------------------------------------------
 
 
-def on_record(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
+def recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
     """Yield the obstacles to a promotion that show in the server's recorded entry.
 
     `identity` is that of the server now at the entry's address, or "" if unknown.
@@ -253,7 +257,7 @@ def on_record(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
     if entry.is_wiped:
         yield Obstacle(Flaw.INCOMPLETE, f"{address} has been wiped since it was recorded", adopt)
     if entry.doubt:
-        yield suspicion(entry)
+        yield suspect_obstacle(entry)
     if entry.held or entry.awaits_rejoin:
         reason = entry.held or f"{address} is no replica yet"
         hint = f"kingbus source rejoin {shell_word(address)} --as USER"
@@ -269,7 +273,7 @@ def rebuild_command(entry: Instance) -> str:
     return seed_command(entry.address) + (" --with COMMAND" if is_mariadb else "")
 
 
-def suspicion(entry: Instance) -> Obstacle:
+def suspect_obstacle(entry: Instance) -> Obstacle:
     """Describe why a suspect server is not promoted, with the ways to clear its mark."""
     address = entry.address
     hint = f"compare its rows: {verify_command(address)}; or rebuild it: {rebuild_command(entry)}"
@@ -281,7 +285,7 @@ def suspicion(entry: Instance) -> Obstacle:
     return Obstacle(flaw, f"{address} is suspect: {entry.suspect}", hint)
 
 
-def _of_server(facts: Facts) -> Iterator[Obstacle]:
+def _server_obstacles(facts: Facts) -> Iterator[Obstacle]:
     address, by_hand = facts.address, "fail over to it without --promote"
     if facts.is_in_group:
         reason = f"{address} belongs to a group, which chooses its own primary"
@@ -313,7 +317,7 @@ def unlogged(facts: Facts) -> Obstacle:
     )
 
 
-def _of_data(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]:
+def _data_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]:
     address = facts.address
     rebuild = f"promote another server, or remove that setting and run: {seed_command(address)}"
     if filters := [each for link in links for each in link.filters] or facts.filters:
@@ -335,11 +339,11 @@ def _of_data(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]
         )
 
 
-def _of_channels(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]:
+def _channel_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]:
     address, dialect = facts.address, facts.dialect
     for link in links:
         if link.delay > CLOSE_SECONDS:
-            lift = "; ".join(dialect.undelaying(link.name))
+            lift = "; ".join(dialect.remove_delay_statements(link.name))
             hint = f"promote another server, or lift the delay there: {lift}"
             yield Obstacle(Flaw.DELAYED, f"{address} applies with a delay of {link.delay} s", hint)
     if facts.backup_lock:

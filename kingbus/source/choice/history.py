@@ -9,12 +9,12 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.health.released_texts import kind_of_difference
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.problems import Problem
-from kingbus.servers.errors import SourceMissesError
+from kingbus.servers.errors import MissingTransactionsError
 from kingbus.servers.server_info import SourceInfo, is_present
 from kingbus.source.choice.flavors.server_sets import ENDS_MAX, Gtid
 from kingbus.state.choice import written_by
 from kingbus.state.divergence import REASON_CHARS_MAX
-from kingbus.texts import unmarked
+from kingbus.texts import without_backticks
 
 HISTORY_DIFFERS: Final = "history-differs"
 """The problem code in `health.table` for a server whose history differs from the relay's."""
@@ -42,11 +42,11 @@ _REASONS: Final = {
 """
 
 
-class HistoryDiffersError(SourceMissesError):
+class HistoryDiffersError(MissingTransactionsError):
     """The source's history differs from what the relay stored of it; an operator has to decide."""
 
     def __init__(self, differs: HistoryDiffers) -> None:
-        super().__init__(differs.reason, hint=unmarked(remedies(differs)))
+        super().__init__(differs.reason, hint=without_backticks(remedies(differs)))
         self.differs = differs
 
 
@@ -135,7 +135,7 @@ def record_of_loss(
     return differing(info, Difference.LOST if is_present(info, known) else Difference.PASSED, lost)
 
 
-def ends_of(lost: GtidSet) -> list[Gtid]:
+def boundary_gtids(lost: GtidSet) -> list[Gtid]:
     """Select the transactions to compare for a lost set: the first and last of each range, and the
     transaction before each range.
     """

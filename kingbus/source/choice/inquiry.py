@@ -36,21 +36,21 @@ from kingbus.servers.errors import (
 )
 from kingbus.servers.group import candidates_of
 from kingbus.servers.server_info import ANSWER_SECONDS, POSITION, SourceInfo
-from kingbus.servers.session_plan import other_mode, unfit_config, unfit_flavor
+from kingbus.servers.session_plan import config_problem, mode_change_problem, unfit_flavor
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Context,
     Decision,
-    Known,
     Proof,
     ServerReport,
+    StoredState,
     decide,
 )
-from kingbus.source.choice.fallback import Fallback, Opened, TakeSpare
+from kingbus.source.choice.fallback import ConnectionWithInfo, Fallback, TakeSpare
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.flavors.mariadb import with_applied
 from kingbus.source.choice.mode_change import check_change
-from kingbus.source.choice.proof import Prover
+from kingbus.source.choice.proof import HistoryComparer
 from kingbus.source.choice.records import SourceRecords
 from kingbus.state.choice import decoded
 from kingbus.state.identity import identity_of
@@ -122,28 +122,28 @@ class Login:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Examined:
+class ExaminationResult:
     """A decision about a server, together with the stored state and the server's report on which it
     was based.
     """
 
-    known: Known
+    known: StoredState
     report: ServerReport
     decision: Decision
 
 
-def passing_server_id() -> int:
+def temporary_server_id() -> int:
     """Return a random server id for a short-lived connection. A source would drop the dump and
     registration of a replica with the same id.
     """
     return secrets.randbits(31) | 1 << 31
 
 
-async def _register_in_passing(connection: SourceConnection) -> None:
-    await connection.register(server_id=passing_server_id(), host=socket.gethostname(), port=0)
+async def _register_temporarily(connection: SourceConnection) -> None:
+    await connection.register(server_id=temporary_server_id(), host=socket.gethostname(), port=0)
 
 
-async def _leave_reserved(connection: SourceConnection) -> int:
+async def _release_reserved_connection(connection: SourceConnection) -> int:
     """Return the server's `extra_port`, or close the connection and raise SourceBusyError if it
     exceeds the server's connection limit.
 
@@ -162,7 +162,7 @@ async def _leave_reserved(connection: SourceConnection) -> int:
         raise
 
 
-async def until_ready(examine: Callable[[], Awaitable[Examined]]) -> Examined:
+async def until_ready(examine: Callable[[], Awaitable[ExaminationResult]]) -> ExaminationResult:
     """Repeat `examine` while the decision is to wait, since another server behind the same address
     may be ready.
 
@@ -240,7 +240,9 @@ class Inquiry:
         given_up = state.executed.subtract(needed).subtract(state.left_out)
         return needed, without(state.mariadb_position, state.executed, given_up)
 
-    def known(self, login: Login, needs: tuple[GtidSet, Position | None] | None = None) -> Known:
+    def known(
+        self, login: Login, needs: tuple[GtidSet, Position | None] | None = None
+    ) -> StoredState:
         """Collect the relay's stored state for a decision.
 
         `needs` should be taken before the server is queried. Otherwise even the source may seem to
@@ -250,7 +252,7 @@ class Inquiry:
         state, config = self._relay.state, login.config
         choice = self._records.choice(config)
         drops_files = bool(state.accepted_gap) and not state.gap_keeps_files
-        return Known(
+        return StoredState(
             config=config,
             choice=choice,
             source=state.source,
@@ -334,7 +336,7 @@ class Inquiry:
             raise
         is_source = login.address == self._records.choice(config).address
         if is_source and config.semi_sync and not login.is_for_dump:
-            self._extra_ports = {login.address: await _leave_reserved(connection)}
+            self._extra_ports = {login.address: await _release_reserved_connection(connection)}
         if is_chosen:
             self.down_since = None
         return connection
@@ -367,7 +369,7 @@ class Inquiry:
         log_in, ask = partial(self.connect, login), partial(self.ask, login)
         return replace(login, fallback=Fallback(log_in=log_in, take_spare=take, ask=ask))
 
-    async def ask(self, login: Login, connection: SourceConnection) -> Opened:
+    async def ask(self, login: Login, connection: SourceConnection) -> ConnectionWithInfo:
         """Ask the server about itself. Closes the connection if that fails."""
         try:
             # Use a random UUID, because a dump with the relay's UUID would end the receiver's own
@@ -402,7 +404,7 @@ class Inquiry:
     async def check_privilege(self, login: Login) -> None:
         """Raise SourcePrivilegeError unless the user may replicate from this node's host."""
         with closing(await self.connect(login)) as connection:
-            await _register_in_passing(connection)
+            await _register_temporarily(connection)
 
     async def info(self, login: Login) -> SourceInfo:
         """Ask a server about itself, and disconnect."""
@@ -420,7 +422,7 @@ class Inquiry:
         compare_seconds: float = math.inf,
         waits: bool = True,
         registers: bool = True,
-    ) -> Examined:
+    ) -> ExaminationResult:
         """Query the server at an address, and decide whether the relay may pull from it.
 
         If comparing transactions takes more than `compare_seconds`, the decision is `uncompared`,
@@ -436,13 +438,13 @@ class Inquiry:
 
     async def for_dump(
         self, login: Login, context: Callable[[], Context]
-    ) -> tuple[Examined, SourceConnection | None]:
+    ) -> tuple[ExaminationResult, SourceConnection | None]:
         """Decide whether to pull from a server. Return the decision and, if it is to pull, the
         connection on which it was made.
         """
         kept: SourceConnection | None = None
 
-        async def examine() -> Examined:
+        async def examine() -> ExaminationResult:
             nonlocal kept
             examined, kept = await self._examine(login, context, keeps=True)
             return examined
@@ -459,18 +461,20 @@ class Inquiry:
         waits: bool = True,
         registers: bool = False,
         keeps: bool = False,
-    ) -> tuple[Examined, SourceConnection | None]:
+    ) -> tuple[ExaminationResult, SourceConnection | None]:
         needs = self._needs()
 
-        def decided(report: ServerReport) -> Examined:
+        def decided(report: ServerReport) -> ExaminationResult:
             known = self.known(login, needs)
-            return Examined(known=known, report=report, decision=decide(known, report, context()))
+            return ExaminationResult(
+                known=known, report=report, decision=decide(known, report, context())
+            )
 
         connection: SourceConnection | None = None
         info: SourceInfo | None = None
         try:
             state, config = self._relay.state, login.config
-            if reason := unfit_config(config) or unfit_flavor(state.flavor, config):
+            if reason := config_problem(config) or unfit_flavor(state.flavor, config):
                 raise SourceUnfitError(reason)
             connection, info = await self.open(login)
             info = replace(info, replication=await connection.replication(self._file_names()))
@@ -505,7 +509,7 @@ class Inquiry:
             if connection is not None:
                 connection.close()
 
-    def _may_catch_up(self, found: Examined, context: Context) -> bool:
+    def _may_catch_up(self, found: ExaminationResult, context: Context) -> bool:
         """Whether the server lacks transactions, even if the decision has another reason."""
         if found.decision.code == Code.UNCOMPARED:
             supposed = replace(found.report, proof=Proof())
@@ -552,15 +556,15 @@ class Inquiry:
         """Raise if the user may not replicate, or if the relay cannot change its mode here."""
         state = self._relay.state
         await check_change(state, login.config, info, connection)
-        if reason := other_mode(state, login.config):
+        if reason := mode_change_problem(state, login.config):
             raise SourceUnfitError(reason)
         if registers:
-            await _register_in_passing(connection)
+            await _register_temporarily(connection)
 
     async def _proof(
         self,
         login: Login,
-        known: Known,
+        known: StoredState,
         info: SourceInfo,
         connection: SourceConnection,
         compare_seconds: float,
@@ -576,7 +580,7 @@ class Inquiry:
         async def reach() -> tuple[SourceConnection, SourceInfo]:
             return unused.pop() if unused else await again()
 
-        prover = Prover(self._relay, known, info, reach, server_id=passing_server_id())
+        prover = HistoryComparer(self._relay, known, info, reach, server_id=temporary_server_id())
         try:
             with trio.move_on_after(compare_seconds):
                 await prover.run(lambda: login.fallback is not None and login.fallback.is_short)

@@ -3,8 +3,8 @@ from positions to GTIDs.
 
 Each change of `gtid_mode` starts a new file. So the file that a source with `gtid_mode=ON` is
 writing has only transactions with GTIDs. Once the relay has one of those transactions, its GTID
-stands for everything before it: see `state.by_position`. `session_plan.other_mode` checks the log;
-this module checks the source and the members.
+stands for everything before it: see `state.by_position`. `session_plan.mode_change_problem` checks
+the log; this module checks the source and the members.
 """
 
 from typing import Final, Protocol
@@ -14,20 +14,20 @@ from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.servers.errors import SourceUnfitError
 from kingbus.servers.server_info import POSITION, SourceInfo, is_present
 from kingbus.servers.session_plan import changes_mode
-from kingbus.state.by_position import BY_POSITION, MODE_CHANGE_VERSION, passed_on
+from kingbus.state.by_position import BY_POSITION, MODE_CHANGE_VERSION, inherited_settings
 from kingbus.state.relay_state import RelayState
 
 _GO_BACK: Final = "kingbus source set --mode position, then kingbus source start"
 
 
-class Places(Protocol):
+class PositionChecker(Protocol):
     """A connection that can ask the source whether a binlog file and position exist."""
 
-    async def has_place(self, file: str, position: int) -> bool: ...
+    async def reaches_position(self, file: str, position: int) -> bool: ...
 
 
 async def check_change(
-    state: RelayState, config: SourceConfig, info: SourceInfo, source: Places
+    state: RelayState, config: SourceConfig, info: SourceInfo, source: PositionChecker
 ) -> None:
     """Raise SourceUnfitError if the relay should change to GTIDs, but has not reached the source's
     newest binlog file.
@@ -43,7 +43,7 @@ async def check_change(
         )
     name = state.files[-1].name
     base, _, number = name.rpartition(".")
-    if await source.has_place(f"{base}.{int(number) + 1:0{len(number)}}", FIRST_POSITION):
+    if await source.reaches_position(f"{base}.{int(number) + 1:0{len(number)}}", FIRST_POSITION):
         raise SourceUnfitError(
             f"the relay can change to GTIDs only in the source's newest file, but is in {name}",
             hint=f"let it catch up first: {_GO_BACK}",
@@ -59,7 +59,7 @@ def kept_settings(
     Raises SourceUnfitError if a member runs a version that would not keep them.
     """
     if not changes_mode(state, config):
-        return passed_on(state.source)
+        return inherited_settings(state.source)
     if lowest_version < MODE_CHANGE_VERSION:
         raise SourceUnfitError(
             "the relay can change to GTIDs only when all members are upgraded",

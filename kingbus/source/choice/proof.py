@@ -26,22 +26,22 @@ from kingbus.source.choice.content import (
     TransactionSample,
     fingerprint_of,
     has_fingerprint,
-    is_another,
+    is_different_transaction,
 )
-from kingbus.source.choice.decision import Known, Proof, suspects_of
+from kingbus.source.choice.decision import Proof, StoredState, possibly_errant
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.flavors.server_sets import ENDS_MAX
-from kingbus.source.choice.history import ends_of, lost_in
+from kingbus.source.choice.history import boundary_gtids, lost_in
 from kingbus.source.choice.samples import (
-    Shown,
+    FetchedTransaction,
     Stored,
-    ask_for,
+    dump_request_for,
     find_stored,
     last_stored,
-    read_shown,
+    read_fetched_transaction,
 )
 from kingbus.state.choice import left_out_at, written_by
-from kingbus.state.gaps import before_files
+from kingbus.state.gaps import purged_before_first_file
 
 SEARCH_SECONDS_MAX: Final = 20.0
 """The time limit for finding all differing transactions once one difference is certain. After that,
@@ -52,7 +52,7 @@ SAMPLE_TRIES: Final = 2
 
 A dump that is killed, or whose server shuts down, may end like one that has nothing to send.
 """
-EMPTY_ONES_MAX: Final = 16
+EMPTY_TRANSACTIONS_MAX: Final = 16
 """The most heartbeat transactions to skip, in the search for a comparable transaction, if the
 server has them as empty transactions.
 """
@@ -65,15 +65,25 @@ async def fingerprints_of(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]
     """Return fingerprints of the `lost` transactions, by which a server that still has them can be
     recognized after the relay has dropped them.
     """
-    found = [await find_stored(relay, *gtid) for gtid in ends_of(lost) if lost.contains_gtid(*gtid)]
+    found = [
+        await find_stored(relay, *gtid)
+        for gtid in boundary_gtids(lost)
+        if lost.contains_gtid(*gtid)
+    ]
     return [fingerprint_of(stored[0]) for stored in found if stored is not None]
 
 
-class Prover:
+class HistoryComparer:
     """Compares one server's transactions with the relay's, and stores the result in `proof`."""
 
     def __init__(
-        self, relay: ChannelLog, known: Known, info: SourceInfo, reach: Reach, *, server_id: int
+        self,
+        relay: ChannelLog,
+        known: StoredState,
+        info: SourceInfo,
+        reach: Reach,
+        *,
+        server_id: int,
     ) -> None:
         """Prepare the comparison. `server_id` is used for its dumps, and must differ from the
         relay's, whose own dump would otherwise be ended.
@@ -100,30 +110,32 @@ class Prover:
         known, info = self._known, self._info
         if lost := self._sets.lost_by(known.needed, known.source, known.position):
             self.proof = Proof()
-            with self._searching():
+            with self._best_effort_search():
                 await self._find_replaced(lost)
             return
         differs = known.differs_of(info.server_uuid)
-        if differs is not None and not await self._has_back(lost_in(differs)):
+        if differs is not None and not await self._has_regained(lost_in(differs)):
             self.proof = Proof()
             return
         found = await self._compare_last()
         # A replica of a source that was restored to an older state may have the first of that
         # source's new transactions, and later ones from the relay. So compare those GTIDs too.
         rewritten = [
-            gtid for differs in known.differing.values() for gtid in ends_of(lost_in(differs))
+            gtid
+            for differs in known.differing.values()
+            for gtid in boundary_gtids(lost_in(differs))
         ]
         for gtid in (*self._sets.own_ends(known.needed), *rewritten[:ENDS_MAX]):
             is_enough = found.compared is not None and is_present(info, known.source)
             if found.has_fault or (is_enough and is_short_of_connections()):
                 break
             stored = await find_stored(self._relay, *gtid)
-            if stored is not None and self._counts(stored[0]) and gtid != found.compared:
-                shown = await self._shown(stored[0])
+            if stored is not None and self._is_comparable(stored[0]) and gtid != found.compared:
+                shown = await self._fetch_from_server(stored[0])
                 # A former source that was rebuilt still lists its old GTIDs, but cannot send those
                 # transactions.
                 if shown.sample is not None or found.compared is None:
-                    found = await self._judged(stored, shown)
+                    found = await self._compare_transaction(stored, shown)
         if not found.has_fault and not is_present(info, known.source):
             errant, abandoned = await self._errant_before_own(), await self._abandoned()
             found = replace(found, errant=errant, abandoned=abandoned)
@@ -131,10 +143,10 @@ class Prover:
         self.proof = replace(found, is_back=differs is not None)
 
     async def _has_applied(self) -> bool:
-        for gtid in ends_of(self._left_out)[:2]:
+        for gtid in boundary_gtids(self._left_out)[:2]:
             stored = await find_stored(self._relay, *gtid)
             if stored and self._left_out.contains_gtid(*gtid) and self._sets.has_in_files(gtid):
-                theirs = (await self._shown(stored[0])).sample
+                theirs = (await self._fetch_from_server(stored[0])).sample
                 return theirs is not None and not theirs.is_empty
         return False
 
@@ -147,12 +159,12 @@ class Prover:
         if not hiding:
             return found
         had = known.executed.union(known.accepted)
-        start = Position.of(before_files(self._relay.state))
+        start = Position.of(purged_before_first_file(self._relay.state))
         for key, tag, first in hiding:
             stored = await find_stored(self._relay, key, tag, first)
-            if stored is None or not self._counts(stored[0]):
+            if stored is None or not self._is_comparable(stored[0]):
                 continue
-            shown = await self._shown(stored[0])
+            shown = await self._fetch_from_server(stored[0])
             last = server_ends(shown.before).get(key, 0) if shown.sample is not None else 0
             if start.end_of(key) < last < first and not had.contains_gtid(key, "", last):
                 found.add(key, "", last, last)
@@ -167,12 +179,12 @@ class Prover:
         for fingerprint in self._known.choice.abandoned:
             lost = TransactionSample(event=fingerprint.event)
             if self._sets.has_in_files(lost.gtid):
-                theirs = (await self._shown(lost)).sample
+                theirs = (await self._fetch_from_server(lost)).sample
                 if theirs is not None and has_fingerprint(theirs, fingerprint):
                     return str(lost)
         return ""
 
-    def _searching(self) -> contextlib.ExitStack:
+    def _best_effort_search(self) -> contextlib.ExitStack:
         """Return a context that limits the time and ignores errors.
 
         It is used to find more details of a difference that is already certain.
@@ -182,7 +194,7 @@ class Prover:
         stack.enter_context(contextlib.suppress(KingbusError))
         return stack
 
-    def _counts(self, stored: TransactionSample) -> bool:
+    def _is_comparable(self, stored: TransactionSample) -> bool:
         """Return whether the server must have the same transaction as the relay's `stored`, and can
         still send it.
         """
@@ -201,14 +213,15 @@ class Prover:
         transactions before it.
         """
         passed: set[tuple[bytes, str, int]] = set()
-        suspects = suspects_of(self._known, self._info)
-        while len(passed) <= EMPTY_ONES_MAX:
+        suspects = possibly_errant(self._known, self._info)
+        while len(passed) <= EMPTY_TRANSACTIONS_MAX:
             stored = await last_stored(
-                self._relay, lambda sample: self._counts(sample) and sample.gtid not in passed
+                self._relay,
+                lambda sample: self._is_comparable(sample) and sample.gtid not in passed,
             )
             if stored is None:
                 break
-            shown = await self._shown(stored[0], also=suspects)
+            shown = await self._fetch_from_server(stored[0], also=suspects)
             self.proof = None
             # An empty transaction was injected later, so the transactions before it need not be
             # errant.
@@ -216,17 +229,17 @@ class Prover:
             if is_in_place and (errant := self._errant(shown, suspects)):
                 return Proof(errant=errant)
             if shown.sample is None or not (shown.sample.is_empty and stored[0].is_housekeeping):
-                return await self._judged(stored, shown)
+                return await self._compare_transaction(stored, shown)
             passed.add(stored[0].gtid)
         return Proof()
 
-    def _errant(self, shown: Shown, suspects: GtidSet) -> GtidSet:
+    def _errant(self, shown: FetchedTransaction, suspects: GtidSet) -> GtidSet:
         """Return those of the `suspects` that the server has logged before the relay's last
         transaction.
         """
         return self._sets.errant_in(shown.before, suspects, self._known.executed)
 
-    async def _judged(self, stored: Stored, shown: Shown) -> Proof:
+    async def _compare_transaction(self, stored: Stored, shown: FetchedTransaction) -> Proof:
         """Compare one transaction and return the result. If it differs, the result includes the
         preceding transactions that differ too.
         """
@@ -238,7 +251,7 @@ class Prover:
             return Proof(compared=sample.gtid)
         uuid, tag, last = sample.gtid
         self._note(uuid, tag, last, last, is_emptied=shown.sample.is_empty)
-        with self._searching():
+        with self._best_effort_search():
             await self._find_first(uuid, tag, last)
         assert self.proof is not None
         return self.proof
@@ -255,7 +268,7 @@ class Prover:
         same, first = 0, last
         while first - same > 1:
             middle = (same + first) // 2
-            other = await self._other_under((uuid, tag, middle))
+            other = await self._differing_transaction((uuid, tag, middle))
             if other is None:
                 same = middle
             else:
@@ -268,33 +281,35 @@ class Prover:
         """
         firsts = {(uuid, tag): first for uuid, tag, first, _ in reversed(list(lost.runs()))}
         for (uuid, tag), first in firsts.items():
-            if first > 1 and await self._other_under((uuid, tag, first - 1)) is not None:
+            if first > 1 and await self._differing_transaction((uuid, tag, first - 1)) is not None:
                 self._note(uuid, tag, first - 1, first - 1, is_emptied=False)
                 await self._find_first(uuid, tag, first - 1)
 
-    async def _other_under(self, gtid: tuple[bytes, str, int]) -> TransactionSample | None:
+    async def _differing_transaction(
+        self, gtid: tuple[bytes, str, int]
+    ) -> TransactionSample | None:
         """Return the server's transaction with this GTID if it is known to differ from the relay's,
         and otherwise None.
         """
         stored = await find_stored(self._relay, *gtid)
-        if stored is None or not self._counts(stored[0]):
+        if stored is None or not self._is_comparable(stored[0]):
             return None
-        theirs = (await self._shown(stored[0])).sample
+        theirs = (await self._fetch_from_server(stored[0])).sample
         return theirs if theirs is not None and self._differs(stored, theirs) else None
 
-    async def _has_back(self, lost: GtidSet) -> bool:
+    async def _has_regained(self, lost: GtidSet) -> bool:
         """Return whether the server has regained all `lost` transactions unchanged.
 
         This compares the first and last transaction of each range, and the transaction before each
         range, where the server would have written something else first.
         """
-        for gtid in ends_of(lost):
+        for gtid in boundary_gtids(lost):
             stored = await find_stored(self._relay, *gtid)
             if stored is None and not self._known.executed.contains_gtid(*gtid):
                 continue  # no transaction precedes this range
             if stored is None or not self._sets.has_in_files(gtid):
                 return False
-            theirs = (await self._shown(stored[0])).sample
+            theirs = (await self._fetch_from_server(stored[0])).sample
             if theirs is None or self._differs(stored, theirs):
                 return False
         return True
@@ -309,24 +324,26 @@ class Prover:
         one.add(*sample.gtid, sample.gtid[2])
         is_writer = bool(written_by(info.server_uuid, one)) and not info.is_galera
         is_origin = is_writer and is_present(info, state.source) and file.epoch == state.epoch
-        return is_another(sample, theirs, is_origin=is_origin)
+        return is_different_transaction(sample, theirs, is_origin=is_origin)
 
-    async def _shown(self, stored: TransactionSample, also: GtidSet | None = None) -> Shown:
+    async def _fetch_from_server(
+        self, stored: TransactionSample, also: GtidSet | None = None
+    ) -> FetchedTransaction:
         """Fetch the server's copy of a transaction that the relay has stored, through a new binlog
         dump.
         """
         also = GtidSet() if also is None else also
         for _ in range(SAMPLE_TRIES):
-            shown = Shown()
+            shown = FetchedTransaction()
             connection, now = await self._reach()
             try:
-                position, command, body = ask_for(
+                position, command, body = dump_request_for(
                     stored, now, self._known.executed, server_id=self._server_id, also=also
                 )
                 if position is not None:
-                    await connection.go_on_from(position)
+                    await connection.set_gtid_start_position(position)
                 await connection.start_dump(command, body)
-                await read_shown(connection, stored, shown)
+                await read_fetched_transaction(connection, stored, shown)
             finally:
                 connection.close()
                 if errant := self._errant(shown, also):

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from kingbus.source.choice.fitness import Judgement, newer_than, ranked
+from kingbus.source.choice.fitness import Judgement, newer_version_warning, ranked
 from kingbus.texts import plain
 
 OTHERS_MAX: Final = 16
@@ -39,7 +39,9 @@ def reasons_for(
         reasons = [f"{chosen} is chosen as {rank}: {state}"]
     versions = {each.address: each.version for each in found}
     for each in others[:OTHERS_MAX]:
-        why = excluded.get(each.address) or _against(each, winner if is_best else None, versions)
+        why = excluded.get(each.address) or _why_not_chosen(
+            each, winner if is_best else None, versions
+        )
         reasons.append(f"{each.address} is not chosen: {why}")
     if rest := others[OTHERS_MAX:]:
         names = ", ".join(each.address for each in rest)
@@ -55,7 +57,7 @@ def _lag(found: Judgement) -> str:
     return "is not known to have caught up"
 
 
-def _against(other: Judgement, winner: Judgement | None, versions: Mapping[str, str]) -> str:
+def _why_not_chosen(other: Judgement, winner: Judgement | None, versions: Mapping[str, str]) -> str:
     """Name the criterion of `ranked` that puts a server after the winner."""
     if not other.is_promotable:
         reason = other.reason.removeprefix(f"{other.address}: ") or f"it is {other.verdict}"
@@ -70,7 +72,7 @@ def _against(other: Judgement, winner: Judgement | None, versions: Mapping[str, 
     if is_lagging:
         return f"it {_lag(other)}"
     pair = {each.address: versions[each.address] for each in (other, winner)}
-    is_newer = bool(newer_than(pair, other.address, other.version))
+    is_newer = bool(newer_version_warning(pair, other.address, other.version))
     if other.priority < winner.priority:
         return f"its priority is {other.priority}, below the {winner.priority} of {winner.address}"
     if is_newer:

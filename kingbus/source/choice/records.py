@@ -16,8 +16,8 @@ from kingbus.servers.server_info import is_present
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Decision,
-    Known,
     ServerReport,
+    StoredState,
     awaits_promotion,
     takes_writes,
 )
@@ -25,12 +25,12 @@ from kingbus.state.choice import (
     FAILOVER,
     PEER,
     amended,
+    choice_for_config,
     decoded,
     encoded,
     implied_choice,
     left_out_at,
     replaced,
-    under_config,
 )
 from kingbus.state.command import (
     CHOICE_VERSION,
@@ -50,7 +50,7 @@ class ChoiceChangedError(KingbusError):
     """Another choice of source was stored while this choice was being made."""
 
 
-def choice_after(known: Known, report: ServerReport, decision: Decision) -> SourceChoice:
+def choice_after(known: StoredState, report: ServerReport, decision: Decision) -> SourceChoice:
     """Return the choice of source that follows from a decision to pull. If nothing changes, return
     the current choice itself.
     """
@@ -86,7 +86,7 @@ def choice_after(known: Known, report: ServerReport, decision: Decision) -> Sour
     return _for_new_source(found, known, report)
 
 
-def _for_new_source(choice: SourceChoice, known: Known, report: ServerReport) -> SourceChoice:
+def _for_new_source(choice: SourceChoice, known: StoredState, report: ServerReport) -> SourceChoice:
     """Add to a choice of source the transactions that were given up or left out for its server.
 
     Transactions that the server turns out to have are not given up, since they must reach every
@@ -125,16 +125,16 @@ class SourceRecords:
         """
         state = self._relay.state
         if state.choice is not None:
-            return under_config(
+            return choice_for_config(
                 state.choice, state.executed, state.source_config, config, state.source
             )
         if self._choice is not None:
-            return under_config(self._choice[0], state.executed, self._choice[1], config)
+            return choice_for_config(self._choice[0], state.executed, self._choice[1], config)
         stored = state.source_config
         if stored is None or not stored.addresses:
             return implied_choice(config, state.source, has_session=False)
         implied = implied_choice(stored, state.source, has_session=bool(state.session))
-        return under_config(implied, state.executed, stored, config)
+        return choice_for_config(implied, state.executed, stored, config)
 
     @property
     def is_logged(self) -> bool:
@@ -208,7 +208,7 @@ class SourceRecords:
                     raise
         return wanted
 
-    async def follow(self, known: Known, report: ServerReport, decision: Decision) -> None:
+    async def follow(self, known: StoredState, report: ServerReport, decision: Decision) -> None:
         """Store the choice of source that follows from a decision to pull. Raises the same errors
         as `choose`.
         """

@@ -13,7 +13,7 @@ import trio
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import (
     OPERATOR_CODES,
-    PASSING_CODES,
+    TEMPORARY_ERROR_CODES,
     MalformedEventError,
     ReplacedAtSourceError,
     error_fields,
@@ -44,7 +44,7 @@ from kingbus.source.choice.flavors.mariadb import position_at
 
 READ_BYTES: Final = 256 << 10
 ROWS_AT_ONCE: Final = 512
-PASSED_OVER_MAX: Final = 1000
+SEARCH_TRANSACTIONS_MAX: Final = 1000
 """The most transactions that `last_stored` examines, going back from the end of the log."""
 _EVENT_BYTES_MAX: Final = 2 * CONTENT_BYTES_MAX
 _REQUEST_CODES: Final = frozenset((1236, 1773))
@@ -64,9 +64,9 @@ async def last_stored(
 ) -> Stored | None:
     """Return the last visible transaction that has a GTID and satisfies `counts`, with its file.
 
-    Returns None if there is no such transaction among the last `PASSED_OVER_MAX`.
+    Returns None if there is no such transaction among the last `SEARCH_TRANSACTIONS_MAX`.
     """
-    left = PASSED_OVER_MAX
+    left = SEARCH_TRANSACTIONS_MAX
     for file in reversed(log.state.files):
         position = file.end_position
         while (row := await log.find_row(file, position)) is not None:
@@ -140,15 +140,17 @@ def _stored_at(batch: ServedBatch, first: int, row: Row, file: FileRow) -> Trans
     """
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
     reader = SampleReader(
-        _bare(batch.event(first), crc_bytes), server_version=file.start.server_version
+        _without_checksum(batch.event(first), crc_bytes), server_version=file.start.server_version
     )
     for packet in range(first + 1, row.row.packets):
-        if batch.goes_on_behind(packet) or not reader.take(_bare(batch.event(packet), crc_bytes)):
+        if batch.event_continues_after(packet) or not reader.take(
+            _without_checksum(batch.event(packet), crc_bytes)
+        ):
             break
     return reader.sample
 
 
-def _bare(event: bytes | memoryview, crc_bytes: int) -> bytes:
+def _without_checksum(event: bytes | memoryview, crc_bytes: int) -> bytes:
     """Return an event without its checksum, truncated if it is large."""
     return bytes(event[: min(len(event) - crc_bytes, _EVENT_BYTES_MAX)])
 
@@ -157,7 +159,7 @@ def _bare(event: bytes | memoryview, crc_bytes: int) -> bytes:
 
 
 @dataclass(slots=True, kw_only=True)
-class Shown:
+class FetchedTransaction:
     """A server's response to a binlog dump that requested one transaction."""
 
     sample: TransactionSample | None = None
@@ -171,7 +173,7 @@ class Shown:
     """Why the server did not send the transaction."""
 
 
-def ask_for(
+def dump_request_for(
     stored: TransactionSample, info: SourceInfo, executed: GtidSet, *, server_id: int, also: GtidSet
 ) -> tuple[str | None, int, bytes]:
     """Build the request for a dump that starts with the transaction `stored` and stops at the end
@@ -182,7 +184,7 @@ def ask_for(
     """
     uuid, tag, number = stored.gtid
     if info.flavor == MARIADB:
-        start = str(_before(uuid, number, info, executed))
+        start = str(_position_before(uuid, number, info, executed))
         return start, *by_position(
             "", FIRST_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK
         )
@@ -192,7 +194,7 @@ def ask_for(
     return None, *by_set(had, server_id=server_id, flags=DumpFlag.NON_BLOCK)
 
 
-def _before(uuid: bytes, number: int, info: SourceInfo, executed: GtidSet) -> Position:
+def _position_before(uuid: bytes, number: int, info: SourceInfo, executed: GtidSet) -> Position:
     """Return the MariaDB position of a replica that has everything except one domain's transactions
     from the given GTID on.
     """
@@ -211,16 +213,16 @@ def _before(uuid: bytes, number: int, info: SourceInfo, executed: GtidSet) -> Po
     return Position(last)
 
 
-async def read_shown(
-    connection: SourceConnection, expected: TransactionSample, shown: Shown
+async def read_fetched_transaction(
+    connection: SourceConnection, expected: TransactionSample, shown: FetchedTransaction
 ) -> None:
-    """Read the dump that `ask_for` has requested into `shown`, which stays valid if this task is
-    cancelled.
+    """Read the dump that `dump_request_for` has requested into `shown`, which stays valid if this
+    task is cancelled.
 
     Raises SourceUnreachableError if the dump breaks off, and SourceRefusedError if the user may not
     request dumps.
     """
-    packets = _Packets(connection, expected)
+    packets = _PacketReader(connection, expected)
     crc_bytes, version = 0, ""
     reader: SampleReader | None = None
     while (payload := await packets.next())[:1] == b"\0":
@@ -231,12 +233,12 @@ async def read_shown(
             described = FormatDescription.decode(event)
             crc_bytes, version = described.crc_bytes, described.server_version
         elif reader is not None:
-            if event[4] in GTID_EVENTS or not reader.take(_bare(event, crc_bytes)):
+            if event[4] in GTID_EVENTS or not reader.take(_without_checksum(event, crc_bytes)):
                 break
         elif event[4] == EventType.GTID_LIST:
             shown.before.update(decode_gtid_list(event, crc_bytes=crc_bytes))
         elif event[4] in GTID_EVENTS:
-            found = TransactionSample(event=_bare(event, crc_bytes))
+            found = TransactionSample(event=_without_checksum(event, crc_bytes))
             if found.gtid == expected.gtid:
                 reader = SampleReader(found.event, server_version=version)
             elif found.gtid[:2] == expected.gtid[:2] and found.gtid[2] > expected.gtid[2]:
@@ -252,7 +254,7 @@ async def read_shown(
         shown.sample = reader.sample
 
 
-class _Packets:
+class _PacketReader:
     """Reads the packets of a binlog dump. If an event spans several packets, only the first is
     returned.
     """
@@ -296,7 +298,7 @@ def _refusal(packet: bytes, address: str, expected: TransactionSample) -> str:
     code, state, text = error_fields(packet)
     reason = f"{address}: {expected} could not be compared: {text} (error {code})"
     error = error_packet(code, state, text)
-    if code in PASSING_CODES or isinstance(error, ReplacedAtSourceError):
+    if code in TEMPORARY_ERROR_CODES or isinstance(error, ReplacedAtSourceError):
         raise SourceUnreachableError(reason, hint=error.hint)
     if code in OPERATOR_CODES - _REQUEST_CODES:
         raise SourceRefusedError(reason)

@@ -2,8 +2,8 @@
 
 Reports come in two ways. The monitor's poll logs in anew, which shows whether the next session
 could log in. During a session, `watch` also keeps a connection open, so that no slow login delays
-its query of each second (the `Pulse`). Only the monitor's poll retries a refused login, since every
-refusal may count towards locking the account.
+its query of each second (the `SourcePoll`). Only the monitor's poll retries a refused login, since
+every refusal may count towards locking the account.
 """
 
 from collections.abc import Awaitable, Callable
@@ -20,11 +20,11 @@ from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.problems import Problem
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
-from kingbus.servers.server_info import Pulse, SourceInfo
+from kingbus.servers.server_info import SourceInfo, SourcePoll
 from kingbus.source.choice.flavors.server_sets import own_of
-from kingbus.source.choice.inquiry import Examined
+from kingbus.source.choice.inquiry import ExaminationResult
 from kingbus.source.monitor.login_check import PRIVILEGE_SECONDS, LoginCheck
-from kingbus.source.monitor.stalls import PULSES_KEPT
+from kingbus.source.monitor.stalls import POLLS_KEPT
 
 _log = log.get_logger("receiver")
 
@@ -35,7 +35,7 @@ storing a new password triggers no event.
 
 
 @dataclass(slots=True, kw_only=True)
-class Commits:
+class OwnCommitTracker:
     """Tracks the transactions that a server has written itself, over successive polls."""
 
     first: GtidSet
@@ -71,11 +71,11 @@ class AddressMonitor:
         self._refused_seconds = refused_seconds
         self._login: tuple[SourceConfig | None, LoginCheck] | None = None
         """The state of the logins, and the stored configuration whose password they used."""
-        self._commits: tuple[str, Commits] | None = None
+        self._commits: tuple[str, OwnCommitTracker] | None = None
         """The server's uuid, and the commits that were seen there."""
-        self.source: Examined | None = None
+        self.source: ExaminationResult | None = None
         """The result of the last poll that reached the chosen source."""
-        self.other: Examined | None = None
+        self.other: ExaminationResult | None = None
         """The result of the last poll, if it reached a server other than the chosen source."""
         self.has_replicated = False
         """Whether any poll has found the chosen server's replication running."""
@@ -83,8 +83,8 @@ class AddressMonitor:
         """The time since which the server has had more transactions than the relay, and the relay's
         transaction count at that time.
         """
-        self.pulses: tuple[Pulse, ...] = ()
-        """The session's last `PULSES_KEPT` polls of the source's semi-sync and read-only state, the
+        self.pulses: tuple[SourcePoll, ...] = ()
+        """The session's last `POLLS_KEPT` polls of the source's semi-sync and read-only state, the
         newest last.
         """
         self.read_only = False
@@ -111,7 +111,9 @@ class AddressMonitor:
         """Drop an earlier refusal, which is out of date."""
         self._login = None
 
-    def note_login(self, check: LoginCheck, seen: Examined, *, with_privilege: bool) -> None:
+    def note_login(
+        self, check: LoginCheck, seen: ExaminationResult, *, with_privilege: bool
+    ) -> None:
         """Record whether a poll's login succeeded. `check` is the value that `login` had when the
         poll began.
         """
@@ -152,7 +154,7 @@ class AddressMonitor:
 
     # -- polls --------------------------------------------------------------------------------
 
-    def note_source(self, seen: Examined) -> None:
+    def note_source(self, seen: ExaminationResult) -> None:
         """Record a poll that reached the chosen source, or got no answer at its address."""
         info = seen.report.info
         self.source, self.other = seen, None
@@ -162,7 +164,7 @@ class AddressMonitor:
         """Record the server's own transactions, which need `delay` seconds to reach the relay."""
         own, now = own_of(info, info.gtid_executed), trio.current_time()
         if self._commits is None or self._commits[0] != info.server_uuid:
-            self._commits = info.server_uuid, Commits(first=own, latest=own, seen_at=now)
+            self._commits = info.server_uuid, OwnCommitTracker(first=own, latest=own, seen_at=now)
         else:
             self._commits[1].note(own, now=now, delay=delay)
 
@@ -186,16 +188,16 @@ class AddressMonitor:
         """
         self.pulses, self.read_only = (), info.read_only
 
-    def note_pulse(self, pulse: Pulse | None) -> None:
+    def record_poll(self, pulse: SourcePoll | None) -> None:
         """Record a poll of the source's semi-sync and read-only state. None means that the polling
         connection was lost.
         """
-        self.pulses = (*self.pulses, pulse)[-PULSES_KEPT:] if pulse is not None else ()
+        self.pulses = (*self.pulses, pulse)[-POLLS_KEPT:] if pulse is not None else ()
         if pulse is not None and pulse.read_only != self.read_only:
             self.read_only = pulse.read_only
             self._changed()
 
-    def note_opened(self) -> None:
+    def note_made_writable(self) -> None:
         """Record that a promotion has made the server writable, without waiting for the next
         poll.
         """

@@ -102,14 +102,14 @@ def better_members(group: Group | None, role: str, config: SourceConfig) -> list
     return [address for address in dict.fromkeys([*config.addresses, *found]) if address in found]
 
 
-def _none_of(role: str, reason: str) -> str:
+def _no_member_message(role: str, reason: str) -> str:
     return f"no {role} of the replication group can be pulled from: {reason}"
 
 
 # Querying the members ---------------------------------------------------------------------------
 
 
-class Following:
+class GroupRoleFollower:
     """Moves one receiver to a member of the replication group that has the role to follow."""
 
     def __init__(self, *, relay: ChannelLog, inquiry: Inquiry, records: SourceRecords) -> None:
@@ -142,7 +142,9 @@ class Following:
             return
         if trio.current_time() < self._tries_at:
             if self._has_changed and not self.problem:
-                self.problem = _none_of(role, "the session with it failed; the log says why")
+                self.problem = _no_member_message(
+                    role, "the session with it failed; the log says why"
+                )
             return
         reasons = []
         try:
@@ -157,7 +159,7 @@ class Following:
             # Pause after a successful change too: if the new session fails, the receiver returns to
             # this member.
             self._tries_at = trio.current_time() + self._pause
-        self.problem = _none_of(role, reasons[0])
+        self.problem = _no_member_message(role, reasons[0])
 
     async def _change(self, config: SourceConfig, address: str, role: str) -> str:
         """Make the group member at `address` the source. Return why it cannot be pulled from now,

@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus.problems import Problem
 from kingbus.servers.semi_sync import SWITCH_ON
-from kingbus.servers.server_info import Pulse
+from kingbus.servers.server_info import SourcePoll
 
 GATHER_SECONDS: Final = 10.0
 """A counter that keeps rising is reported this often."""
@@ -37,7 +37,7 @@ class Lapse:
         return f"{self.address} confirmed {what} ({self.total} since it started)"
 
 
-class Lapses:
+class AsyncCommitTracker:
     """Tracks the source's count of unacknowledged commits during one term of a leader.
 
     This object outlives sessions, since most unacknowledged commits happen between two sessions.
@@ -67,7 +67,7 @@ class Lapses:
         return self.last
 
 
-def lost_protection(address: str, pulses: Sequence[Pulse]) -> Problem | None:
+def missing_replicas_problem(address: str, pulses: Sequence[SourcePoll]) -> Problem | None:
     """Report a source that has semi-sync on, but has stopped waiting because it has too few
     semi-sync replicas.
 
@@ -87,5 +87,7 @@ def lost_protection(address: str, pulses: Sequence[Pulse]) -> Problem | None:
         text=f"confirmed commits are not safe: the source has {last.clients} of the {last.needed} "
         "semi-sync replica(s) that it needs, and the relay does not acknowledge",
         cause="its semi-sync replicas are down, or were moved under the relay",
-        action=SWITCH_ON if is_relay_enough else f"at the source: {last.needing(last.clients + 1)}",
+        action=SWITCH_ON
+        if is_relay_enough
+        else f"at the source: {last.wait_count_statement(last.clients + 1)}",
     )

@@ -26,21 +26,21 @@ from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Context,
     Decision,
-    Former,
     Health,
+    OldSourceReport,
     awaits_promotion,
-    is_on_purpose,
     takes_writes,
+    wants_replica_as_source,
 )
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.flavors.server_sets import own_of
-from kingbus.source.choice.inquiry import Examined, Inquiry, Login
+from kingbus.source.choice.inquiry import ExaminationResult, Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.address import AddressMonitor
 from kingbus.state.choice import FAILOVER
 from kingbus.state.instances import in_maintenance
 from kingbus.state.promotion import open_promotion
-from kingbus.state.suspects import doubt_of
+from kingbus.state.suspects import suspicion_of
 from kingbus.texts import shell_word
 
 _log = log.get_logger("receiver")
@@ -50,7 +50,7 @@ FAILURES_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pace:
+class PollIntervals:
     """The monitor's polling intervals and time limits, in seconds. Tests set shorter values."""
 
     source: float = 10.0
@@ -99,7 +99,7 @@ class Monitor:
         link: Callable[[], SessionState],
         is_full: Callable[[], bool],
         changed: Callable[[], None],
-        pace: Pace,
+        pace: PollIntervals,
     ) -> None:
         """Store the collaborators.
 
@@ -131,7 +131,7 @@ class Monitor:
     def _chosen(self, config: SourceConfig) -> AddressMonitor:
         return self.at(self._records.choice(config).address)
 
-    def _others(self) -> list[Examined]:
+    def _others(self) -> list[ExaminationResult]:
         """Return the latest poll of each address that did not lead to the chosen source."""
         return [monitor.other for monitor in self._monitors.values() if monitor.other is not None]
 
@@ -182,16 +182,16 @@ class Monitor:
         for seen in self._others():
             if seen.decision.is_divergence:  # other faults matter only at a failover
                 yield divergence(seen.report.address, seen.decision)
-            elif found := _not_rejoined(seen):
+            elif found := _not_rejoined_problem(seen):
                 yield found
         # an open promotion is reported itself
         if open_promotion(self._records.choice(config)) is None:
-            yield from self._demotion(config)
+            yield from self._demotion_problems(config)
         chosen = self._chosen(config)
         if self._link().is_running and (refusal := chosen.login.problem(chosen.address)):
             yield refusal
 
-    def _demotion(self, config: SourceConfig) -> Iterator[Problem]:
+    def _demotion_problems(self, config: SourceConfig) -> Iterator[Problem]:
         link, choice = self._link(), self._records.choice(config)
         chosen = self.at(choice.address)
         seen = chosen.source
@@ -217,7 +217,7 @@ class Monitor:
                 "If another server has been promoted: `kingbus source failover --to HOST:PORT`. "
                 f"Otherwise make this one the primary again, {back}"
             )
-            if doubt_of(choice, choice.server_uuid) and not is_replica:
+            if suspicion_of(choice, choice.server_uuid) and not is_replica:
                 action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
             elif choice.is_guarded and not is_replica:  # a guard switches semi-sync on first
                 wait = "wait for a guard to make it writable"
@@ -347,7 +347,7 @@ class Monitor:
             self._changed()
         return decision
 
-    def _note_other(self, monitor: AddressMonitor, seen: Examined) -> None:
+    def _note_other(self, monitor: AddressMonitor, seen: ExaminationResult) -> None:
         """Record a poll of a server other than the chosen source, and whether that server is ahead
         of the relay.
         """
@@ -368,7 +368,7 @@ class Monitor:
             if not (is_former or takes_writes(info, is_attached=seen.report.is_attached)):
                 more = more.subtract(own_of(info, more))  # errant transactions do not make it ahead
         has = self._relay.state.executed.count()
-        if not more or not (is_on_purpose(seen.known) or self._link().read_only):
+        if not more or not (wants_replica_as_source(seen.known) or self._link().read_only):
             monitor.ahead_since = None
         elif monitor.ahead_since is None or monitor.ahead_since[1] != has:
             monitor.ahead_since = trio.current_time(), has
@@ -378,7 +378,9 @@ class Monitor:
         if source is not None and health != "lost":
             report = source.report
             info = report.info if self._link().is_running else None
-            former = Former(address=report.address, info=info, is_attached=report.is_attached)
+            former = OldSourceReport(
+                address=report.address, info=info, is_attached=report.is_attached
+            )
         since, had = monitor.ahead_since or (0.0, -1)
         is_long = trio.current_time() - since >= self._pace.doubt
         return Context(
@@ -398,7 +400,7 @@ def _has_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
     return info.replication == "stopped" or (info.replication == "unseen" and has_replicated)
 
 
-def _not_rejoined(seen: Examined) -> Problem | None:
+def _not_rejoined_problem(seen: ExaminationResult) -> Problem | None:
     """Report a former source that replicates with semi-sync still on. Its applier would wait for an
     acknowledgement without showing an error.
     """

@@ -17,7 +17,7 @@ from kingbus.source.choice.history import Difference, kind_of
 from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
-Doubt: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
+UnverifiedReason: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
 """Why the server at the source's address is not verified.
 
 `restarted` and `stranger` (a different server) have all GTIDs of the relay, but perhaps other
@@ -27,7 +27,7 @@ that lacks some GTIDs.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Process:
+class ServerProcess:
     """The identity and start time of the server behind one connection. `started` is by the server's
     own clock.
     """
@@ -37,7 +37,7 @@ class Process:
     is_lacking: bool = False
 
 
-class Restarts:
+class RestartDetector:
     """Notices on every member that a channel's source was restarted or replaced."""
 
     def __init__(self, *, relay: ChannelLog, records: SourceRecords, inquiry: Inquiry) -> None:
@@ -45,11 +45,13 @@ class Restarts:
         self._records = records
         self._inquiry = inquiry
 
-    async def identify(self, login: Login, connection: SourceConnection) -> Process:
+    async def identify(self, login: Login, connection: SourceConnection) -> ServerProcess:
         """Read the server's identity and start time, and if the server is not verified, whether it
         lacks transactions. Raises the connection's errors.
         """
-        found = Process(identity=await connection.server_uuid(), started=await connection.started())
+        found = ServerProcess(
+            identity=await connection.server_uuid(), started=await connection.started()
+        )
         if self.doubt(found) is None:
             return found
         known = self._inquiry.known(login)
@@ -57,7 +59,7 @@ class Restarts:
         is_lacking = login.config.mode != POSITION and bool(missing_at(known, info))
         return replace(found, identity=info.server_uuid.lower(), is_lacking=is_lacking)
 
-    def doubt(self, process: Process) -> Doubt | None:
+    def doubt(self, process: ServerProcess) -> UnverifiedReason | None:
         """Return why this server is not verified, or None if it is verified or the relay has no
         files.
         """

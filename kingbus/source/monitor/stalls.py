@@ -8,15 +8,15 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.problems import Problem
 from kingbus.servers.semi_sync import ACKNOWLEDGE, CONNECT_DIRECTLY, SWITCH_ON
-from kingbus.servers.server_info import Pulse
+from kingbus.servers.server_info import SourcePoll
 
-PULSES_KEPT: Final = 4
+POLLS_KEPT: Final = 4
 """How many polls of the source are kept. They span three seconds, whereas a change of leader blocks
 commits for only one second.
 """
 
 
-def is_unreleased(pulses: Sequence[Pulse]) -> bool:
+def are_commits_stuck(pulses: Sequence[SourcePoll]) -> bool:
     """Return whether commits were waiting at each of these polls, and none was acknowledged between
     them.
     """
@@ -26,18 +26,18 @@ def is_unreleased(pulses: Sequence[Pulse]) -> bool:
     )
 
 
-def lost_acknowledgements(address: str, pulses: Sequence[Pulse]) -> Problem | None:
+def lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> Problem | None:
     """Report a source that does not get the acknowledgements of a relay that has sent them all.
 
     One acknowledgement would release its commits, or end its asynchronous replication.
     """
     states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync and not pulse.read_only]
-    if len(states) < PULSES_KEPT or not all(
+    if len(states) < POLLS_KEPT or not all(
         state.is_enabled and state.needed == 1 and state.clients for state in states
     ):
         return None
     cause = "the relay's acknowledgements do not arrive at the source"
-    if is_unreleased(pulses) and states[-1].holds_commits:
+    if are_commits_stuck(pulses) and states[-1].holds_commits:
         code, effect = "commits-wait", f"commits wait at the source {address}"
     elif not any(state.is_waiting for state in states):
         code, effect = "semi-sync-timed-out", "confirmed commits are not safe"
@@ -56,7 +56,7 @@ def lost_acknowledgements(address: str, pulses: Sequence[Pulse]) -> Problem | No
 
 
 def stall(
-    address: str, pulses: Sequence[Pulse], *, acknowledges: bool, unsent: GtidSet
+    address: str, pulses: Sequence[SourcePoll], *, acknowledges: bool, unsent: GtidSet
 ) -> Problem | None:
     """Return a problem that explains why commits wait at the source, or None if they do not wait.
 
@@ -87,14 +87,14 @@ def stall(
             "start the source's other semi-sync replicas, or lower "
             f"{last.variable('wait_for_replica_count')} there, but not below 1",
         )
-    if len(pulses) < PULSES_KEPT:
+    if len(pulses) < POLLS_KEPT:
         return None
     if unsent and all(pulse.logging.contains(unsent) for pulse in pulses):
         return problem(
             "it cannot write them to its binary log",
             "free space on the disk of the source's binary log; its error log has the cause",
         )
-    if is_unreleased(pulses) and states[-1].holds_commits:
+    if are_commits_stuck(pulses) and states[-1].holds_commits:
         return problem(
             "no commit has been acknowledged for seconds",
             "check the members' disks and the network from the source",

@@ -25,13 +25,13 @@ from kingbus.relay.proposals import Node, propose_and_apply
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.group import MEMBERS, Group, reason_to_leave, with_group
-from kingbus.servers.server_info import POSITION, Pulse, SourceInfo, SourceSettings
+from kingbus.servers.server_info import POSITION, SourceInfo, SourcePoll, SourceSettings
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.flavors.mariadb import with_applied
 from kingbus.source.monitor.address import AddressMonitor
 from kingbus.source.monitor.group_role import OtherMemberError, role_choice
-from kingbus.source.monitor.stalls import is_unreleased
-from kingbus.state.by_position import passed_on
+from kingbus.source.monitor.stalls import are_commits_stuck
+from kingbus.state.by_position import inherited_settings
 from kingbus.state.command import version_needed
 
 POLL_SECONDS: Final = 1.0
@@ -85,7 +85,7 @@ class SourceWatch:
         info: SourceInfo,
         lowest_version: Callable[[], int],
         changed: Callable[[SourceSettings], None],
-        pulsed: Callable[[Pulse], Awaitable[None]],
+        pulsed: Callable[[SourcePoll], Awaitable[None]],
         asked: Callable[[], int],
         follow: Callable[[Group | None], Awaitable[None]],
         identity: tuple[int, str],
@@ -149,12 +149,12 @@ class SourceWatch:
                 _log.info("querying the source's settings again", reason=str(error))
             finally:
                 connection.close()
-            self._monitor.note_pulse(None)
+            self._monitor.record_poll(None)
             if self._tells:
                 self._registered, self._tells = None, False
             await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))
 
-    async def _due(self, connection: SourceConnection) -> None:
+    async def _poll_until_settings_due(self, connection: SourceConnection) -> None:
         """Poll the source's semi-sync and read-only state until the next query of its settings is
         due.
         """
@@ -165,7 +165,7 @@ class SourceWatch:
         )
         while True:
             pulse = await connection.pulse()
-            self._monitor.note_pulse(pulse)
+            self._monitor.record_poll(pulse)
             await self._check_privilege(connection)
             await self._pulsed(pulse)
             is_installed = pulse.semi_sync is not None and not self._info.has_semi_sync
@@ -174,7 +174,7 @@ class SourceWatch:
             if self._reported() != self._registered or self._has_new_file():
                 return
             with trio.move_on_at(min(due_at, trio.current_time() + POLL_SECONDS)):
-                await self._switched_on(pulse)
+                await self._wait_for_ack_request(pulse)
             if trio.current_time() >= due_at:
                 return
 
@@ -187,11 +187,11 @@ class SourceWatch:
         """
         pulses, now = self._monitor.pulses, trio.current_time()
         is_used = self._acknowledges() and pulses and pulses[-1].semi_sync is not None
-        if is_used and now >= self._privilege_at and not is_unreleased(pulses[-2:]):
+        if is_used and now >= self._privilege_at and not are_commits_stuck(pulses[-2:]):
             self._monitor.lockout = await connection.lockout()
             self._privilege_at = now if self._monitor.lockout else now + ASK_SECONDS
 
-    async def _switched_on(self, pulse: Pulse) -> None:
+    async def _wait_for_ack_request(self, pulse: SourcePoll) -> None:
         """Wait until a source whose commits did not wait starts to request acknowledgements, so
         that the change can be logged at once.
         """
@@ -216,13 +216,13 @@ class SourceWatch:
     async def _ask(self, connection: SourceConnection) -> None:
         """Query the settings whenever that is due; raises if the connection is lost."""
         while True:
-            await self._due(connection)
+            await self._poll_until_settings_due(connection)
             await self._register(connection)
             settings = await connection.settings()
             self._changed(settings)
             self._check_group(settings.group)
             await self._check_log(connection)
-            await self._tell(settings)
+            await self._propose_settings(settings)
             await self._follow(settings.group)
 
     async def _register(self, connection: SourceConnection) -> None:
@@ -271,10 +271,10 @@ class SourceWatch:
         if not files or files[-1].epoch != self._relay.state.epoch:
             return
         name, position = files[-1].name, files[-1].end_position
-        if not await connection.has_place(name, position):
+        if not await connection.reaches_position(name, position):
             raise LogResetError(f"{self._info.address}: its binary log was reset")
 
-    async def _tell(self, settings: SourceSettings) -> None:
+    async def _propose_settings(self, settings: SourceSettings) -> None:
         """Propose the source's settings to the Raft log if they differ from the stored settings."""
         known, config = self._relay.state.source, self._relay.state.source_config
         if known is None or config is None:
@@ -285,7 +285,7 @@ class SourceWatch:
         variables |= role_choice(
             known.variables, settings.group, first=config.addresses[0], address=known.source_address
         )
-        variables |= passed_on(known)
+        variables |= inherited_settings(known)
         if dict(known.variables) == variables and known.gtid_mode == settings.gtid_mode:
             return
         command = Command(

@@ -28,7 +28,7 @@ receipt.
 """
 
 
-class CatchingUp:
+class CaughtUpTracker:
     """Tracks whether the receiver has recently been caught up with the source."""
 
     def __init__(self, clock_difference: float) -> None:
@@ -74,7 +74,7 @@ class DatedStream(IngestStream):
         self._is_understood = is_understood
         self._is_dated = False
         self._asked_at = -math.inf
-        self._catching_up = CatchingUp(clock_difference)
+        self._catching_up = CaughtUpTracker(clock_difference)
         self._heartbeats_noted = 0
 
     def take(self, *, idle: bool) -> list[IngestedBatch]:

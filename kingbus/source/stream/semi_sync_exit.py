@@ -20,7 +20,7 @@ the new dump is registered would be the last, and MySQL's thread would then slee
 """
 HANDOFF_SECONDS_MAX: Final = 1.5
 """How long the former leader keeps its connection at most, since there may be no next leader."""
-NOTHING: Final = acknowledgement("", 0)
+EMPTY_ACKNOWLEDGEMENT: Final = acknowledgement("", 0)
 """An acknowledgement for a position before every binlog file, which therefore releases no
 transaction.
 """
@@ -40,19 +40,19 @@ class Handoff:
         """Take over a connection whose dump used semi-sync, and close it soon."""
         assert self.nursery is not None, "the receiver runs"
         self._ended = trio.Event()
-        self.nursery.start_soon(_part, connection, self._ended)
+        self.nursery.start_soon(_wake_until_closed, connection, self._ended)
 
     async def ended(self) -> None:
         """Wait until the last connection is closed."""
         await self._ended.wait()
 
 
-async def _part(connection: SourceConnection, ended: trio.Event) -> None:
+async def _wake_until_closed(connection: SourceConnection, ended: trio.Event) -> None:
     try:
         with trio.move_on_after(HANDOFF_SECONDS_MAX), suppress(SourceUnreachableError):
             while True:
                 await trio.sleep(WAKE_SECONDS)
-                await connection.send(NOTHING)
+                await connection.send(EMPTY_ACKNOWLEDGEMENT)
     finally:
         connection.close()
         ended.set()

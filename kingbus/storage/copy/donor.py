@@ -18,7 +18,7 @@ from typing import Final
 from kingbus.raft.storage import CompactedError, UnavailableError
 from kingbus.storage.copy.errors import StaleOfferError, storage_errors
 from kingbus.storage.copy.offer import INDEX_NAME, IndexFile, Offer, Piece
-from kingbus.storage.directory import identity_in
+from kingbus.storage.directory import read_identity_file
 from kingbus.storage.errors import DamagedDatabaseError, StorageError
 from kingbus.storage.layout import CHECKPOINT_DIRECTORY, IDENTITY_FILE
 from kingbus.storage.log import LogStore
@@ -62,7 +62,7 @@ class Donor:
             raise
 
     def _make_offer(self) -> Offer:
-        log, identity = self._log, identity_in(self._data_dir)
+        log, identity = self._log, read_identity_file(self._data_dir)
         if identity is None:
             raise StorageError(f"{self._data_dir / IDENTITY_FILE} is missing")
         first, start_file = log.first_index(), read_start_file(self._data_dir, identity)

@@ -13,15 +13,15 @@ from kingbus.storage.at_rest import Keyring
 from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError, storage_errors
 from kingbus.storage.copy.offer import Offer
 from kingbus.storage.copy.plan import make_plan
-from kingbus.storage.copy.staged import StagedFiles, offer_in
-from kingbus.storage.crash_scan import FoundLog, check_tail, find_log, write_again
+from kingbus.storage.copy.staged import StagedFiles, read_offer_file
+from kingbus.storage.crash_scan import FoundLog, check_tail, find_log, rewrite_unsynced_tail
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.files import FileSystem, LocalFileSystem, opened, write_new
 from kingbus.storage.layout import LOG_START_FILE
 from kingbus.storage.record import HEADER, HEADER_BYTES
 from kingbus.storage.replay import Replay
 from kingbus.storage.segment import SegmentHeader, pack_footer, read_footer, segment_name
-from kingbus.storage.snapshot_files import start_in
+from kingbus.storage.snapshot_files import decode_start_file
 from kingbus.storage.stored_entries import StoredEntries
 from kingbus.storage.switch import Switch
 
@@ -35,7 +35,7 @@ def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None 
     files = files or LocalFileSystem()
     staged = StagedFiles(files, directory.path, offer)
     with storage_errors("install the copy"):
-        if offer_in(staged.complete) != offer:
+        if read_offer_file(staged.complete) != offer:
             raise StaleOfferError("the copy of this offer is not complete")
         switch = _prepare(files, directory, offer, staged)
         switch.move(staged.state, directory.state_path)
@@ -49,7 +49,11 @@ def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = N
     The next start rebuilds the database from the donor's `log-start` file. This call blocks, and
     raises the same errors as `install`.
     """
-    files, start, kept = files or LocalFileSystem(), offer.start, start_in(offer.start_file)
+    files, start, kept = (
+        files or LocalFileSystem(),
+        offer.start,
+        decode_start_file(offer.start_file),
+    )
     if kept is None or kept.index != start.index:
         raise UnfitOfferError("the donor lacks the state at the start of its log")
     staged = StagedFiles(files, directory.path, offer)
@@ -70,7 +74,7 @@ class _ClosedLog(StoredEntries):
         active, replay = found.segments[-1], found.replay
         with opened(files, active.path, write=True) as fd:
             check_tail(files, fd, active, replay)
-            write_again(files, fd, active, replay)
+            rewrite_unsynced_tail(files, fd, active, replay)
             files.fsync(fd)
         active.index, active.file_bytes = replay.index, replay.end
         self._log_start, self._last_index = replay.log_start, replay.index.last_index
@@ -106,7 +110,7 @@ def _prepare(
         header = replace(piece.header, chain_start=piece.header.crc) if piece else fresh
         end = 0
         if before is not None:
-            end, footer = _ending(files, source, before, header, found)
+            end, footer = _segment_end_and_footer(files, source, before, header, found)
             if footer:
                 switch.write(_path(log_path, before), end, footer, is_end=True)
             if before.packed:  # After a packed segment, `previous_end` is the size before packing.
@@ -153,7 +157,7 @@ def _hard_state(own: HardState, offer: Offer) -> HardState:
     return HardState(own.term, own.vote, commit)
 
 
-def _ending(
+def _segment_end_and_footer(
     files: FileSystem, path: Path, header: SegmentHeader, after: SegmentHeader, own: FoundLog
 ) -> tuple[int, bytes]:
     """Return the offset at which a segment's records will end, and the footer to write there.

@@ -57,7 +57,7 @@ class StagedFiles:
         return sorted(found, key=lambda piece: (-piece.stop, piece.size))
 
 
-def offer_in(path: Path) -> Offer | None:
+def read_offer_file(path: Path) -> Offer | None:
     """Read an offer from a file, or return None if the file is missing or incomplete. This call
     blocks.
     """

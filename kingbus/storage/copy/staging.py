@@ -16,9 +16,9 @@ from kingbus.storage.at_rest import Keyring
 from kingbus.storage.copy.errors import DamagedCopyError, UnfitOfferError, storage_errors
 from kingbus.storage.copy.offer import IndexFile, Offer, Piece
 from kingbus.storage.copy.plan import Plan, make_plan
-from kingbus.storage.copy.staged import PART, StagedFiles, offer_in
+from kingbus.storage.copy.staged import PART, StagedFiles, read_offer_file
 from kingbus.storage.database import directory_bytes
-from kingbus.storage.directory import identity_in
+from kingbus.storage.directory import read_identity_file
 from kingbus.storage.errors import (
     CorruptRecordError,
     DamagedDatabaseError,
@@ -29,7 +29,7 @@ from kingbus.storage.layout import COPY_DIRECTORY, STATE_DIRECTORY, SWITCH_FILE
 from kingbus.storage.log import LogStore
 from kingbus.storage.replay import Replay
 from kingbus.storage.segment import pack_footer, read_footer
-from kingbus.storage.snapshot_files import start_in
+from kingbus.storage.snapshot_files import decode_start_file
 from kingbus.storage.state_store import StateStore
 
 SYNC_BYTES: Final = 4 << 20
@@ -39,7 +39,7 @@ data.
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class MissingRange:
     """The part of an offered file that has yet to be fetched."""
 
     name: str
@@ -73,7 +73,7 @@ class Staging:
         self._is_resumed = self._is_complete = False
         self.done_bytes = 0
         with storage_errors("prepare the copy"):
-            verified, commit = self._reusable(), log.initial_state()[0].commit
+            verified, commit = self._reusable_segments(), log.initial_state()[0].commit
             plan = make_plan(offer, log, commit, verified, offer.segments)
             can_trim = self._can_trim()
             if self._peak_bytes(plan) > log.reserve_bytes and not can_trim:
@@ -83,10 +83,10 @@ class Staging:
                 plan = make_plan(offer, log, commit, verified, offer.segments)
             self.total_bytes = offer.index_bytes + sum(each.size for each in plan.copied)
             self._check_usable(plan, log.keys if keys is None else keys)
-            self.needs_trim = can_trim and bool(self._lack_of_room(plan))
+            self.needs_trim = can_trim and bool(self._describe_space_shortage(plan))
             """Whether `install.trim` must free disk space before the copy can begin."""
             if not self.needs_trim:
-                if lack := self._lack_of_room(plan):
+                if lack := self._describe_space_shortage(plan):
                     raise UnfitOfferError(lack)
                 self._keep_segments(plan, verified)
                 self._keep_index()
@@ -98,7 +98,7 @@ class Staging:
     # Checking whether this member can use the offer
 
     def _check_usable(self, plan: Plan, keys: Keyring) -> None:
-        offer, identity = self._offer, identity_in(self._data_dir)
+        offer, identity = self._offer, read_identity_file(self._data_dir)
         if identity is None or identity.cluster_id != offer.cluster_id:
             raise UnfitOfferError(f"the donor belongs to another cluster, {offer.cluster_id:x}")
         for piece in plan.copied:
@@ -115,7 +115,7 @@ class Staging:
             raise UnfitOfferError(f"{self._data_dir} is spread over several file systems")
 
     def _can_trim(self) -> bool:
-        offer, log, kept = self._offer, self._log, start_in(self._offer.start_file)
+        offer, log, kept = self._offer, self._log, decode_start_file(self._offer.start_file)
         could_fit = offer.total_bytes + log.segment_bytes <= log.reserve_bytes
         return (
             could_fit and kept is not None and log.first_index() <= kept.index == offer.start.index
@@ -131,7 +131,7 @@ class Staging:
         copied = self._offer.index_bytes + sum(each.size for each in plan.copied)
         return own + self._log.segment_bytes + copied
 
-    def _lack_of_room(self, plan: Plan) -> str:
+    def _describe_space_shortage(self, plan: Plan) -> str:
         peak, reserve = self._peak_bytes(plan), self._log.reserve_bytes
         if peak > reserve:
             return f"the copy needs {format_size(peak)}, and the reserve is {format_size(reserve)}"
@@ -143,14 +143,14 @@ class Staging:
 
     # Reusing files from earlier attempts
 
-    def _reusable(self) -> list[Piece]:
+    def _reusable_segments(self) -> list[Piece]:
         """Return the verified segments of earlier attempts that this offer can reuse.
 
         A segment is left out if it reaches back before the earlier donor's log start and this offer
         begins earlier, because a repair may have emptied the entries that the earlier donor had
         purged.
         """
-        pieces, before = self._staged.pieces(), offer_in(self._staged.offer)
+        pieces, before = self._staged.pieces(), read_offer_file(self._staged.offer)
         if before is not None and before.start.index > self._offer.start.index:
             return [each for each in pieces if each.first > before.start.index]
         return pieces
@@ -174,7 +174,7 @@ class Staging:
 
     def _keep_index(self) -> None:
         files, staged, wanted = self._files, self._staged, self._offer.index_files
-        before = offer_in(staged.offer)
+        before = read_offer_file(staged.offer)
         self._clear_index(keep=set(before.index_files if before else ()) & set(wanted))
         write_new(files, staged.offer, self._offer.encode())
         files.sync_directory(staged.path)
@@ -192,7 +192,7 @@ class Staging:
 
     # Receiving
 
-    def wanted(self) -> Wanted | None:
+    def wanted(self) -> MissingRange | None:
         """Verify the fully received files, and return the next range to fetch.
 
         Returns None once the copy can be installed. Raises DamagedCopyError after removing a
@@ -204,7 +204,7 @@ class Staging:
                 file = self._missing[0]
                 fd = self._open(file) if self._fd is None else self._fd
                 if self._offset < file.size:
-                    return Wanted(file.name, self._offset, file.size - self._offset)
+                    return MissingRange(file.name, self._offset, file.size - self._offset)
                 self._finish(file, fd)
             if not self._is_complete:
                 self._verify_index()
@@ -212,7 +212,7 @@ class Staging:
                 self._is_complete = True
         return None
 
-    def upcoming(self, files_max: int) -> list[Wanted]:
+    def upcoming(self, files_max: int) -> list[MissingRange]:
         """Return the files after the one that `wanted` returned, so that they can be prefetched.
 
         The list ends before a partly staged file, whose offset is only known once it is opened.
@@ -220,7 +220,7 @@ class Staging:
         following = islice(self._missing, 1, 1 + files_max)
         with storage_errors("store the copy"):
             untouched = takewhile(lambda file: not self._part(file).exists(), following)
-            return [Wanted(file.name, 0, file.size) for file in untouched]
+            return [MissingRange(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
         """Store the next bytes of the file that `wanted` returned. Raises NoRoomError on a full

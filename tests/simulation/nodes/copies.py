@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from kingbus.daemon.copy.donating import Donating
+from kingbus.daemon.copy.donating import DonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.reopening import Reopening
 from kingbus.raft.types import Entry
@@ -43,7 +43,7 @@ class Copies:
             "store": member.store,
             "runner": self._runner,
         }
-        donating = Donating(
+        donating = DonorService(
             member.disk.path,
             **parts,
             database=database,

@@ -21,7 +21,7 @@ import trio
 
 from kingbus.raft.types import Entry, HardState
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.at_rest import AS_THEY_ARE, AtRest, Keyring, RestKey
+from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, Keyring, RestKey
 from kingbus.storage.crash_scan import discard_torn, log_holds_anything, log_is_torn
 from kingbus.storage.database import Database
 from kingbus.storage.directory import DataDirectory
@@ -35,7 +35,7 @@ from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
 SEGMENT_BYTES = 16 << 10
 RESERVE_BYTES = 1 << 30
 KEY = RestKey.of(ClusterSecret.of(bytes(range(32))))
-FORMS = (AtRest(level=1, key=KEY), AtRest(level=1), AS_THEY_ARE, AtRest(key=KEY))
+FORMS = (AtRest(level=1, key=KEY), AtRest(level=1), PLAIN_AT_REST, AtRest(key=KEY))
 WAIT_SECONDS_MAX = 0.01
 BEFORE_SHARE = 0.5
 """Of a call's time this much passes before it has any effect."""
@@ -269,7 +269,7 @@ class Disk(ABC):
     def open_log(self, *, cluster_id: int, member_id: int) -> WatchedLog:
         assert self._opened.directory is not None
         self._openings += 1
-        form = FORMS[self._openings % len(FORMS)] if self.has_forms else AS_THEY_ARE
+        form = FORMS[self._openings % len(FORMS)] if self.has_forms else PLAIN_AT_REST
         store = self._opened.log = WatchedLog.open(
             self._opened.directory.log_path,
             segment_bytes=SEGMENT_BYTES,

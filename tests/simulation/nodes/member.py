@@ -19,7 +19,7 @@ from kingbus.node.bootstrap import BootstrapConfig, mark_removed, prepare
 from kingbus.node.core import conf_state_of
 from kingbus.node.discovery import ask_cluster, register_calls
 from kingbus.node.errors import BootstrapError, MemberRemovedError
-from kingbus.node.machine import AppliedBatch, Steady
+from kingbus.node.machine import AppliedBatch, SteadyPathParts
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Role
@@ -30,7 +30,7 @@ from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.source.receiver import Receiver
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import FatalStorageError
-from kingbus.storage.snapshot_files import finish_interrupted, keep_start, rebuild_database
+from kingbus.storage.snapshot_files import finish_interrupted, rebuild_database, write_start_file
 from kingbus.storage.state_store import StateStore
 from kingbus.transport.transport import Transport
 from tests.simulation.nodes.copies import Copies
@@ -338,7 +338,7 @@ class Member:
         self._noter = SpanNoter(
             relay.channels, database=database, log=store, may_write=lambda: True
         )
-        kept = {"keep": partial(keep_start, directory)} if world.options.copy_entries else {}
+        kept = {"keep": partial(write_start_file, directory)} if world.options.copy_entries else {}
         self.snapshots = RelaySnapshots(relays=relay, database=database, runner=runner, **kept)
         store.wrote = self._note_written
         store.was_cut = partial(world.note, "cut", self.name)
@@ -362,7 +362,7 @@ class Member:
             bootstrap=prepared.bootstrap,
             foreseen=prepared.foreseen,
             snapshots=self.snapshots,
-            steady=Steady(WatchedMachine(self), runner),
+            steady=SteadyPathParts(WatchedMachine(self), runner),
         )
         self.transport.attach(self.node)
         register_calls(self.transport, self.node)

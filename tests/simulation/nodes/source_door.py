@@ -18,7 +18,7 @@ from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SILENCE_SECONDS_MAX
 from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.server_info import Pulse, SourceInfo, SourceSettings
+from kingbus.servers.server_info import SourceInfo, SourcePoll, SourceSettings
 from tests.simulation.source import Connection
 
 if TYPE_CHECKING:
@@ -87,9 +87,9 @@ class SourceLink:
         await self.wait()
         return "unseen"
 
-    async def pulse(self) -> Pulse:
+    async def pulse(self) -> SourcePoll:
         await self.wait()
-        return Pulse(read_only=False)
+        return SourcePoll(read_only=False)
 
     async def newest_end(self) -> tuple[str, int]:
         raise AssertionError("it has GTIDs")

@@ -430,7 +430,7 @@ class FakeReceiver:
     def note_return(self) -> None:
         pass
 
-    def note_opened(self, _address: str) -> None:
+    def note_made_writable(self, _address: str) -> None:
         pass
 
     async def _connect(self, address: str, *, password: Any, **_: object) -> FakeConnection:

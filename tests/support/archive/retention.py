@@ -3,7 +3,7 @@
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.backup_mirror import BackupMirror
 from kingbus.archive.cleanup import Housekeeping
-from kingbus.archive.keep_policy import Keep
+from kingbus.archive.keep_policy import RetentionLimits
 from kingbus.state.command import COMMAND_VERSION
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
@@ -29,7 +29,7 @@ async def archive(count: int = 6, *, held: int = 2) -> tuple[ArchivedNode, list[
 class Kept:
     """A keeper at a node's archive."""
 
-    def __init__(self, node: ArchivedNode, keep: Keep) -> None:
+    def __init__(self, node: ArchivedNode, keep: RetentionLimits) -> None:
         self.node = node
         self.read: set[str] | None = set()
         self.version = COMMAND_VERSION
@@ -64,4 +64,4 @@ class Kept:
 async def kept_archive() -> Kept:
     node, _ = await archive()
     await node.archiver.refresh()
-    return Kept(node, Keep(seconds=13.5 * DAY))
+    return Kept(node, RetentionLimits(seconds=13.5 * DAY))

@@ -79,7 +79,7 @@ class DefaultChannel:
     def attached(self) -> list[tuple[str, str]]:
         return self._rig.attached
 
-    def end_overtaken(self) -> None:
+    def end_dumps_in_purged_files(self) -> None:
         self._rig.overtaken.append(lambda file: self.state.file_named(file) is not None)
 
     async def wait_beyond(self, visible: VisibleEnd, /) -> None:

@@ -10,7 +10,7 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.recovery.dependents import find_dependents
 from kingbus.recovery.filter_survey import survey_filter
-from kingbus.recovery.plan_start import contained_at
+from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.file_content import read_chunk
 from kingbus.relay.noting import SpanNoter
 from kingbus.relay.spans import runs
@@ -142,7 +142,7 @@ async def what_is_read(node: RelayNode, pick: int) -> dict[str, object]:
         "until": find_moment(log, chosen.time / 1e6),
         "before": find_end(log, before=gtids),
         "after": find_end(log, after=gtids),
-        "backup": contained_at(log, chosen.file, position),
+        "backup": gtids_before_position(log, chosen.file, position),
         "later log": collected(read_table_log, log, file, position, [USERS]),
         "range": collected(read_ranges, log, file, [(position, position + chosen.size)]),
         "events": read_binlog_events(log, chosen.file, position, 7, 30),

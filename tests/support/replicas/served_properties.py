@@ -10,7 +10,7 @@ from kingbus.mysql import auth
 from kingbus.mysql.errors import MySQLError, receiver_is_running, unknown_log_file, unknown_thread
 from kingbus.mysql.resultset import Value
 from kingbus.relay.log_end import LogEnd
-from kingbus.sql.admin_statements import UserOrder
+from kingbus.sql.admin_statements import UserStatement
 from kingbus.sql.administration import Note, SourceChange
 from kingbus.sql.queries import BinlogEventRow, ProcessRow, RegisteredReplica, Session
 from kingbus.sql.replica_status import ReceiverRow
@@ -58,7 +58,7 @@ class MemoryAdministration:
     async def forget_source(self) -> None:
         self.asked.append("forget")
 
-    async def change_users(self, order: UserOrder) -> Sequence[str]:
+    async def change_users(self, order: UserStatement) -> Sequence[str]:
         self.asked.append(order)
         return self.left_out
 

@@ -23,7 +23,7 @@ from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.replicas.wire.streams import SendingSink
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
-from kingbus.source.monitor.monitor import Pace
+from kingbus.source.monitor.monitor import PollIntervals
 from kingbus.source.receiver import Receiver, Timings
 from tests.support.events import BinlogFile, query
 from tests.support.replicas.served_properties import MemorySource
@@ -42,7 +42,7 @@ SHORT = Timings(
     full_retry=0.02,
     full_wait=0.1,
     silent=60,
-    pace=Pace(source=0.5, others=0.3, troubled=0.02, refused=0.1, doubt=30, lost=60),
+    pace=PollIntervals(source=0.5, others=0.3, troubled=0.02, refused=0.1, doubt=30, lost=60),
 )
 DDL = [(2, query(b"CREATE TABLE t (a INT)"))]
 

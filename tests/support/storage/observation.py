@@ -4,11 +4,11 @@ from dataclasses import dataclass, field, replace
 
 from kingbus.raft.types import ConfState, HardState
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.at_rest import AS_THEY_ARE, AtRest, RestKey
+from kingbus.storage.at_rest import PLAIN_AT_REST, AtRest, RestKey
 
 NO_LIMIT = 1 << 62
 KEY = RestKey.of(ClusterSecret.of(bytes(range(32))))
-FORMS = (AS_THEY_ARE, AtRest(level=1), AtRest(key=KEY), AtRest(level=1, key=KEY))
+FORMS = (PLAIN_AT_REST, AtRest(level=1), AtRest(key=KEY), AtRest(level=1, key=KEY))
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.backup_lists import UNKNOWN, BackupList, list_keys
+from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, BackupList, list_keys
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.restore_plan import Plan, plan_restore
 from kingbus.archive.verify import faults_of
@@ -17,7 +17,7 @@ from kingbus.pb.command_pb2 import (
     SourceConfig,
 )
 from kingbus.state.backups import Backup
-from kingbus.state.choice import implied_choice, under_config
+from kingbus.state.choice import choice_for_config, implied_choice
 from tests.support.archive.restore import Restored
 from tests.support.archive.retention import Kept, kept_archive
 from tests.support.relay_logs import gtids
@@ -77,7 +77,7 @@ def test_filtered_replicas_do_not_affect_the_first_source_after_a_restore(addres
     expected = implied_choice(config, source, has_session=False)
     expected.MergeFrom(SourceChoice(number=2, filtered=filtered))
     restored = SourceChoice(number=1, filtered=filtered)
-    assert under_config(restored, gtids("a:1"), None, config, source) == expected
+    assert choice_for_config(restored, gtids("a:1"), None, config, source) == expected
 
 
 async def test_a_forgotten_backup_stays_forgotten_where_nothing_may_be_deleted(
@@ -109,16 +109,16 @@ async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_o
     """Without a list, with one that an older leader may have outdated, and with a damaged one."""
     kept = await kept_archive()
     note(kept, "monthly")
-    assert set(planned(kept).backups) == {UNKNOWN}
+    assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME}
     newest, kept.version = kept.version, 10
     await kept.mirror.refresh()
-    assert set(planned(kept).backups) == {UNKNOWN, "monthly"}
+    assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME, "monthly"}
     kept.version = newest
     await kept.mirror.refresh()
     assert set(planned(kept).backups) == {"monthly"}
     objects, (key,) = kept.node.store.objects, list_keys(kept.node.store)
     objects[key] = objects[key].replace(b":1-5", b":1-9")
-    assert set(planned(kept).backups) == {UNKNOWN}
+    assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME}
     assert [key in each.problem for each in faults_of(kept.node.catalogue)] == [True]
     await kept.mirror.step()
     assert set(planned(kept).backups) == {"monthly"}
@@ -126,10 +126,10 @@ async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_o
 
 async def test_every_file_stays_until_the_unknown_backups_are_forgotten() -> None:
     kept = await kept_archive()
-    note(kept, UNKNOWN)
+    note(kept, UNKNOWN_BACKUPS_NAME)
     await kept.keeper.step()
     assert kept.left() == (5, 5)
-    note(kept, UNKNOWN, forgotten=True)
+    note(kept, UNKNOWN_BACKUPS_NAME, forgotten=True)
     await kept.keeper.step()
     assert kept.left() == (3, 5)
 
@@ -160,4 +160,4 @@ async def test_the_backups_of_another_cluster_are_respected() -> None:
         with pytest.raises(ConflictError, match="another cluster"):
             await step()
     assert kept.left() == (5, 5)
-    assert set(planned(kept).backups) == {UNKNOWN}
+    assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME}

@@ -107,7 +107,10 @@ def test_an_encrypted_archive_cannot_be_read_or_written_without_its_key(
 
 
 def test_key_rotation_tracks_which_archive_keys_are_still_needed(tmp_path: Path) -> None:
-    late, rotated = opened(tmp_path, OLD.joined_by(NEW)), opened(tmp_path, NEW.joined_by(OLD))
+    late, rotated = (
+        opened(tmp_path, OLD.with_other_key(NEW)),
+        opened(tmp_path, NEW.with_other_key(OLD)),
+    )
     late.put(NAME, b"old")
     unfinished = late.upload("files/unfinished")
     assert [each["state"] for each in key_uses(late)] == ["current", "not used yet"]
@@ -122,7 +125,7 @@ def test_key_rotation_tracks_which_archive_keys_are_still_needed(tmp_path: Path)
 
 
 def test_removing_a_key_that_objects_still_need_is_an_error(tmp_path: Path) -> None:
-    for number, keys in enumerate((None, OLD, NEW.joined_by(OLD))):
+    for number, keys in enumerate((None, OLD, NEW.with_other_key(OLD))):
         opened(tmp_path, keys).put(f"catalogue/{number}", b"{}")
     with pytest.raises(ArchiveKeyError, match=OLD.key_id):
         opened(tmp_path, NEW).check_keys()

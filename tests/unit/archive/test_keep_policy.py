@@ -14,7 +14,7 @@ from kingbus.archive.cleanup import (
     SWEEP_PAUSE_SECONDS,
 )
 from kingbus.archive.errors import StoreError
-from kingbus.archive.keep_policy import Keep, excess, outdated, stored_bytes
+from kingbus.archive.keep_policy import RetentionLimits, excess, outdated, stored_bytes
 from kingbus.archive.over_limit import over_limit
 from kingbus.pb.command_pb2 import BackupNote, Command, LogEnd, User, UserChanges
 from kingbus.state.backups import Backup
@@ -34,9 +34,9 @@ async def test_files_expire_by_the_time_they_were_received() -> None:
     _, files = await archive()
     held = files[-1].row.ordinal
     for days, gone in ((20, []), (14.5, [1]), (13.5, [1, 2]), (1, [1, 2, 3, 4])):
-        keep = Keep(seconds=days * DAY)
+        keep = RetentionLimits(seconds=days * DAY)
         assert ordinals(outdated(files, keep, first_held=held, now=NOW)) == gone
-    assert ordinals(outdated(files, Keep(seconds=1), first_held=3, now=NOW)) == [1, 2]
+    assert ordinals(outdated(files, RetentionLimits(seconds=1), first_held=3, now=NOW)) == [1, 2]
 
 
 async def test_files_without_a_receive_time_expire_by_the_time_of_the_next_file() -> None:
@@ -44,9 +44,9 @@ async def test_files_without_a_receive_time_expire_by_the_time_of_the_next_file(
     _, files = await archive()
     for file in files[:2]:
         file.row.first_received = file.row.last_received = 0
-    keep = Keep(seconds=12.5 * DAY)
+    keep = RetentionLimits(seconds=12.5 * DAY)
     assert ordinals(outdated(files, keep, first_held=9, now=NOW)) == [1, 2, 3]
-    keep = Keep(seconds=13.5 * DAY)
+    keep = RetentionLimits(seconds=13.5 * DAY)
     assert ordinals(outdated(files, keep, first_held=9, now=NOW)) == []
 
 
@@ -55,14 +55,14 @@ async def test_files_are_deleted_until_the_archive_fits_its_size_limit() -> None
     _, files = await archive()
     sizes = [stored_bytes(file) for file in files]
     for size, gone in ((sum(sizes), []), (sum(sizes) - 1, [1]), (sum(sizes[3:]), [1, 2, 3])):
-        assert ordinals(outdated(files, Keep(size=size), first_held=9, now=NOW)) == gone
-    assert ordinals(outdated(files, Keep(size=1), first_held=9, now=NOW)) == [1, 2, 3, 4]
+        assert ordinals(outdated(files, RetentionLimits(size=size), first_held=9, now=NOW)) == gone
+    assert ordinals(outdated(files, RetentionLimits(size=1), first_held=9, now=NOW)) == [1, 2, 3, 4]
 
 
 async def test_files_being_read_or_needed_by_a_backup_are_not_deleted() -> None:
     """Nor anything after it: what is left has no gap."""
     _, files = await archive()
-    keep = Keep(seconds=1)
+    keep = RetentionLimits(seconds=1)
 
     def gone(*had: str, read: set[str] | None = None) -> list[int]:
         backups = [Backup(gtids(each), 1) for each in had]
@@ -80,11 +80,16 @@ async def test_the_backup_that_keeps_the_oldest_file_is_named() -> None:
     """Such as one of a server that is gone, which nobody remembers."""
     _, files = await archive()
     backups = {name: Backup(gtids(had), 1) for name, had in (("new", "a:1-30"), ("old", "b:1-9"))}
-    found = excess(files, Keep(seconds=DAY), first_held=9, backups=backups, now=NOW)
+    found = excess(files, RetentionLimits(seconds=DAY), first_held=9, backups=backups, now=NOW)
     assert found is not None and (found.reason, found.name) == ("backup", "old")
-    assert excess(files, Keep(seconds=100 * DAY), first_held=9, backups=backups, now=NOW) is None
+    assert (
+        excess(files, RetentionLimits(seconds=100 * DAY), first_held=9, backups=backups, now=NOW)
+        is None
+    )
     del backups["old"]
-    assert excess(files, Keep(seconds=DAY), first_held=9, backups=backups, now=NOW) is None
+    assert (
+        excess(files, RetentionLimits(seconds=DAY), first_held=9, backups=backups, now=NOW) is None
+    )
 
 
 @pytest.mark.parametrize("changes_leader", [False, True])
@@ -94,7 +99,7 @@ async def test_further_deletions_do_not_postpone_freeing_a_file(
     """A file is purged every 10 s. Each object stays for its own grace period, and little more."""
     node, _ = await archive(40, held=40)
     await node.archiver.refresh()
-    kept = Kept(node, Keep(size=1))
+    kept = Kept(node, RetentionLimits(size=1))
     unlisted_at: dict[str, float] = {}
     stayed: dict[str, float] = {}
     for poll in range(72):
@@ -122,9 +127,9 @@ async def test_further_deletions_do_not_postpone_freeing_a_file(
         ("member", "a member does not say"),
     ],
 )
-@pytest.mark.parametrize("keep", [Keep(size=1), Keep(seconds=DAY)])
+@pytest.mark.parametrize("keep", [RetentionLimits(size=1), RetentionLimits(seconds=DAY)])
 async def test_an_archive_that_stays_over_its_limit_is_reported(
-    autojump_clock: object, keep: Keep, reason: str, words: str
+    autojump_clock: object, keep: RetentionLimits, reason: str, words: str
 ) -> None:
     node, _ = await archive(held=4 if reason == "log" else 2)
     await node.archiver.refresh()
@@ -241,7 +246,7 @@ async def test_the_object_of_a_damaged_entry_stays(autojump_clock: object) -> No
     kept.node.store.objects["catalogue/0000000001-binlog.000001.json"] = b"{}"
     other = ArchivedNode(kept.node.node, store=kept.node.store)
     await other.archiver.refresh()
-    keeper = Kept(other, Keep(seconds=100 * DAY))
+    keeper = Kept(other, RetentionLimits(seconds=100 * DAY))
     for _ in range(2):
         await keeper.keeper.step()
         await trio.sleep(OBJECTS_AFTER_SECONDS)
@@ -261,7 +266,7 @@ async def test_the_object_of_an_entry_that_is_not_listed_stays(
         return found[1:] if prefix == "catalogue/" else found
 
     monkeypatch.setattr(store, "names", names)
-    keeper = Kept(other, Keep(seconds=100 * DAY))
+    keeper = Kept(other, RetentionLimits(seconds=100 * DAY))
     await other.archiver.refresh()
     for _ in range(2):
         await keeper.keeper.step()
@@ -291,7 +296,7 @@ async def test_without_a_limit_only_unfinished_uploads_are_deleted(autojump_cloc
     kept = await kept_archive()
     for key in ("files/binlog.000009", "open/0000000009-binlog.000009", "catalogue/9.json"):
         kept.node.store.parts[key] = [b"x"]
-    keeper = Kept(kept.node, Keep())
+    keeper = Kept(kept.node, RetentionLimits())
     await keeper.keeper.step()
     assert keeper.left() == (5, 5)
     assert not kept.node.store.parts

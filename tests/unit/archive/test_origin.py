@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.archiver import Archiver
 from kingbus.archive.errors import DamagedError
-from kingbus.archive.origin import packed, unpacked
+from kingbus.archive.origin import pack_name_runs, unpacked
 from tests.support.archive.files import files_of
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_logs import UUID_B
@@ -86,12 +86,12 @@ NAMES = st.lists(
 @given(NAMES)
 def test_names_come_back_as_they_were(names: list[tuple[str, int]]) -> None:
     """In their order and with their epochs, however they were numbered."""
-    assert unpacked(packed(names)) == names
+    assert unpacked(pack_name_runs(names)) == names
     for cut in range(len(names)):
-        assert packed(names[cut:], packed(names[:cut])) == packed(names)
+        assert pack_name_runs(names[cut:], pack_name_runs(names[:cut])) == pack_name_runs(names)
 
 
 def test_consecutive_file_names_are_stored_as_one_range() -> None:
     """A relay may have held a hundred thousand files."""
     names = [(f"binlog.{number:06}", 3) for number in range(999_000, 1_001_000)]
-    assert packed(names) == (("binlog.999000", 2000, 3),)
+    assert pack_name_runs(names) == (("binlog.999000", 2000, 3),)

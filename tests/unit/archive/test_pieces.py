@@ -5,7 +5,7 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.archive.pieces import JOINED, PART, Piece, Pieces, after_file, find_pieces
+from kingbus.archive.pieces import PART, PIECES_PER_JOIN, Piece, Pieces, after_file, find_pieces
 
 ENDS = (0, 3, 10, 11, 20, 35, 36, 50, 64, 80)
 """Where transactions end."""
@@ -87,15 +87,17 @@ def test_small_pieces_are_joined_and_each_byte_is_sent_rarely() -> None:
         while (joined := pieces.to_join(1 << 20)) is not None:
             pieces = pieces.with_piece(joined)
             sent += joined.size
-        assert len(pieces.parts) <= 3 * JOINED
+        assert len(pieces.parts) <= 3 * PIECES_PER_JOIN
     assert sent <= 3 * 1000
     assert len(pieces.all.difference(pieces.superseded())) == len(pieces.parts)
 
 
 def test_large_pieces_are_not_joined() -> None:
     """Nor those that end inside a transaction."""
-    pieces = Pieces(1, "f", {Piece(at * 10, at * 10 + 10) for at in range(JOINED)})
+    pieces = Pieces(1, "f", {Piece(at * 10, at * 10 + 10) for at in range(PIECES_PER_JOIN)})
     assert pieces.to_join(159) is None
     assert pieces.to_join(160) == Piece(0, 160, 1)
-    parts = Pieces(1, "f", {Piece(at, at + 1, PART) for at in range(JOINED)} | {Piece(16, 17)})
+    parts = Pieces(
+        1, "f", {Piece(at, at + 1, PART) for at in range(PIECES_PER_JOIN)} | {Piece(16, 17)}
+    )
     assert parts.to_join(1 << 20) is None

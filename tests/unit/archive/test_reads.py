@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import trio
 
-from kingbus.archive.reads import READ_SECONDS, SILENT_SECONDS, ArchiveReads, NotedStore
+from kingbus.archive.reads import READ_SECONDS, SILENT_SECONDS, ArchiveReads, ReadTrackingStore
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.memory_store import MemoryStore
 
@@ -37,7 +37,7 @@ def test_recent_reads_are_tracked_for_files_but_not_for_catalogue_entries() -> N
     """Only files: entries are read by everybody."""
     memory, now = MemoryStore(), [0.0]
     memory.objects = {"files/one": b"one", "catalogue/1": b"1"}
-    store = NotedStore(memory, clock=lambda: now[0])
+    store = ReadTrackingStore(memory, clock=lambda: now[0])
     assert store.get("files/one", 1, 1) == b"n"
     store.get("catalogue/1", 0, 1)
     assert store.read() == ["files/one"]
@@ -52,7 +52,7 @@ async def test_files_in_use_are_collected_from_all_members(autojump_clock: objec
 
     def reads(*dumped: str) -> ArchiveReads:
         return ArchiveReads(
-            store=NotedStore(MemoryStore()),
+            store=ReadTrackingStore(MemoryStore()),
             dumped=lambda: dumped,
             transport=members,
             others=lambda: [2, 3],
@@ -75,7 +75,7 @@ async def test_files_in_use_are_collected_from_all_members(autojump_clock: objec
 async def test_a_malformed_reply_counts_as_no_reply(autojump_clock: object) -> None:
     members = Members()
     asking = ArchiveReads(
-        store=NotedStore(MemoryStore()), dumped=tuple, transport=members, others=lambda: [2]
+        store=ReadTrackingStore(MemoryStore()), dumped=tuple, transport=members, others=lambda: [2]
     )
     for reply in (Reply(b"{}"), Reply(b"nonsense"), Reply(b"", status=404), Reply(b"[]")):
         members.answer = lambda reply=reply: reply  # type: ignore[misc]

@@ -9,7 +9,7 @@ import trio
 from kingbus.archive import checks as checking
 from kingbus.archive import verify
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.checks import ArchiveChecks, Checked
+from kingbus.archive.checks import ArchiveChecks, PartCheckResult
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.errors import StoreError
 from kingbus.archive.verify import faults_of
@@ -148,7 +148,7 @@ async def test_a_node_checks_part_by_part(
         size, chunk = 0, 0
         while True:
             part = await checks.check(name, chunk)
-            assert isinstance(part, Checked)
+            assert isinstance(part, PartCheckResult)
             size += part.size
             if part.next_chunk is None:
                 return size, part.problem

@@ -12,7 +12,7 @@ import kingbus
 from kingbus.admin.api.client import AdminClient
 from kingbus.cli.common.output import say, show_json, show_table
 from kingbus.cli.main import invoke
-from kingbus.health.checks.replicas import _if_gone
+from kingbus.health.checks.replicas import _forget_advice
 from kingbus.texts import one_line, shell_word, shell_words, sql_string
 
 FOREIGN = "[bold]x\nforged\r\x1b[2J\x85\u2028\u202e\u2066\ud800"
@@ -37,7 +37,7 @@ def test_quoted_names_are_parsed_back_unchanged_by_a_shell() -> None:
 @pytest.mark.parametrize("uuid", ["x; echo y", "`id`", "--help"])
 @pytest.mark.process
 def test_the_suggested_forget_command_quotes_the_replica_uuid_for_the_shell(uuid: str) -> None:
-    (command,) = re.findall("`([^`]*)`", _if_gone({"uuid": uuid, "channel": "two"}))
+    (command,) = re.findall("`([^`]*)`", _forget_advice({"uuid": uuid, "channel": "two"}))
     arguments = ["--channel", "two", "--", uuid] if uuid[0] == "-" else [uuid, "--channel", "two"]
     assert words_in_a_shell(command) == ["kingbus", "replica", "forget", *arguments]
 

@@ -10,7 +10,7 @@ import pytest
 from kingbus.admin.api.client_tls import ClientTls
 from kingbus.cli.common import logins
 from kingbus.cli.common.logins import Login
-from kingbus.cli.login import _with_own
+from kingbus.cli.login import _trust_cluster_ca
 from kingbus.cli.main import invoke
 from kingbus.security.authority import Authority
 from kingbus.security.secrets import ClusterSecret
@@ -201,9 +201,9 @@ def test_members_may_show_certificates_of_two_authorities() -> None:
     """While the operator's own are brought to one after the other, a login is for all of them."""
     told = {"fingerprint": AUTHORITY.fingerprint, "certificate": AUTHORITY.certificate()}
     own = OTHER_AUTHORITY.certificate()
-    both = _with_own(ClientTls(authorities=own), told).authorities
+    both = _trust_cluster_ca(ClientTls(authorities=own), told).authorities
     assert both == own + AUTHORITY.certificate()
-    assert _with_own(ClientTls(), told).authorities == ""  # those of the system
+    assert _trust_cluster_ca(ClientTls(), told).authorities == ""  # those of the system
 
 
 def test_the_token_is_not_sent_over_http_to_a_url_that_the_login_does_not_list(

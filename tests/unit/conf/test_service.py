@@ -69,7 +69,7 @@ async def test_a_service_manager_that_is_gone_stops_nothing(
     stopping = trio.Event()
     stopping.set()
     with trio.fail_after(10):
-        await supervisor.keep_informed(stopping)
+        await supervisor.notify_service_manager(stopping)
 
 
 @pytest.mark.process

@@ -8,7 +8,7 @@ from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.channels.source_change import changed_source, merged_source
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.server_url import server_url
-from kingbus.inputs.addresses import IMPOSSIBLE_HOST, is_possible
+from kingbus.inputs.addresses import IMPOSSIBLE_HOST, is_valid_host
 from kingbus.membership.member import normalize_url
 from kingbus.pb.command_pb2 import SourceConfig
 from tests.support.config_files import MINIMAL, problems
@@ -19,8 +19,10 @@ STORED = SourceConfig(addresses=["db1:3306", ADDRESS], user="u")
 
 
 def test_host_names_are_checked_for_valid_syntax() -> None:
-    assert all(map(is_possible, ["db_1", "a.b.", "*", "fe80::1%eth0", "bücher.example", "x" * 63]))
-    assert not any(map(is_possible, ["a..b", ".a", "x" * 64, "a." * 127 + "a", "a\0b"]))
+    assert all(
+        map(is_valid_host, ["db_1", "a.b.", "*", "fe80::1%eth0", "bücher.example", "x" * 63])
+    )
+    assert not any(map(is_valid_host, ["a..b", ".a", "x" * 64, "a." * 127 + "a", "a\0b"]))
 
 
 @pytest.mark.parametrize(

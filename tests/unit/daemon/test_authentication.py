@@ -15,7 +15,7 @@ from kingbus.admin.http.app import create_app
 from kingbus.admin.status.open_members import mixed_warning, probe
 from kingbus.daemon.authentication import ClusterAuthentication
 from kingbus.pb.command_pb2 import Authentication, Command, MemberAttributes, TokenVerifier
-from kingbus.state.authentication import of_cluster, to_announce
+from kingbus.state.authentication import cluster_authentication, to_announce
 from kingbus.state.command import encode
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.errors import PeerUnreachableError
@@ -38,7 +38,7 @@ def test_only_a_config_change_disables_authentication_and_a_member_removal_does_
         members[member] = MemberAttributes(member_id=member, authentication=announced)
 
     def tokens() -> list[bytes] | None:
-        found = of_cluster(members, present)
+        found = cluster_authentication(members, present)
         return [each.digest for each in found.tokens] if found.required else None
 
     configure(3, OPEN)
@@ -66,7 +66,7 @@ async def test_a_member_that_is_behind_does_not_withdraw_its_requirement() -> No
     for announced, is_required in ((with_token(b"t"), True), (None, True), (OPEN, False)):
         attributes = MemberAttributes(member_id=own, authentication=announced)
         await member.operations.members.store_attributes(attributes)
-        assert of_cluster(member.node.state.members, {own}).required == is_required
+        assert cluster_authentication(member.node.state.members, {own}).required == is_required
 
 
 async def status(app: App, method: str, path: str, token: str = "") -> int:

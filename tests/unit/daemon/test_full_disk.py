@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import trio
 
 from kingbus import metrics
-from kingbus.daemon.full_disk import Room
+from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.storage.ballast import Ballast
 from kingbus.storage.errors import NoRoomError
 from tests.support.storage.simulated_disk import SimulatedDisk
@@ -27,7 +27,7 @@ class World:
         self.ballast = Ballast(Path("/ballast"), SIZE, files=self.disk)
         self.ballast.hold()
         self.store = SimpleNamespace(is_out_of_room=False)
-        self.room = Room(store=self.store, ballast=self.ballast, runner=self)
+        self.room = DiskSpaceMonitor(store=self.store, ballast=self.ballast, runner=self)
         self.changes = 0
 
     async def __call__(self, function, *arguments):

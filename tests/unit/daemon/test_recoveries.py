@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.admin.recovery.recoveries import UNUSED_SECONDS
 from kingbus.binlog.gtid import GtidSet
-from kingbus.daemon.recoveries import SERVED_SECONDS, RecoveryLeases, renewed
+from kingbus.daemon.recoveries import SERVED_SECONDS, RecoveryLeases, renewed_expiry
 from kingbus.pb.command_pb2 import Command, User, UserChanges
 from kingbus.relay.log_end import LogEnd
 from kingbus.replicas.connections import Connection, RunningDump
@@ -33,7 +33,7 @@ NOW = 1_000_000_000
 def test_the_renewed_lease_of_a_recovery_depends_on_whether_it_was_served(
     left: int, is_served: bool, is_news: bool, seconds: int
 ) -> None:
-    assert renewed(NOW + left, NOW, is_served=is_served, is_news=is_news) == NOW + seconds
+    assert renewed_expiry(NOW + left, NOW, is_served=is_served, is_news=is_news) == NOW + seconds
 
 
 class Kept:

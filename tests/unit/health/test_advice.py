@@ -4,7 +4,7 @@ import copy
 
 import pytest
 
-from kingbus.health.checks.examination import examined
+from kingbus.health.checks.examination import find_problems
 from tests.support.health.reports import NOW, Facts, Fault, archive, refused, source
 
 DAY = 86400
@@ -13,7 +13,7 @@ DAY = 86400
 def actions(healthy: Facts, fault: Fault) -> dict[str, str]:
     facts = copy.deepcopy(healthy)
     fault(facts)
-    return {each.code: each.action for each in examined(facts, NOW)}
+    return {each.code: each.action for each in find_problems(facts, NOW)}
 
 
 @pytest.mark.parametrize(

@@ -3,8 +3,8 @@
 import copy
 from typing import Any
 
-from kingbus.health.checks.examination import examined
-from kingbus.health.checks.finding import Finding, together
+from kingbus.health.checks.examination import find_problems
+from kingbus.health.checks.finding import Finding, group_findings
 from kingbus.health.table import LIST_INSTANCES, TABLE
 from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, source
 
@@ -18,9 +18,9 @@ def shown(healthy: Facts, *faults: Fault, **told: Any) -> tuple[list[str], list[
     facts = copy.deepcopy(healthy) | told
     for fault in faults:
         fault(facts)
-    findings = examined(facts, NOW)
-    assert together(together(findings)) == together(findings)
-    return [each.code for each in findings], together(findings)
+    findings = find_problems(facts, NOW)
+    assert group_findings(group_findings(findings)) == group_findings(findings)
+    return [each.code for each in findings], group_findings(findings)
 
 
 def problem(code: str, subject: str, action: str) -> dict[str, str]:

@@ -15,8 +15,8 @@ from kingbus.admin.http.page.replica_rows import rows_of
 from kingbus.admin.journal import observations
 from kingbus.admin.status import admin_ports
 from kingbus.cli.main import invoke
-from kingbus.health.checks.examination import examined
-from kingbus.health.checks.finding import Finding, finding, together, worst_of
+from kingbus.health.checks.examination import find_problems
+from kingbus.health.checks.finding import Finding, finding, group_findings, worst_of
 from kingbus.health.replica_states import State
 from kingbus.health.status_rows import replica_rows
 from kingbus.health.table import TABLE
@@ -41,7 +41,7 @@ def judged(healthy: Facts, *faults: Fault, **told: Any) -> tuple[str, list[Findi
     facts = copy.deepcopy(healthy) | told
     for fault in faults:
         fault(facts)
-    findings = examined(facts, NOW)
+    findings = find_problems(facts, NOW)
     return str(verdict_of(facts["cluster"], findings)), findings
 
 
@@ -107,7 +107,7 @@ def test_several_disconnected_replicas_are_summarized_in_one_message(
 
     verdict, findings = judged(healthy, away(None), many)
     assert verdict.startswith(said)
-    assert (len(findings), len(together(findings))) == (gone, 1)
+    assert (len(findings), len(group_findings(findings))) == (gone, 1)
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_a_replicas_state_has_the_same_name_in_status_doctor_events_and_the_page
 ) -> None:
     facts = copy.deepcopy(healthy)
     fault(facts)
-    (found,), (gone,) = examined(facts, NOW), facts["cluster_status"]["away"]
+    (found,), (gone,) = find_problems(facts, NOW), facts["cluster_status"]["away"]
     known = seen("b", None, is_cut_off=gone["is_cut_off"])
     need = replace(known.need, refusal=gone.get("refusal", ""), seen_seconds_ago=60)
     (event,) = observations.replicas([replace(known, need=need)], {0: ""}, facts["archive"])
@@ -219,7 +219,7 @@ def test_admin_ports_of_lost_members_are_classified_as_closed_or_hanging(
             {"name": name, "isUp": False, "adminURLs": [url], "peerURLs": [url]}
             for name, url in zip("ab", urls, strict=True)
         ]
-        assert admin_ports.of_lost_members(members) == {"a": "closed", "b": "hangs"}
+        assert admin_ports.probe_down_members(members) == {"a": "closed", "b": "hangs"}
 
 
 def test_an_action_works_as_printed(capsys: Captured) -> None:

@@ -11,7 +11,7 @@ import pytest
 from kingbus.admin.api import replies, schema
 from kingbus.cli.main import invoke
 from kingbus.cli.status import _show
-from kingbus.health.checks.examination import examined
+from kingbus.health.checks.examination import find_problems
 from kingbus.health.site import Site, sites_of
 from tests.support.admin.running_api import RunningApi
 from tests.support.first_screen_terminal import answers_in, first_screen, instances_in
@@ -81,12 +81,12 @@ def guarded(healthy: Facts, count: int = 3, **told: Any) -> Facts:
 
 
 def site_of(report: Any) -> Site:
-    (site,) = sites_of(report, examined(report, time.time()), time.time())
+    (site,) = sites_of(report, find_problems(report, time.time()), time.time())
     return site
 
 
 def shown(report: Any, capsys: Captured) -> str:
-    _show(report, examined(report, time.time()), verbose=False)
+    _show(report, find_problems(report, time.time()), verbose=False)
     return capsys.readouterr().out
 
 

@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.mysql.errors import MalformedPacketError
-from kingbus.mysql.wire import Reader, Writer
+from kingbus.mysql.wire import PayloadFieldReader, Writer
 
 
 @given(st.integers(0, 2**64 - 1))
 def test_length_encoded_integers_round_trip(value: int) -> None:
     """Every 64-bit integer is read back as written, with nothing left over."""
-    reader = Reader(Writer().lenenc_int(value).finish())
+    reader = PayloadFieldReader(Writer().lenenc_int(value).finish())
 
     assert value == reader.lenenc_int("value")
     assert reader.remaining == 0
@@ -31,7 +31,7 @@ def test_length_encoded_integers_take_the_shortest_form(value: int, size: int) -
 def test_strings_round_trip(text: bytes, data: bytes) -> None:
     """NUL-terminated and length-encoded strings follow each other without loss."""
     written = Writer().nul_bytes(text).lenenc_bytes(data).short_bytes(data[:255]).finish()
-    reader = Reader(written)
+    reader = PayloadFieldReader(written)
 
     assert text == reader.nul_bytes("text")
     assert data == reader.lenenc_bytes("data")
@@ -41,7 +41,7 @@ def test_strings_round_trip(text: bytes, data: bytes) -> None:
 @given(st.binary(max_size=40), st.integers(0, 5))
 def test_reading_garbage_stays_inside_the_packet(data: bytes, kind: int) -> None:
     """Whatever the bytes, a read gives bytes of the packet or a MalformedPacketError."""
-    reader = Reader(data)
+    reader = PayloadFieldReader(data)
     reads = [
         lambda: reader.take(7, "x"),
         lambda: reader.uint(4, "x"),
@@ -59,4 +59,4 @@ def test_reading_garbage_stays_inside_the_packet(data: bytes, kind: int) -> None
 def test_bytes_that_are_no_length_are_refused(first: int) -> None:
     """NULL and ERR markers are not taken for lengths."""
     with pytest.raises(MalformedPacketError, match="not a length"):
-        Reader(bytes((first,)) + bytes(9)).lenenc_int("count")
+        PayloadFieldReader(bytes((first,)) + bytes(9)).lenenc_int("count")

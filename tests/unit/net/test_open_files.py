@@ -5,7 +5,7 @@ import resource
 
 import pytest
 
-from kingbus.net.open_files import OWN, PortLimits, name_limit, raise_limit
+from kingbus.net.open_files import RESERVED_FILES, PortLimits, add_open_files_hint, raise_limit
 from kingbus.storage.errors import FatalStorageError
 
 
@@ -15,7 +15,7 @@ def test_connection_limits_leave_enough_file_descriptors_for_the_log(open_files:
     limits = PortLimits.within(open_files)
     others = (limits.peers, limits.admin, limits.metrics)
     taken = 2 * limits.all_replicas.total + sum(each.total for each in others)
-    assert taken + min(OWN, open_files * 2 // 3) <= open_files
+    assert taken + min(RESERVED_FILES, open_files * 2 // 3) <= open_files
     for each in (limits.replicas, limits.all_replicas, *others):
         assert 1 <= each.each_address <= each.total
         assert 1 <= each.unauthenticated <= each.total
@@ -47,5 +47,5 @@ def test_a_storage_error_caused_by_a_file_limit_names_that_limit_in_its_hint(
     """The log's next segment needs a file that may be opened, not a better disk."""
     error = FatalStorageError("beginning a segment in /data/log failed")
     error.__cause__ = OSError(number, "x")
-    name_limit(error)
+    add_open_files_hint(error)
     assert blamed in error.hint

@@ -9,8 +9,8 @@ from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member
 from kingbus.node.bootstrap import (
     BootstrapConfig,
+    BootstrapResult,
     Join,
-    Prepared,
     Restart,
     Start,
     check_not_stale,
@@ -536,7 +536,7 @@ async def test_an_older_copy_of_a_directory_is_noticed(term, last, stale):
         acknowledged={own.id: (5, 11)},
     )
     assert ClusterAnswer.decode(answer.encode()) == answer
-    found = Prepared(path="restart", identity=identity_of("a"), cluster=CLUSTER)
+    found = BootstrapResult(path="restart", identity=identity_of("a"), cluster=CLUSTER)
     ask = answers(h2=answer)
 
     if stale:

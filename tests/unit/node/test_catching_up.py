@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from kingbus.daemon.freshness import Freshness
+from kingbus.daemon.freshness import AccountFreshness
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.node.errors import NotCaughtUpError
@@ -112,7 +112,7 @@ async def test_no_login_while_far_behind_even_after_a_restart(nursery, autojump_
         directory = SimpleNamespace(
             path=tmp_path, write_file=lambda name, data: (tmp_path / name).write_bytes(data)
         )
-        made = Freshness(bench.node, view, directory, runner=bench.runner, is_disk_full=bool)
+        made = AccountFreshness(bench.node, view, directory, runner=bench.runner, is_disk_full=bool)
         nursery.start_soon(made.run)
         return made
 

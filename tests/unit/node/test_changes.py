@@ -12,7 +12,7 @@ from trio.testing import wait_all_tasks_blocked
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import Member
-from kingbus.node.changes import NOTHING, to_conf_change, to_member_change
+from kingbus.node.changes import NO_OP_CHANGE, to_conf_change, to_member_change
 from kingbus.node.core import conf_state_of, core_config
 from kingbus.node.errors import ProposalLostError
 from kingbus.node.leadership import Leadership
@@ -157,7 +157,7 @@ def test_the_core_and_the_membership_agree(history):
 
 def test_an_empty_conf_change_is_not_a_member_change():
     """The no-op that refused changes become, and the end of a joint configuration."""
-    assert to_member_change(NOTHING, CLUSTER) is None
+    assert to_member_change(NO_OP_CHANGE, CLUSTER) is None
     assert to_member_change(ConfChangeV2(), CLUSTER) is None
 
 

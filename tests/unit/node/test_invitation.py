@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from kingbus.daemon.tls.peer_tls import PeerTls
-from kingbus.node.invitation import Visitors
+from kingbus.node.invitation import InvitationListener
 from kingbus.security.authority import MEMBER, Identity
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.connection import dial, open_listener
@@ -17,7 +17,10 @@ from tests.support.memory_node import eventually
 
 @pytest.fixture
 async def port(nursery):
-    visitors, listener = Visitors("n1", PeerTls(None)), await open_listener("127.0.0.1", 0)
+    visitors, listener = (
+        InvitationListener("n1", PeerTls(None)),
+        await open_listener("127.0.0.1", 0),
+    )
     nursery.start_soon(visitors.wait_invited, listener)
     return visitors, f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from kingbus.node.lag import BEHIND_SECONDS, EVIDENCE_SECONDS, Evidence, Lag
+from kingbus.node.lag import BEHIND_SECONDS, EVIDENCE_SECONDS, Lag, LagEstimate
 
 
-def after(*waits: float, is_learner: bool = False) -> tuple[Evidence, float]:
+def after(*waits: float, is_learner: bool = False) -> tuple[LagEstimate, float]:
     """The evidence after waiting so long for each commit index, and the time then."""
-    evidence, now = Evidence(), 100.0
+    evidence, now = LagEstimate(), 100.0
     for seconds in waits:
         evidence.told(now + 1)
         now += 1 + seconds

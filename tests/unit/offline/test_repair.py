@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.cli.main import invoke
-from kingbus.offline.repair import RepairRefusedError, repaired
+from kingbus.offline.repair import RepairRefusedError, repair_directory
 from kingbus.storage.log import LogStore
 from tests.damage.history import made
 from tests.damage.member import IDENTITY, Machine, Promised, live, look
@@ -76,14 +76,14 @@ def test_repair_restores_a_corrupt_segment_from_a_peer(tmp_path, promised, peer,
     assert f"{segment}: corrupt at byte" in told
     assert "kingbus storage repair" in told
 
-    (line,) = repaired(path, peer)
+    (line,) = repair_directory(path, peer)
 
     assert str(segment) in line
     assert "entries from http://peer" in line
     assert invoke(["storage", "verify", "--data-dir", str(path)]) == 0
     assert "the database matches the log" in capsys.readouterr().out
     assert look(Machine(path), HISTORY, promised).outcome == "up"
-    assert list(repaired(path, peer)) == []
+    assert list(repair_directory(path, peer)) == []
 
 
 def test_a_damaged_database_is_made_anew(tmp_path, promised, peer, capsys):
@@ -97,12 +97,12 @@ def test_a_damaged_database_is_made_anew(tmp_path, promised, peer, capsys):
     assert invoke(["storage", "verify", "--data-dir", str(path)]) == 1
     assert str(path / "state") in capsys.readouterr().err
 
-    (line,) = repaired(path, peer)
+    (line,) = repair_directory(path, peer)
 
     assert "renamed to state.damaged-1" in line
     assert not peer.asked
     assert look(Machine(path), HISTORY, promised).outcome == "up"
-    assert list(repaired(path, peer)) == []
+    assert list(repair_directory(path, peer)) == []
 
 
 def test_a_peer_of_another_cluster_is_not_asked(tmp_path, peer):
@@ -110,5 +110,5 @@ def test_a_peer_of_another_cluster_is_not_asked(tmp_path, peer):
     peer.cluster_id = 5
 
     with pytest.raises(RepairRefusedError, match="of cluster 5"):
-        list(repaired(tmp_path / "whole", peer))
+        list(repair_directory(tmp_path / "whole", peer))
     assert not peer.asked

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.restore.evidence import cascading
-from kingbus.procedures.restore.warnings import of_untraced
+from kingbus.procedures.restore.evidence import cascaded_tables
+from kingbus.procedures.restore.warnings import indirect_write_warnings
 from kingbus.recovery import dependence
 from kingbus.recovery.dependents import Dependents, find_chain, find_dependents
 from kingbus.search.ends import find_end
@@ -166,7 +166,7 @@ def test_a_transaction_that_changes_unknown_tables_causes_a_warning(
 ) -> None:
     changes = found_in([statement, OTHER]).left_out_changes
     named = [str(table) for kind, table in changes if kind == dependence.STATEMENT]
-    assert bool(list(of_untraced(named, [Table("shop", "v")]))) is is_untraced
+    assert bool(list(indirect_write_warnings(named, [Table("shop", "v")]))) is is_untraced
 
 
 @pytest.mark.parametrize(
@@ -181,7 +181,7 @@ def test_tables_changed_by_cascading_foreign_keys_are_named(
     changes: dict[str, list[str]], *, is_named: bool
 ) -> None:
     keys = [("delete", Table("s", "parent"), Table("s", "child"))]
-    assert cascading(changes, keys) == (["s.child"] if is_named else [])
+    assert cascaded_tables(changes, keys) == (["s.child"] if is_named else [])
 
 
 def test_above_the_row_limit_any_change_to_the_table_counts_as_dependent(

@@ -5,7 +5,7 @@ import pytest
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
 from kingbus.recovery.plan import Plan, PlanError, one_transaction, plan_recovery, text_of
-from kingbus.recovery.plan_start import contained_at
+from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.log_end import LogEnd
 from kingbus.search.ends import find_end
 from tests.support.archived_node import ArchivedNode
@@ -108,9 +108,11 @@ async def test_a_position_maps_to_the_gtids_executed_there(node: RelayNode) -> N
         for event in file.events:
             had = gtids(f"a:1-{number}" if number else "")
             if event.gtid is not None or not event.in_transaction:
-                assert await contained_at(node.relay, file.name, event.start) == had, event.start
+                assert await gtids_before_position(node.relay, file.name, event.start) == had, (
+                    event.start
+                )
             number += event.ends
-    assert await contained_at(node.relay, "binlog.000003", file.end) == gtids("a:1-12")
+    assert await gtids_before_position(node.relay, "binlog.000003", file.end) == gtids("a:1-12")
 
 
 async def test_a_backup_position_inside_a_transaction_is_refused(node: RelayNode) -> None:
@@ -121,16 +123,16 @@ async def test_a_backup_position_inside_a_transaction_is_refused(node: RelayNode
             if event.gtid is None and event.in_transaction:
                 inside += 1
                 with pytest.raises(PlanError, match=r"in the middle of a transaction") as refused:
-                    await contained_at(node.relay, file.name, event.start)
+                    await gtids_before_position(node.relay, file.name, event.start)
                 assert "name the backup's GTID set" in refused.value.hint
     assert inside
 
 
 async def test_a_position_outside_the_log_is_refused(node: RelayNode) -> None:
     with pytest.raises(PlanError, match=r"at mysql-bin\.000009:4, which is neither in the log"):
-        await contained_at(node.relay, "mysql-bin.000009", 4)
+        await gtids_before_position(node.relay, "mysql-bin.000009", 4)
     with pytest.raises(PlanError, match="past the end of that file"):
-        await contained_at(node.relay, "binlog.000001", 1 << 30)
+        await gtids_before_position(node.relay, "binlog.000001", 1 << 30)
 
 
 class MariaState:

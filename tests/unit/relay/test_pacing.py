@@ -5,9 +5,9 @@ import trio
 
 from kingbus.relay.pacing import (
     BACKGROUND_SPEED_MIN,
+    LOOP_SECONDS_PER_BYTE,
+    PAUSE_TO_WORK_RATIO,
     QUIET_SECONDS,
-    REST,
-    SECONDS_A_BYTE,
     SPEED_MIN,
     Pacing,
 )
@@ -44,7 +44,9 @@ def semi_sync() -> Pacing:
 
 async def test_readers_share_a_part_of_the_time_while_commits_wait(autojump_clock) -> None:
     counts = await parts_read(semi_sync(), readers=10, growth=400)
-    assert sum(counts) == pytest.approx(1 / (REST * PART * SECONDS_A_BYTE), rel=0.1)
+    assert sum(counts) == pytest.approx(
+        1 / (PAUSE_TO_WORK_RATIO * PART * LOOP_SECONDS_PER_BYTE), rel=0.1
+    )
     assert max(counts) - min(counts) <= 2
 
 
@@ -57,7 +59,7 @@ async def test_readers_run_freely_if_no_commit_waits(autojump_clock, pacing, gro
     ("rest", "growth", "speed"),
     [
         (Pacing.rest, 0, 100),
-        (Pacing.rest, 1, 100 / (1 + REST)),
+        (Pacing.rest, 1, 100 / (1 + PAUSE_TO_WORK_RATIO)),
         (Pacing.rest, 15, 15 * BACKGROUND_SPEED_MIN),
         (Pacing.rest, 60, 100),
         (Pacing.follow, 0, 100),

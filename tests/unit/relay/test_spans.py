@@ -19,7 +19,7 @@ from kingbus.relay import noting
 from kingbus.relay.gtid_position import position_before
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.relay.spans import runs
-from kingbus.relay.walk import Steps
+from kingbus.relay.walk import FilteredWalk
 from kingbus.search.ends import find_end
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.command import encode
@@ -408,7 +408,7 @@ async def test_a_cut_before_a_reader_comes_to_the_file_is_an_error() -> None:
     node, second = RelayNode(), new_file(2, 100)
     changes.change(second, 101, [("delete", "shop.users", 1)])
     hold_as_committed(node, shop(), second)
-    steps = Steps(node.relay, node.relay.state.files, lambda *_: True)
+    steps = FilteredWalk(node.relay, node.relay.state.files, lambda *_: True)
     while (await steps.next()).parts:
         pass
     cut(node)

@@ -20,7 +20,7 @@ from kingbus.pb.command_pb2 import Command, EventBatch, GtidRun
 from kingbus.raft.types import EntryType
 from kingbus.relay import relays
 from kingbus.replicas.dump.request import DumpRequest
-from kingbus.replicas.dump.shared_sender import TURN_DUMPS, SharedSender
+from kingbus.replicas.dump.shared_sender import DUMPS_PER_ROUND, SharedSender
 from kingbus.state.command import COMMAND_VERSION, UnknownCommandVersionError, decode
 from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import ChannelNode, add_channel
@@ -429,7 +429,7 @@ def waiting() -> Together:
     return Together(by_gtid("a:1", non_blocking=False))
 
 
-@pytest.mark.parametrize("count", [1, TURN_DUMPS, TURN_DUMPS + 1])
+@pytest.mark.parametrize("count", [1, DUMPS_PER_ROUND, DUMPS_PER_ROUND + 1])
 async def test_a_few_dumps_are_served_before_any_other_task_runs(count) -> None:
     node = SteadyNode()
     feed, replicas = at_the_end(node), [waiting() for _ in range(count)]
@@ -443,7 +443,7 @@ async def test_a_few_dumps_are_served_before_any_other_task_runs(count) -> None:
         sent, applied = (metrics.value(f"kingbus_{each}_bytes_total") for each in ("dump", "relay"))
         before = len(replicas[0].raw)
         commit(feed, *[5] * 40)
-        assert {len(each.raw) > before for each in replicas} == {count <= TURN_DUMPS}
+        assert {len(each.raw) > before for each in replicas} == {count <= DUMPS_PER_ROUND}
         await trio.testing.wait_all_tasks_blocked()
         for replica in replicas:
             replica.check()

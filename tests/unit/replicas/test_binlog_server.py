@@ -33,7 +33,7 @@ from kingbus.net.sockets import AddressInUseError, ListenError
 from kingbus.relay.log_end import LogEnd
 from kingbus.replicas.dump.request import ALL_SENT, DumpRefusedError
 from kingbus.replicas.server.binlog_server import THREAD_ID_BITS, BinlogServer, first_thread_id
-from kingbus.replicas.server.client_wire import greeted_plugin, greeted_version
+from kingbus.replicas.server.client_wire import greeting_plugin, greeting_version
 from kingbus.replicas.wire import streams
 from kingbus.security.certificate_files import read_pair
 from kingbus.security.requirement import Requirement
@@ -667,12 +667,12 @@ async def test_a_mariadb_replica_is_served_from_its_position() -> None:
 
 def test_old_replicas_can_read_the_version_in_the_greeting_of_mariadb() -> None:
     """MariaDB 10 says so itself; from 11 on, and for MySQL, the version stands alone."""
-    assert greeted_version("10.11.19-MariaDB-log") == "5.5.5-10.11.19-MariaDB-log"
-    assert greeted_version("11.4.2-MariaDB") == "11.4.2-MariaDB"
-    assert greeted_version("9.7.4") == "9.7.4"
+    assert greeting_version("10.11.19-MariaDB-log") == "5.5.5-10.11.19-MariaDB-log"
+    assert greeting_version("11.4.2-MariaDB") == "11.4.2-MariaDB"
+    assert greeting_version("9.7.4") == "9.7.4"
     # Its clients come without MySQL's plugin, or look for it where it is not.
-    assert greeted_plugin("mariadb") == "mysql_native_password"
-    assert greeted_plugin("mysql") == "caching_sha2_password"
+    assert greeting_plugin("mariadb") == "mysql_native_password"
+    assert greeting_plugin("mysql") == "caching_sha2_password"
 
 
 @pytest.mark.parametrize(
@@ -809,20 +809,20 @@ async def test_a_dump_that_is_stuck_in_a_purged_file_is_ended(
     async with serving() as server, await replica(server) as client:
         await begin_dump(client)
         await until(lambda: server.replicas()[0].file == "binlog.000003")
-        server.end_overtaken(lambda name: name == "binlog.000003")
-        server.end_overtaken(lambda _: False)
+        server.end_dumps_in_purged_files(lambda name: name == "binlog.000003")
+        server.end_dumps_in_purged_files(lambda _: False)
         assert len(server.replicas()) == 1
         (connection,) = server.connections
         connection.dump.progress.bytes_sent += 1
-        server.end_overtaken(lambda _: False)
-        server.end_overtaken(lambda name: name == "binlog.000003")
+        server.end_dumps_in_purged_files(lambda _: False)
+        server.end_dumps_in_purged_files(lambda name: name == "binlog.000003")
         assert len(server.replicas()) == 1
         server.properties.files = listed
         connection.dump.progress.is_outside_log = True
-        server.end_overtaken(lambda _: False)
+        server.end_dumps_in_purged_files(lambda _: False)
         assert len(server.replicas()) == 1
         connection.dump.progress.is_outside_log = False
-        server.end_overtaken(lambda _: False)
+        server.end_dumps_in_purged_files(lambda _: False)
         error = await client.error()
         assert error.code == code
         assert message in error.message

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from kingbus.mysql import auth
-from kingbus.replicas.server.certificate import LoginKey, MadeCertificate
+from kingbus.replicas.server.certificate import GeneratedCertificate, LoginKey
 from kingbus.security.secrets import ClusterSecret, WrongKeyError
 from tests.support.scrambles import encrypt_password
 
@@ -19,13 +19,13 @@ SALT = bytes(range(1, 21))
 
 
 @pytest.fixture(scope="module")
-def made() -> MadeCertificate:
-    return MadeCertificate.make(datetime.now(UTC))
+def made() -> GeneratedCertificate:
+    return GeneratedCertificate.make(datetime.now(UTC))
 
 
 def test_the_generated_certificate_has_the_same_properties_as_mysqls() -> None:
     """RSA of 2048 bits, ten years, and a name that is no host's; valid by slow clocks, too."""
-    made = MadeCertificate.make(NOW)
+    made = GeneratedCertificate.make(NOW)
     key = made.x509.public_key()
     assert isinstance(key, rsa.RSAPublicKey)
     assert key.key_size == 2048
@@ -35,7 +35,7 @@ def test_the_generated_certificate_has_the_same_properties_as_mysqls() -> None:
     assert made.x509.not_valid_after_utc - made.x509.not_valid_before_utc == timedelta(days=3650)
 
 
-def test_the_certificate_is_renewed_before_it_expires(made: MadeCertificate) -> None:
+def test_the_certificate_is_renewed_before_it_expires(made: GeneratedCertificate) -> None:
     """The next one has another key; the one that clients may have in a file stays."""
     end = made.x509.not_valid_after_utc
     assert not made.is_due(end - timedelta(days=31))
@@ -47,20 +47,20 @@ def test_the_certificate_is_renewed_before_it_expires(made: MadeCertificate) -> 
     assert not renewed.is_due(end)
 
 
-def test_the_certificates_keys_are_stored_encrypted_in_the_log(made: MadeCertificate) -> None:
+def test_the_certificates_keys_are_stored_encrypted_in_the_log(made: GeneratedCertificate) -> None:
     """Whoever has the cluster key reads it back; nobody else, and nothing shows a key."""
     secret = ClusterSecret.generate()
     stored = made.sealed(secret)
-    assert MadeCertificate.opened(stored, secret) == made
+    assert GeneratedCertificate.opened(stored, secret) == made
     assert b"PRIVATE KEY" not in stored.SerializeToString()
     assert "PRIVATE KEY" not in repr(made)
     with pytest.raises(WrongKeyError):
-        MadeCertificate.opened(stored, ClusterSecret.generate())
+        GeneratedCertificate.opened(stored, ClusterSecret.generate())
 
 
 @pytest.mark.parametrize("old_clients", [True, False])
 def test_a_client_can_verify_the_certificate_by_using_it_as_the_ca(
-    made: MadeCertificate, tmp_path: Path, old_clients: bool
+    made: GeneratedCertificate, tmp_path: Path, old_clients: bool
 ) -> None:
     """It is its own authority; TLS 1.0 is there for old clients only."""
     file = tmp_path / "ca.pem"
@@ -84,14 +84,14 @@ def test_a_client_can_verify_the_certificate_by_using_it_as_the_ca(
             server.join(10)
 
 
-def test_the_previous_rsa_login_key_still_decrypts_passwords(made: MadeCertificate) -> None:
+def test_the_previous_rsa_login_key_still_decrypts_passwords(made: GeneratedCertificate) -> None:
     """Who was told the old public key may answer with it."""
     key = LoginKey()
     key.replace(made.login_key)
     first = key.public_pem
     sent = encrypt_password(b"hunter2", SALT, first)
     assert auth.decrypt_password(sent, SALT, key) == b"hunter2"
-    key.replace(MadeCertificate.make(NOW).login_key)
+    key.replace(GeneratedCertificate.make(NOW).login_key)
     assert key.public_pem != first
     assert auth.decrypt_password(sent, SALT, key) == b"hunter2"
     assert key.decrypt(b"noise") is None

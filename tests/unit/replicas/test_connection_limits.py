@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 
 from kingbus.net.connection_limits import ConnectionLimiter, Slot
-from kingbus.net.open_files import OWN, REPLICAS_MAX, PortLimits
+from kingbus.net.open_files import REPLICAS_MAX, RESERVED_FILES, PortLimits
 from kingbus.replicas.server.binlog_server import ChannelLimiters
 
 
@@ -34,7 +34,7 @@ async def test_connections_of_all_channels_leave_enough_file_descriptors_for_the
     admitted = [len(fill(limiters.of(name))) for name in names]
 
     others = limits.peers.total + limits.admin.total + limits.metrics.total
-    assert 2 * sum(admitted) + others + OWN <= open_files
+    assert 2 * sum(admitted) + others + RESERVED_FILES <= open_files
     assert admitted[0] == limits.replicas.total
 
 

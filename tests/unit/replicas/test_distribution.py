@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.replicas.nodes.distribution import Spreading, moves
+from kingbus.replicas.nodes.distribution import ReplicaBalancer, moves
 from kingbus.sql.source_list import SourceNode
 
 ASKS_SECONDS = 5.0
@@ -31,7 +31,7 @@ class Estate:
     def __init__(self, nodes: list[SourceNode], *, asked: int) -> None:
         self.nodes = nodes
         self.places = {replica: each.name for each in nodes for replica in each.replicas or ()}
-        self._answering = [Spreading() for _ in range(asked)]
+        self._answering = [ReplicaBalancer() for _ in range(asked)]
         self._random = random.Random(len(self.places))
 
     def load(self) -> list[int]:

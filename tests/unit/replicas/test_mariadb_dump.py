@@ -21,7 +21,7 @@ from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.shared_sender import SharedSender
 from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
-from kingbus.replicas.dump.start import Begin
+from kingbus.replicas.dump.start import DumpStart
 from kingbus.state.command import encode
 from tests.support.events import packets_of
 from tests.support.mariadb_events import ROWS, TABLE_MAP, XID, MariaDBFile, some_of_everything
@@ -470,7 +470,7 @@ def test_a_batch_is_sent_from_the_file_only_if_the_client_supports_all_its_event
     for request, is_whole in ((by_position(FILE, **KNOWS_ALL), True), (by_position(FILE), False)):
         session = DumpSession(request, server_id=1)
         begin = session.start(state)
-        assert isinstance(begin, Begin)
+        assert isinstance(begin, DumpStart)
         session.open(begin, file.events[0].event)
         session.position = row.start_position
         assert session.is_whole(Row(index, row), 0, state.files[0]) is is_whole

@@ -8,7 +8,7 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.archive.keep_policy import Keep, outdated
+from kingbus.archive.keep_policy import RetentionLimits, outdated
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb import MariaDBGtid
@@ -181,7 +181,7 @@ async def test_an_archived_file_is_kept_for_a_backup_even_if_its_gtid_number_is_
     for backup, free in (("0-2-3", 0), ("0-1-3", 1), ("0-1-4", 2)):
         backups = [Backup(GtidSet.parse(backup), 0)]
         found = outdated(
-            archive.catalogue.files(), Keep(size=0), first_held=9, backups=backups, now=0
+            archive.catalogue.files(), RetentionLimits(size=0), first_held=9, backups=backups, now=0
         )
         assert len(found) == free, backup
 

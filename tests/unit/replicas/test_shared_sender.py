@@ -185,7 +185,7 @@ async def test_a_dump_that_is_ended_gets_nothing_more() -> None:
     """Not even if the sender is in the middle of its round; a packet that has begun is finished."""
     feed, many = (
         one_transaction(),
-        [Together(waiting()) for _ in range(4 * shared_sender.TURN_DUMPS)],
+        [Together(waiting()) for _ in range(4 * shared_sender.DUMPS_PER_ROUND)],
     )
     scopes = [trio.CancelScope() for _ in many]
     half = Together(waiting(), lambda: 7)
@@ -222,7 +222,7 @@ async def test_a_dump_that_is_ended_gets_nothing_more() -> None:
 async def test_other_tasks_run_while_the_sender_serves_many_replicas() -> None:
     """However many replicas there are."""
     feed, turns = one_transaction(), 0
-    many = [Together(waiting()) for _ in range(10 * shared_sender.TURN_DUMPS)]
+    many = [Together(waiting()) for _ in range(10 * shared_sender.DUMPS_PER_ROUND)]
     came: list[int] = []
     for replica in many:
         replica.room = lambda: came.append(turns) or (1 << 30)
@@ -243,7 +243,7 @@ async def test_other_tasks_run_while_the_sender_serves_many_replicas() -> None:
                 await trio.lowlevel.checkpoint()
             counting.cancel_scope.cancel()
     # The counter may run first in one turn of the loop and last in the next.
-    assert max(map(came.count, set(came))) <= 2 * shared_sender.TURN_DUMPS
+    assert max(map(came.count, set(came))) <= 2 * shared_sender.DUMPS_PER_ROUND
 
 
 async def test_heartbeats_are_sent_only_when_there_are_no_events(autojump_clock: object) -> None:
@@ -318,7 +318,7 @@ async def test_special_batches_are_handled_by_each_dump(looked_at: list[object])
         assert await after(lambda: commit(feed))
         assert not await after(lambda: feed.next_file(rotate=True), lambda: feed.send(100))
         assert not await after(lambda: feed.send(100))
-        assert not await after(lambda: commit(feed, next_packets.TOGETHER_BYTES_MAX))
+        assert not await after(lambda: commit(feed, next_packets.SHARED_BYTES_MAX))
         assert await after(lambda: commit(feed), lambda: commit(feed))
 
         def leap() -> None:

@@ -38,7 +38,7 @@ class HeldChannel:
     def attached(self) -> Iterable[tuple[str, str]]:
         return self.readers
 
-    def end_overtaken(self) -> None:
+    def end_dumps_in_purged_files(self) -> None:
         pass
 
     async def wait_beyond(self, visible: VisibleEnd, /) -> None:

@@ -72,14 +72,14 @@ def test_a_refusal_is_known_everywhere_until_the_replica_is_back() -> None:
     there.see("a", 10)
     here.merge(there.all())
     clock.now += 3
-    here.see_leave(Need(replica="a", index=10, seen_seconds_ago=3.1, refusal="ahead"))
-    there.see_leave(Need(replica="a", index=10, seen_seconds_ago=3))
+    here.record_departure(Need(replica="a", index=10, seen_seconds_ago=3.1, refusal="ahead"))
+    there.record_departure(Need(replica="a", index=10, seen_seconds_ago=3))
     there.merge(decode_needs(encode_needs(here.table())))
     here.merge(decode_needs([["a", 10, 1.0]]))  # an earlier version does not know the mark
     assert here.all()[0].refusal == there.all()[0].refusal == "ahead"
     clock.now += 11
     there.see("a", 20)
-    there.see_leave(Need(replica="a", index=10, seen_seconds_ago=4, refusal="ahead"))
+    there.record_departure(Need(replica="a", index=10, seen_seconds_ago=4, refusal="ahead"))
     here.merge(decode_needs(encode_needs(there.table())))
     assert here.all() == there.all() == [Need(replica="a", index=20, seen_seconds_ago=0)]
     assert decode_needs([["a", 1, 1.0, 0, "", 0, 99]])[0].refusal == "other"

@@ -13,7 +13,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.payload import PayloadReader, is_whole
 from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, uncompressed
 from kingbus.search.criteria import Criteria
-from kingbus.search.descriptions import Description, Tables
+from kingbus.search.descriptions import Description, TableMapCache
 from tests.support.binlog.row_events import event
 from tests.support.changes import WRITE_ROWS, compressed_transaction
 
@@ -57,7 +57,7 @@ def test_a_transaction_is_no_larger_than_it_states() -> None:
 
 
 def test_a_search_reports_transactions_that_it_cannot_read() -> None:
-    description = Description(Tables(), Criteria(kind="delete"))
+    description = Description(TableMapCache(), Criteria(kind="delete"))
     description.take(compressed_transaction(b"no zstd frame", 50))
     assert description.matches
     assert description.rows() is None

@@ -16,7 +16,7 @@ from kingbus.security.certificate_files import (
     read_authorities_of_clients,
     read_pair,
 )
-from kingbus.security.reloaded_files import KeptFiles
+from kingbus.security.reloaded_files import ReloadedFiles
 from tests.support.certificates import certificate
 from tests.support.issued import (
     EXPIRED,
@@ -51,7 +51,7 @@ def test_a_path_with_a_null_byte_is_a_certificate_error() -> None:
     """The log may name one for a source, and then every member looks for it."""
     path = Path("a\0b")
     with pytest.raises(CertificateError, match="embedded null"):
-        KeptFiles("tls.source", [path], lambda: read_authorities(path), Authorities.outdated)
+        ReloadedFiles("tls.source", [path], lambda: read_authorities(path), Authorities.outdated)
 
 
 def test_a_certificate_that_only_openssl_can_parse_is_still_used(tmp_path: Path) -> None:
@@ -169,7 +169,7 @@ def test_revocation_lists_are_read_and_expired_or_damaged_lists_are_reported(
 def test_replaced_certificate_files_are_reloaded_unless_they_are_broken(tmp_path: Path) -> None:
     """The old certificate stays until there is a whole new pair that is valid."""
     cert, key = issue(tmp_path)
-    kept = KeptFiles("tls.server", (cert, key), lambda: read_pair(cert, key), _outdated)
+    kept = ReloadedFiles("tls.server", (cert, key), lambda: read_pair(cert, key), _outdated)
     first = kept.value.fingerprint
     assert not kept.refresh()
 

@@ -12,7 +12,7 @@ from kingbus.daemon.tls.admin_tls import general_name
 from kingbus.security.authority import (
     API,
     Authority,
-    Former,
+    FormerAuthority,
     Identity,
     Lineage,
     Trust,
@@ -93,7 +93,7 @@ def test_the_fingerprint_of_an_earlier_ca_matches_only_its_successors() -> None:
     assert not is_or_follows(present, (), first)
     assert not is_or_follows(present, NOW.former[1:], first)
     assert not is_or_follows(present, NOW.former, "ab" * 32)
-    assert not is_or_follows(present, (Former(certificate=b"", successor=b""),), first)
+    assert not is_or_follows(present, (FormerAuthority(certificate=b"", successor=b""),), first)
 
 
 def test_a_members_certificate_cannot_act_as_a_ca() -> None:
@@ -101,7 +101,7 @@ def test_a_members_certificate_cannot_act_as_a_ca() -> None:
     thief = Authority.of(ClusterSecret.of(b"4" * 32))
     now, known = datetime.now(UTC), STEPS[0]
     leaf = known.issue_client("n3", thief.key.public_key(), now=now, until=now + timedelta(days=1))
-    forged = Former(
+    forged = FormerAuthority(
         certificate=ssl.PEM_cert_to_DER_cert(known.certificate()),
         successor=ssl.PEM_cert_to_DER_cert(leaf),
     )

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kingbus.security.requirement import NONE, Requirement, Secured, secured
+from kingbus.security.requirement import NONE, ConnectionTls, Requirement, secured
 
-PLAIN = Secured()
+PLAIN = ConnectionTls()
 TLS = secured("TLSv1.3", "TLS_AES_256_GCM_SHA384", None)
 SUBJECT = ((("countryName", "SE"),), (("organizationName", "Bj\u00f6rk"),), (("commonName", "a"),))
 CERTIFICATE = {
@@ -31,7 +31,7 @@ KNOWN = secured("TLSv1.3", "c", CERTIFICATE)
     ],
 )
 def test_each_tls_requirement_admits_only_matching_connections(
-    requirement: Requirement, met_by: list[Secured]
+    requirement: Requirement, met_by: list[ConnectionTls]
 ) -> None:
     assert [each for each in (PLAIN, TLS, KNOWN) if requirement.is_met(each)] == met_by
     assert not (requirement.needs_certificate and {PLAIN, TLS} & set(met_by))

@@ -2,16 +2,18 @@
 
 import pytest
 
-from kingbus.security.requirement import PLAIN, Secured
+from kingbus.security.requirement import PLAIN, ConnectionTls
 from kingbus.security.revocations import CLOCK_TOLERANCE_SECONDS, Revocations
 
 NOW = 1_800_000_000
 REVOKED = Revocations(times={"app": NOW})
 
 
-def shown(issued: int, name: str = "app", issuer: str = "/CN=kingbus cluster CA 12ab") -> Secured:
+def shown(
+    issued: int, name: str = "app", issuer: str = "/CN=kingbus cluster CA 12ab"
+) -> ConnectionTls:
     """A certificate is valid from a day before it was issued."""
-    return Secured(name=name, issuer=issuer, valid_from=issued - 86400, is_verified=True)
+    return ConnectionTls(name=name, issuer=issuer, valid_from=issued - 86400, is_verified=True)
 
 
 @pytest.mark.parametrize(
@@ -26,7 +28,7 @@ def shown(issued: int, name: str = "app", issuer: str = "/CN=kingbus cluster CA 
     ],
 )
 def test_revoking_a_name_covers_earlier_certificates_but_not_later_certificates(
-    client: Secured, is_revoked: bool
+    client: ConnectionTls, is_revoked: bool
 ) -> None:
     """Also by a leader whose clock was ahead, and none that is issued later."""
     assert REVOKED.include(client) == is_revoked

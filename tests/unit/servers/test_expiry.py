@@ -5,8 +5,8 @@ from unittest.mock import MagicMock
 import pymysql
 import pytest
 
-from kingbus.servers.expiry import AT_ONCE, RDS_QUESTION
-from kingbus.servers.questions import Questions
+from kingbus.servers.expiry import PURGED_AT_ONCE, RDS_RETENTION_QUERY
+from kingbus.servers.questions import SourceQueries
 
 MONTH = {"binlog_expire_logs_seconds": "2592000"}
 NEVER = {"binlog_expire_logs_seconds": "0"}
@@ -19,11 +19,11 @@ DENIED = "denied"
     [
         ("8.0.39", MONTH | {"basedir": "/usr/"}, "never asked", 2592000),
         ("8.0.39", NEVER, "never asked", 0),
-        ("8.0.39-azure", NEVER, "never asked", AT_ONCE),
-        ("8.0.39", NEVER | {"aad_auth_only": "OFF"}, "never asked", AT_ONCE),
+        ("8.0.39-azure", NEVER, "never asked", PURGED_AT_ONCE),
+        ("8.0.39", NEVER | {"aad_auth_only": "OFF"}, "never asked", PURGED_AT_ONCE),
         ("8.0.39-azure", MONTH, "never asked", 2592000),
         ("8.0.39", RDS, "24", 86400),
-        ("8.0.39", RDS, None, AT_ONCE),
+        ("8.0.39", RDS, None, PURGED_AT_ONCE),
         ("8.0.39", RDS, DENIED, 0),
         ("8.0.39", MONTH | {"aurora_version": "3.08.0"}, None, 86400),
     ],
@@ -36,15 +36,17 @@ def test_binlog_retention_is_read_by_each_cloud_providers_own_rules(
             rows = [each for each in variables.items() if f"'{each[0]}'" in statement]
         elif statement == "SELECT VERSION()":
             rows = [(version,)]
-        elif statement == RDS_QUESTION and hours != DENIED:
+        elif statement == RDS_RETENTION_QUERY and hours != DENIED:
             rows = [("target delay", "0", ""), ("binlog retention hours", hours, "")]
         else:
-            raise pymysql.err.OperationalError(1370 if statement == RDS_QUESTION else 1142, DENIED)
+            raise pymysql.err.OperationalError(
+                1370 if statement == RDS_RETENTION_QUERY else 1142, DENIED
+            )
         cursor.fetchall.return_value = rows
 
     connection = MagicMock(server_version="the proxy's")
     cursor = connection.cursor.return_value.__enter__.return_value
     cursor.execute.side_effect = execute
-    settings = Questions(connection, "db:3306").settings()
+    settings = SourceQueries(connection, "db:3306").settings()
     assert settings.keeps_seconds == seconds
     assert not settings.variables, "they would get into the log"

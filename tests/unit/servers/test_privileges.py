@@ -19,8 +19,8 @@ from kingbus.servers.privileges import (
     SEE_GROUP,
     SEE_REPLICATION,
     Grants,
-    Need,
     Needs,
+    PrivilegeNeed,
     grantable,
 )
 from kingbus.statements.statement import Table
@@ -48,7 +48,7 @@ FAILOVER = {
 """The rows of the promotion's table after the first, whose privileges they do not repeat."""
 
 
-def listed(needs: list[Need], dialect: Dialect) -> str:
+def listed(needs: list[PrivilegeNeed], dialect: Dialect) -> str:
     words = []
     for need in needs:
         place = f" on `{need.on}`" if need.on is not None and need.on.schema else ""

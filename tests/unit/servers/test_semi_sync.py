@@ -4,7 +4,13 @@ import pytest
 
 from kingbus.mysql.versions import flavor_of
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.semi_sync import SAFE_SETTINGS, breach, plugin_for, semi_sync_of, weakness
+from kingbus.servers.semi_sync import (
+    SAFE_SETTINGS,
+    plugin_for,
+    semi_sync_of,
+    unsafe_commits_problem,
+    weak_settings_problem,
+)
 
 SWITCH_ON = "kingbus source semi-sync on --as USER"
 
@@ -29,7 +35,7 @@ def test_semi_sync_is_safe_only_if_the_source_must_wait_for_the_relay(
     semi_sync = semi_sync_of(
         {f"{prefix}enabled": enabled, count: str(needed)}, {f"{prefix}status": status}
     )
-    found = breach("db:1", semi_sync, others=others)
+    found = unsafe_commits_problem("db:1", semi_sync, others=others)
     assert (found and found.code) == code
     assert code != "semi-sync-shared" or f"{count} = {others + 1}" in found.advice
 
@@ -41,7 +47,7 @@ def test_semi_sync_is_safe_only_if_the_source_must_wait_for_the_relay(
 def test_a_server_without_the_semi_sync_plugin_is_told_which_plugin_to_install(
     version: str, word: str
 ) -> None:
-    found = breach("db:1", semi_sync_of({}, {}), others=0)
+    found = unsafe_commits_problem("db:1", semi_sync_of({}, {}), others=0)
     assert (found.code, found.action) == ("semi-sync-off", SWITCH_ON)
     assert f"semisync_{word}.so" in plugin_for(Dialect.of(flavor_of(version), version)).installing
 
@@ -62,7 +68,7 @@ def test_a_weak_semi_sync_setting_is_reported_but_is_not_a_violation(
 ) -> None:
     variable = f"rpl_semi_sync_source_{name}"
     semi_sync = semi_sync_of({"rpl_semi_sync_source_enabled": "ON", variable: value}, {})
-    assert breach("db:1", semi_sync, others=0) is None
-    found = weakness("db:1", semi_sync, is_in_group=is_in_group)
+    assert unsafe_commits_problem("db:1", semi_sync, others=0) is None
+    found = weak_settings_problem("db:1", semi_sync, is_in_group=is_in_group)
     assert (found and found.action) == (remedy and SWITCH_ON)
     assert not remedy or (variable in found.text and SAFE_SETTINGS[name] == remedy)

@@ -21,12 +21,12 @@ from kingbus.servers.errors import SourceUnfitError
 from kingbus.servers.group import Group
 from kingbus.servers.server_info import kept_seconds, owned_set, warnings_of
 from kingbus.servers.session_plan import (
-    other_mode,
+    config_problem,
+    mode_change_problem,
     plan_session,
     reported_address,
     start_file,
     start_set,
-    unfit_config,
     unfit_flavor,
 )
 from kingbus.servers.wire.commands import (
@@ -175,7 +175,7 @@ def test_registration_is_that_of_a_real_replica():
 )
 def test_unsupported_features_are_refused_by_name(changed, words):
     """Each setting that would do nothing is refused in one sentence."""
-    reason = unfit_config(config(**changed))
+    reason = config_problem(config(**changed))
     assert words in reason and bool(reason) == bool(words), reason
 
 
@@ -242,24 +242,24 @@ def test_position_mode_resumes_only_from_the_same_server():
     assert as_source(strange, GtidSet(), known=last, mode="position").pulls
     assert as_source(other, GtidSet(), known=last, mode="position").code == "other-server"
     for first in ("gtid", ""):
-        assert "started in mode gtid and cannot continue in mode p" in other_mode(
+        assert "started in mode gtid and cannot continue in mode p" in mode_change_problem(
             begun(first), wanted
         )
-    refusal = other_mode(begun("position"), config(mode=""))
+    refusal = mode_change_problem(begun("position"), config(mode=""))
     assert "started in mode position and cannot continue in mode g" in refusal
 
 
 def test_switching_to_gtid_mode_requires_a_stored_transaction_with_a_gtid():
     state, wanted = begun("position"), config(mode="")
-    assert "has a transaction with a GTID" in other_mode(state, wanted)
+    assert "has a transaction with a GTID" in mode_change_problem(state, wanted)
     state.executed = gtids(f"{UUID}:5")
-    assert other_mode(state, wanted) == ""
+    assert mode_change_problem(state, wanted) == ""
     assert kept_settings(state, wanted, lowest_version=9) == {"gtids_by_position": f"{UUID}:5"}
     assert kept_settings(state, config(mode="position"), lowest_version=9) == {}
     with pytest.raises(SourceUnfitError, match="all members are upgraded"):
         kept_settings(state, wanted, lowest_version=8)
     state.files[-1].start.previous_gtids = gtids(f"{UUID}:1-4").encode()
-    assert "wrote GTIDs before the relay's first file" in other_mode(state, wanted)
+    assert "wrote GTIDs before the relay's first file" in mode_change_problem(state, wanted)
 
 
 def test_position_mode_never_requests_a_dump_by_gtid_set():

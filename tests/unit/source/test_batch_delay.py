@@ -11,7 +11,7 @@ from kingbus.source.stream.batch_delay import (
     STREAM_BYTES,
     STREAM_SECONDS_MAX,
     WRITE_SECONDS_MAX,
-    Gathering,
+    BatchTimer,
 )
 
 TRANSACTION = 400
@@ -26,7 +26,7 @@ def pause_after(gathering, count, now, *, in_flight=0, is_awaited=False, write_s
 
 def test_a_transaction_that_comes_alone_does_not_wait():
     """However recent the last batch is, once that is applied."""
-    gathering = Gathering()
+    gathering = BatchTimer()
     assert pause_after(gathering, TRANSACTION, 1.0) is None
     gathering.proposed(1.0)
     assert pause_after(gathering, TRANSACTION, 1.0) is None
@@ -35,7 +35,7 @@ def test_a_transaction_that_comes_alone_does_not_wait():
 @pytest.mark.parametrize("in_flight", [1, 3])
 def test_batching_delay_is_bounded(in_flight):
     """Later transactions do not make the first wait longer."""
-    gathering = Gathering()
+    gathering = BatchTimer()
     gathering.proposed(0.0)
     due = in_flight * SPACING_SECONDS
     for now in (0.001, 0.004):
@@ -46,7 +46,7 @@ def test_batching_delay_is_bounded(in_flight):
 
 def test_no_batch_is_queued_behind_a_slow_write():
     """The spacing begins at its end, and nothing is left of it once the batch is applied."""
-    gathering = Gathering()
+    gathering = BatchTimer()
     gathering.proposed(0.0)
     for now, write_seconds in ((0.005, 0.005), (0.025, 0.025), (0.035, 0.03)):
         pause = pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=write_seconds)
@@ -55,14 +55,14 @@ def test_no_batch_is_queued_behind_a_slow_write():
 
 
 def test_a_leader_whose_disk_stalls_still_feeds_the_others():
-    gathering = Gathering()
+    gathering = BatchTimer()
     gathering.proposed(0.0)
     now = WRITE_SECONDS_MAX + SPACING_SECONDS
     assert pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=now) is None
 
 
 def test_no_small_batch_is_added_to_too_many_in_flight():
-    gathering = Gathering()
+    gathering = BatchTimer()
     gathering.proposed(0.0)
     assert pause_after(gathering, TRANSACTION, 60.0, in_flight=IN_FLIGHT_MAX) is not None
     assert pause_after(gathering, 0, 61.0, in_flight=IN_FLIGHT_MAX - 1) is None
@@ -70,11 +70,11 @@ def test_no_small_batch_is_added_to_too_many_in_flight():
 
 def test_nothing_waits_if_nothing_was_received():
     """So that a source that has fallen silent is noticed."""
-    assert pause_after(Gathering(), 0, 1.0, in_flight=IN_FLIGHT_MAX) is None
+    assert pause_after(BatchTimer(), 0, 1.0, in_flight=IN_FLIGHT_MAX) is None
 
 
 def test_a_burst_of_events_is_batched_until_it_ends():
-    gathering = Gathering()
+    gathering = BatchTimer()
     gathering.received(STREAM_BYTES, 1.0)
     assert pause_after(gathering, 10, 1.0).is_for_stream
     assert pause_after(gathering, STREAM_BYTES, 1.001).is_for_stream
@@ -82,13 +82,13 @@ def test_a_burst_of_events_is_batched_until_it_ends():
 
 
 def test_a_slow_stream_does_not_hold_its_first_transaction_back():
-    gathering = Gathering()
+    gathering = BatchTimer()
     assert pause_after(gathering, STREAM_BYTES, 0.0).is_for_stream
     assert pause_after(gathering, STREAM_BYTES, STREAM_SECONDS_MAX) is None
 
 
 def test_batching_does_not_delay_a_source_that_waits_for_an_acknowledgement():
-    assert pause_after(Gathering(), 10 * STREAM_BYTES, 1.0, is_awaited=True) is None
+    assert pause_after(BatchTimer(), 10 * STREAM_BYTES, 1.0, is_awaited=True) is None
 
 
 def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
@@ -99,14 +99,14 @@ def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
 
 
 def test_a_pause_follows_a_batch_unless_the_interval_is_0():
-    assert rest_after(Gathering(0.01), PAGE_BYTES) == 0.01
-    assert rest_after(Gathering(0.01), TRANSACTION) == 0.01 * PAGE_STRETCH
-    assert rest_after(Gathering(0.01)) is None
-    assert rest_after(Gathering(0), TRANSACTION) is None
+    assert rest_after(BatchTimer(0.01), PAGE_BYTES) == 0.01
+    assert rest_after(BatchTimer(0.01), TRANSACTION) == 0.01 * PAGE_STRETCH
+    assert rest_after(BatchTimer(0.01)) is None
+    assert rest_after(BatchTimer(0), TRANSACTION) is None
 
 
 def test_no_pause_delays_a_commit_a_large_transaction_or_catching_up():
-    gathering = Gathering(0.01)
+    gathering = BatchTimer(0.01)
     assert rest_after(gathering, TRANSACTION, is_awaited=True) is None
     assert rest_after(gathering, TRANSACTION, is_midway=True) is None
     assert rest_after(gathering, BACKLOG_BYTES, TRANSACTION) is None

@@ -8,10 +8,10 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import Group
 from kingbus.source.choice.candidates import compared
-from kingbus.source.choice.decision import Context, Known, Proof, ServerReport, decide
+from kingbus.source.choice.decision import Context, Proof, ServerReport, StoredState, decide
 from kingbus.source.choice.fitness import Judgement, ranked
 from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.inquiry import Examined
+from kingbus.source.choice.inquiry import ExaminationResult
 from kingbus.state.relay_state import RelayState
 from tests.support.source.server_info import OTHER, UUID, source_info
 
@@ -28,7 +28,7 @@ def relay(executed: str) -> RelayState:
 def judge(
     told: Any, state: RelayState, *, is_replica: bool, had: GtidSet | None = None
 ) -> Judgement:
-    known = Known(
+    known = StoredState(
         config=SourceConfig(addresses=["old:3306"]),
         choice=SourceChoice(address="old:3306", server_uuid=UUID),
         source=state.source,
@@ -38,7 +38,7 @@ def judge(
     )
     report = ServerReport(address=told.address, info=told, is_attached=is_replica, proof=Proof())
     decision = decide(known, report, Context(is_failover=True))
-    return compared(Examined(known=known, report=report, decision=decision))
+    return compared(ExaminationResult(known=known, report=report, decision=decision))
 
 
 def candidate(executed: str, *, purged: str = "", **changed: Any) -> Any:

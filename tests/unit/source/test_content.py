@@ -9,7 +9,7 @@ from kingbus.source.choice.content import (
     TransactionSample,
     fingerprint_of,
     has_fingerprint,
-    is_another,
+    is_different_transaction,
 )
 from tests.support.events import OLD, BinlogFile, query
 
@@ -64,7 +64,7 @@ STORED = [BEGIN, *rows(b"row1row2"), XID]
 def test_rows_are_compared_by_table_values_and_time(
     found: TransactionSample, is_other: bool
 ) -> None:
-    assert is_another(read(STORED), found, is_origin=False) == is_other
+    assert is_different_transaction(read(STORED), found, is_origin=False) == is_other
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,10 @@ def test_rows_are_compared_by_table_values_and_time(
     ],
 )
 def test_a_replica_may_reword_a_statement(one: bytes, other: bytes, is_other: bool) -> None:
-    assert is_another(read(statement(one)), read(statement(other)), is_origin=False) == is_other
+    assert (
+        is_different_transaction(read(statement(one)), read(statement(other)), is_origin=False)
+        == is_other
+    )
 
 
 def test_only_the_beginning_of_a_large_transaction_is_read() -> None:
@@ -85,8 +88,8 @@ def test_only_the_beginning_of_a_large_transaction_is_read() -> None:
     many = read([BEGIN, *rows(*(data[at : at + 8000] for at in range(0, len(data), 8000))), XID])
     one = read([BEGIN, *rows(data), XID])
     assert not many.is_whole and len(one.changes[0].data) == CONTENT_BYTES_MAX
-    assert not is_another(many, one, is_origin=False)
-    assert is_another(many, read([BEGIN, *rows(b"x" + data), XID]), is_origin=False)
+    assert not is_different_transaction(many, one, is_origin=False)
+    assert is_different_transaction(many, read([BEGIN, *rows(b"x" + data), XID]), is_origin=False)
 
 
 def test_empty_and_housekeeping_transactions_are_recognized() -> None:

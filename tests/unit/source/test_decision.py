@@ -20,14 +20,14 @@ from kingbus.source.choice.decision import (
     ROWS,
     Context,
     Decision,
-    Former,
-    Known,
+    OldSourceReport,
     Proof,
     ServerReport,
+    StoredState,
     decide,
-    is_on_purpose,
     missing_at,
-    suspects_of,
+    possibly_errant,
+    wants_replica_as_source,
 )
 from kingbus.source.choice.flavors.mariadb import with_applied
 from kingbus.source.choice.records import choice_after
@@ -59,7 +59,7 @@ def asked(
 ) -> Decision:
     """The relay has `has`, and pulls from `source`."""
     executed = GtidSet.parse(has) if isinstance(has, str) else has
-    known = Known(
+    known = StoredState(
         config=SourceConfig(addresses=["a:1", "b:1", "c:1"], **config or {}),
         choice=SourceChoice(
             **{
@@ -82,7 +82,7 @@ def asked(
 
 
 def failed(error: Exception) -> Decision:
-    known = Known(config=SourceConfig(), choice=SourceChoice())
+    known = StoredState(config=SourceConfig(), choice=SourceChoice())
     return decide(known, ServerReport(address="a:1", failure=error), Context())
 
 
@@ -104,7 +104,7 @@ EXAMPLES = {
         server(C, f"{A}:1-5,{B}:1", read_only=True),
         health="doubtful",
         is_stalled=True,
-        former=Former(address="a:1", info=server(A, read_only=True)),
+        former=OldSourceReport(address="a:1", info=server(A, read_only=True)),
     ),
     "retired": lambda: asked(server(A), **REPLACED, health="lost"),
     "standby": lambda: asked(server(B, read_only=True), health="lost"),
@@ -113,7 +113,7 @@ EXAMPLES = {
     "errant": lambda: asked(server(B, f"{A}:1-5,{B}:1", read_only=True), **NAMED),
     "elsewhere": lambda: asked(server(B), **NAMED, others=(server(C, f"{A}:1-6"),)),
     "undrained": lambda: asked(
-        server(B), **NAMED, former=Former(address="a:1", info=server(A, f"{A}:1-6"))
+        server(B), **NAMED, former=OldSourceReport(address="a:1", info=server(A, f"{A}:1-6"))
     ),
     "stray": lambda: asked(server(B, f"{A}:1-4", replication="none"), **NAMED),
     "lagging": lambda: asked(server(B, f"{A}:1-4"), **NAMED, is_attached=True),
@@ -278,7 +278,7 @@ def test_transactions_that_mariadb_replicated_but_did_not_log_count_as_purged(
 def test_the_numbers_of_an_accepted_gap_are_no_sign_of_a_second_writer() -> None:
     """A purged position stands for all numbers up to it, also those of other servers."""
     has = GtidSet.parse("0-1-64,0-3-80")
-    known = Known(
+    known = StoredState(
         config=SourceConfig(flavor="mariadb"),
         choice=SourceChoice(),
         needed=has,
@@ -289,7 +289,9 @@ def test_the_numbers_of_an_accepted_gap_are_no_sign_of_a_second_writer() -> None
 
 def test_the_relay_leaves_a_demoted_source_that_keeps_up_with_its_successor() -> None:
     both = f"{A}:1-5,{B}:1-2"
-    former = Former(address="a:1", info=server(A, both, read_only=True, replication="running"))
+    former = OldSourceReport(
+        address="a:1", info=server(A, both, read_only=True, replication="running")
+    )
     now = {"has": both, "health": "demoted", "former": former}
     assert asked(server(B, both), **now).code == "standby"
     assert asked(server(B, both), **now, has_committed=GtidSet.parse(f"{B}:2")).code == "promoted"
@@ -297,7 +299,7 @@ def test_the_relay_leaves_a_demoted_source_that_keeps_up_with_its_successor() ->
 
 def test_a_replicating_server_is_a_second_writer_if_it_goes_on_writing() -> None:
     told = server(B, f"{A}:1-5,{B}:1-2", replication="running")
-    now = {"former": Former(address="a:1", info=server(A, replication="stopped"))}
+    now = {"former": OldSourceReport(address="a:1", info=server(A, replication="stopped"))}
     assert asked(told, **now).code == "standby"
     assert asked(told, **now, has_committed=GtidSet.parse(f"{B}:2")).code == "second-writer"
 
@@ -365,7 +367,7 @@ class Estate:
 
     def ask(self, at: Server, *, is_failover: bool = False) -> Decision:
         """Decide on a server, and store what follows."""
-        known = Known(
+        known = StoredState(
             config=SourceConfig(addresses=["a:1", "b:1", "c:1"]),
             choice=self.choice,
             source=ReceiverSession(source_uuid=self.last_source),
@@ -386,7 +388,7 @@ class Estate:
             health=health if source.is_up else "lost",
             is_failover=is_failover,
             is_stalled=True,
-            former=Former(
+            former=OldSourceReport(
                 address=self.choice.address,
                 info=self.info(source),
                 is_attached=source.upstream is self,
@@ -394,7 +396,7 @@ class Estate:
         )
         decision = decide(known, report, context)
         if decision.code == "uncompared":
-            report = replace(report, proof=self.proof(at, suspects_of(known, told)))
+            report = replace(report, proof=self.proof(at, possibly_errant(known, told)))
             decision = decide(known, report, context)
         if decision.pulls:
             self.choice = choice_after(known, report, decision)
@@ -516,11 +518,11 @@ def test_a_primary_does_not_lack_its_own_commit_that_waits_for_the_relay() -> No
 @pytest.mark.parametrize(("reason", "was_replica"), [("named", False), ("failover", True)])
 def test_a_source_keeps_its_role_at_another_address(reason: str, *, was_replica: bool) -> None:
     choice = SourceChoice(address="vip:1", server_uuid=A, reason=reason, is_replica=was_replica)
-    known = Known(config=SourceConfig(), choice=choice)
+    known = StoredState(config=SourceConfig(), choice=choice)
     report = ServerReport(address="a:1", info=server(A, read_only=True, replication="running"))
     moved = choice_after(known, report, Decision(action="change", code=Code.PEER))
     assert (moved.address, moved.is_replica) == ("a:1", was_replica)
-    assert not is_on_purpose(replace(known, choice=moved))
+    assert not wants_replica_as_source(replace(known, choice=moved))
 
 
 def test_a_source_with_two_addresses_keeps_the_current_address_while_it_is_valid() -> None:

@@ -6,7 +6,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
-from kingbus.source.choice.content import TransactionSample, is_another
+from kingbus.source.choice.content import TransactionSample, is_different_transaction
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.history import (
     Difference,
@@ -15,7 +15,7 @@ from kingbus.source.choice.history import (
     kind_of,
     remedies,
 )
-from kingbus.source.choice.samples import ask_for
+from kingbus.source.choice.samples import dump_request_for
 from kingbus.state.contents import copy_of
 from tests.support.decisions import as_source
 from tests.support.events import OLD
@@ -161,7 +161,7 @@ def test_one_sampled_transaction_shows_whether_the_history_has_diverged(
     stored: TransactionSample, found: TransactionSample, is_origin: bool, other: bool
 ) -> None:
     """The server it came from has it byte for byte, others have the time of the commit."""
-    assert is_another(stored, found, is_origin=is_origin) is other
+    assert is_different_transaction(stored, found, is_origin=is_origin) is other
 
 
 def test_only_transactions_still_in_the_sources_binlogs_are_requested() -> None:
@@ -174,7 +174,7 @@ def test_only_transactions_still_in_the_sources_binlogs_are_requested() -> None:
 
 def test_a_source_is_asked_for_exactly_one_transaction() -> None:
     """By a set that lacks only it; the dump ends with the log."""
-    told, command, body = ask_for(
+    told, command, body = dump_request_for(
         sample(), source_info(), gtids(f"{SOURCE}:1-3"), server_id=7, also=GtidSet()
     )
     assert (told, command) == (None, 0x1E)
@@ -195,7 +195,7 @@ def test_a_mariadb_sample_is_requested_with_the_preceding_gtid_position() -> Non
     now = mariadb_info(
         gtid_executed=gtids(f"{domain}-{server}-{number + 5},5-1-7"), gtid_purged=GtidSet()
     )
-    told, command, body = ask_for(stored, now, executed, server_id=7, also=GtidSet())
+    told, command, body = dump_request_for(stored, now, executed, server_id=7, also=GtidSet())
     assert told == f"{before},5-1-7"
     assert (command, body[:6]) == (0x12, bytes.fromhex("04000000 0100"))
 

@@ -7,8 +7,8 @@ import trio
 
 from kingbus.pb.command_pb2 import MemberAttributes, SourceChoice, SourceConfig
 from kingbus.servers.semi_sync import SemiSync
-from kingbus.servers.server_info import Pulse
-from kingbus.source.keeper import Keeper, note_error, note_start
+from kingbus.servers.server_info import SourcePoll
+from kingbus.source.keeper import SafetyRecorder, note_error, note_start
 from kingbus.source.status import Acknowledged, DumpFacts, SessionFacts
 from tests.support.admin.fakes import Pair
 
@@ -28,7 +28,9 @@ async def test_commit_safety_changes_are_logged_once_every_member_supports_them(
     state.members[pair.n2.node.id] = MemberAttributes(command_version=version)
     await receiver.records.choose(SourceChoice(address="a:1"))
     facts = SessionFacts(address="a:1")
-    keeper = Keeper(receiver.records, CONFIG, facts=lambda: facts, clock=lambda: 0, is_on=True)
+    keeper = SafetyRecorder(
+        receiver.records, CONFIG, facts=lambda: facts, clock=lambda: 0, is_on=True
+    )
 
     def logged():
         return "safe" if state.choice.is_safe else "unsafe" if state.choice.unsafe else ""
@@ -51,7 +53,7 @@ async def test_commit_safety_changes_are_logged_once_every_member_supports_them(
     ]
     for semi_sync, quiet, _ in story:
         await trio.sleep(1)
-        pulses = (*facts.pulses, Pulse(read_only=False, semi_sync=semi_sync))
+        pulses = (*facts.pulses, SourcePoll(read_only=False, semi_sync=semi_sync))
         facts = replace(
             facts, pulses=pulses, dump=DumpFacts(quiet_seconds=quiet, acknowledged=USED)
         )

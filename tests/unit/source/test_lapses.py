@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.source.monitor.lapses import Lapses
+from kingbus.source.monitor.lapses import AsyncCommitTracker
 
 
 @pytest.mark.parametrize(
@@ -20,12 +20,12 @@ from kingbus.source.monitor.lapses import Lapses
 def test_each_commit_is_reported_once(
     counters: list[int], reported: list[tuple[int | None, int]]
 ) -> None:
-    lapses = Lapses()
+    lapses = AsyncCommitTracker()
     found = [lapses.note("db:1", "a", counter, second) for second, counter in enumerate(counters)]
     assert [(each.commits, each.total) for each in found if each] == reported
 
 
 def test_the_counter_of_another_server_is_not_compared() -> None:
-    lapses = Lapses()
+    lapses = AsyncCommitTracker()
     lapses.note("db:1", "a", 3, 0)
     assert str(lapses.note("db:1", "b", 5, 1)).startswith("db:1 has confirmed 5 commits")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.source.stream.dated_stream import CatchingUp
+from kingbus.source.stream.dated_stream import CaughtUpTracker
 from tests.support.source.scripted_source import A_TEXT, one_file, pulling, source_of
 
 
@@ -19,7 +19,7 @@ async def test_a_batch_records_when_it_was_received(version: int, is_told: bool)
 
 def test_a_receiver_is_caught_up_after_a_heartbeat_or_fresh_events() -> None:
     """Fresh by the source's clock, which is a minute ahead."""
-    catching_up = CatchingUp(60)
+    catching_up = CaughtUpTracker(60)
     catching_up.note_events(1000, 1000)
     assert not catching_up.is_over(1000)
     catching_up.note_events(1001, 1061)
@@ -33,7 +33,7 @@ def test_a_receiver_is_caught_up_after_a_heartbeat_or_fresh_events() -> None:
 def test_a_clock_that_is_set_differs_from_falling_behind(
     step: int, slower: float, is_over: bool
 ) -> None:
-    catching_up = CatchingUp(0)
+    catching_up = CaughtUpTracker(0)
     catching_up.note_events(1000, 1000)
     for second in range(1, 30):
         catching_up.note_events(1000 + second, int(1000 + second * (1 - slower)) - step)

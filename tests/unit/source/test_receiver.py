@@ -29,7 +29,7 @@ from kingbus.pb.command_pb2 import (
 )
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
-from kingbus.servers.questions import Questions
+from kingbus.servers.questions import SourceQueries
 from kingbus.source.choice import candidates
 from kingbus.source.choice.candidates import SourceCheckError
 from kingbus.source.monitor import watch as source_watch
@@ -1030,7 +1030,7 @@ async def test_without_gtids_a_lost_file_needs_an_operator():
 @pytest.fixture
 def _hides_its_status(monkeypatch):
     """As from a user without REPLICATION CLIENT."""
-    monkeypatch.setattr(Questions, "_replica_status", lambda _self: None)
+    monkeypatch.setattr(SourceQueries, "_replica_status", lambda _self: None)
 
 
 @pytest.mark.usefixtures("_hides_its_status")

@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.servers.semi_sync import SAFE_SETTINGS, breach
+from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
 from kingbus.source.monitor import safety
 from kingbus.source.monitor.safety import Safety
 
@@ -24,7 +24,10 @@ def choice(record, settings=FOR_GOOD, **more):
 
 def test_commits_become_safe_only_once_the_relay_has_all_earlier_commits():
     for before, holds, broken, has_caught_up in itertools.product(
-        RECORDS, (True, False, None), (None, breach("a:1", None, others=0)), (True, False)
+        RECORDS,
+        (True, False, None),
+        (None, unsafe_commits_problem("a:1", None, others=0)),
+        (True, False),
     ):
         now = safety.with_semi_sync(before, holds=holds, breach=broken, has_caught_up=has_caught_up)
         if broken:

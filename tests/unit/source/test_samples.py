@@ -10,7 +10,7 @@ from kingbus.replicas.dump.request import DumpRefusedError
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.source.choice import inquiry
 from kingbus.source.choice.decision import Context
-from kingbus.source.choice.samples import Shown, read_shown
+from kingbus.source.choice.samples import FetchedTransaction, read_fetched_transaction
 from tests.support.source.restored_source import ALL, OTHER, file_of, now_has, source_with
 from tests.support.source.samples import sample
 from tests.support.source.scripted_source import SOURCE_UUID, ScriptedSource, pulling
@@ -54,7 +54,7 @@ async def test_an_interrupted_dump_does_not_count_as_a_sample(
     data: bytes, error: type[Exception]
 ) -> None:
     with pytest.raises(error, match=f"db:3306: .*{SOURCE_UUID}:3"):
-        await read_shown(Sent(data), sample(), Shown())
+        await read_fetched_transaction(Sent(data), sample(), FetchedTransaction())
 
 
 @pytest.mark.parametrize(
@@ -67,8 +67,8 @@ async def test_an_interrupted_dump_does_not_count_as_a_sample(
     ],
 )
 async def test_a_dump_without_the_requested_transaction_gives_no_sample(data: bytes) -> None:
-    shown = Shown()
-    await read_shown(Sent(data), sample(), shown)
+    shown = FetchedTransaction()
+    await read_fetched_transaction(Sent(data), sample(), shown)
     assert shown.sample is None and shown.refusal
 
 

@@ -10,7 +10,7 @@ from kingbus.admin.api import schema
 from kingbus.admin.api.errors import SourceRefusedError
 from kingbus.admin.channels import failover
 from kingbus.admin.service import forwarding
-from kingbus.servers.questions import Questions
+from kingbus.servers.questions import SourceQueries
 from kingbus.source.choice import candidates
 from kingbus.source.choice.candidates import SourceCheckError
 from kingbus.source.choice.decision import Context
@@ -72,7 +72,7 @@ async def test_a_failover_that_times_out_suggests_source_set(
 def test_a_frozen_server_does_not_delay_queries_to_another_server() -> None:
     asked, woken = threading.Event(), threading.Event()
 
-    class Server(Questions):
+    class Server(SourceQueries):
         def rows(self, statement: str) -> tuple[tuple[str]]:
             if self._address == "frozen":
                 asked.set()

@@ -5,12 +5,12 @@ import ssl
 import pymysql
 import pytest
 
-from kingbus.binlog.errors import OPERATOR_CODES, PASSING_CODES, error_packet
+from kingbus.binlog.errors import OPERATOR_CODES, TEMPORARY_ERROR_CODES, error_packet
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.wire.driver_errors import error_of
 
 
-@pytest.mark.parametrize("code", sorted(PASSING_CODES | {2003, 2006, 2013}))
+@pytest.mark.parametrize("code", sorted(TEMPORARY_ERROR_CODES | {2003, 2006, 2013}))
 def test_transient_errors_are_retried(code):
     """At a login and in a dump; the server's own text is shown."""
     error = error_of("s:3306", pymysql.err.OperationalError(code, "its text"))

@@ -6,13 +6,13 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.servers.semi_sync import SemiSync
-from kingbus.servers.server_info import Pulse
-from kingbus.source.monitor.lapses import lost_protection
-from kingbus.source.monitor.stalls import PULSES_KEPT, lost_acknowledgements, stall
+from kingbus.servers.server_info import SourcePoll
+from kingbus.source.monitor.lapses import missing_replicas_problem
+from kingbus.source.monitor.stalls import POLLS_KEPT, lost_acknowledgements, stall
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 NONE, SEVEN, EIGHT = GtidSet(), GtidSet.parse(f"{A}:7"), GtidSet.parse(f"{A}:8")
-PLAIN = Pulse(read_only=False)
+PLAIN = SourcePoll(read_only=False)
 
 
 def pulse(*, clients=1, waiting=0, acknowledged=5, is_waiting=True, **settings):
@@ -37,8 +37,8 @@ ALONE, HELD, LOGGING = pulse(clients=0), pulse(waiting=3), replace(PLAIN, loggin
         ([ALONE] * 2, False, NONE, "kingbus source set --semi-sync"),
         ([PLAIN, PLAIN, ALONE, ALONE], True, NONE, "kingbus source semi-sync on"),
         ([pulse(wait_for_replica_count="2")] * 2, True, NONE, "other semi-sync replicas"),
-        ([HELD] * PULSES_KEPT, True, NONE, "the members' disks"),
-        ([LOGGING] * PULSES_KEPT, False, SEVEN, "free space"),
+        ([HELD] * POLLS_KEPT, True, NONE, "the members' disks"),
+        ([LOGGING] * POLLS_KEPT, False, SEVEN, "free space"),
     ],
 )
 def test_waiting_commits_are_reported_without_advice_that_would_release_them(
@@ -78,18 +78,18 @@ def test_no_stall_is_reported_while_commits_proceed(acknowledges):
 
 
 def test_a_source_that_goes_on_without_its_semi_sync_replicas_is_unprotected():
-    found = {name for name, pulses in CALM.items() if lost_protection("a:1", pulses)}
+    found = {name for name, pulses in CALM.items() if missing_replicas_problem("a:1", pulses)}
     assert found == {"timed out", "does not wait alone"}
-    assert "semi-sync on" in lost_protection("a:1", CALM["timed out"]).action
+    assert "semi-sync on" in missing_replicas_problem("a:1", CALM["timed out"]).action
     needs_two = pulse(clients=0, is_waiting=False, wait_for_replica_count="2")
-    assert lost_protection("a:1", [needs_two] * 2).action.endswith("replica_count = 1")
+    assert missing_replicas_problem("a:1", [needs_two] * 2).action.endswith("replica_count = 1")
 
 
 def test_acknowledgements_count_as_lost_only_if_one_would_have_changed_the_source():
     found = {name for name, pulses in CALM.items() if lost_acknowledgements("a:1", pulses)}
     assert not found
-    assert lost_acknowledgements("a:1", [HELD] * PULSES_KEPT).code == "commits-wait"
-    fallen_back = [pulse(is_waiting=False)] * PULSES_KEPT
+    assert lost_acknowledgements("a:1", [HELD] * POLLS_KEPT).code == "commits-wait"
+    fallen_back = [pulse(is_waiting=False)] * POLLS_KEPT
     assert lost_acknowledgements("a:1", fallen_back).code == "semi-sync-timed-out"
-    needs_another = [pulse(clients=2, waiting=3, wait_for_replica_count="2")] * PULSES_KEPT
+    needs_another = [pulse(clients=2, waiting=3, wait_for_replica_count="2")] * POLLS_KEPT
     assert lost_acknowledgements("a:1", needs_another) is None

@@ -18,7 +18,7 @@ from kingbus.sql.admin_statements import (
     ChangeSource,
     ControlReplica,
     Flush,
-    UserOrder,
+    UserStatement,
 )
 from kingbus.sql.queries import answer
 from kingbus.sql.statements import Show, parse
@@ -57,7 +57,7 @@ def user(
             """CREATE USER 'a'@'%' IDENTIFIED BY 'x',
             `b` IDENTIFIED WITH caching_sha2_password BY 'y',
             c@`%` IDENTIFIED WITH 'mysql_native_password' BY 'z' REQUIRE NONE""",
-            UserOrder(
+            UserStatement(
                 action="create",
                 users=(user("a", "x"), user("b", "y", native=False), user("c", "z", native=True)),
                 require=NONE,
@@ -65,23 +65,23 @@ def user(
         ),
         (
             "CREATE USER IF NOT EXISTS a",
-            UserOrder(action="create", users=(user("a"),), lenient=True),
+            UserStatement(action="create", users=(user("a"),), lenient=True),
         ),
         (
             "ALTER USER IF EXISTS a IDENTIFIED BY ''",
-            UserOrder(action="password", users=(user("a", ""),), lenient=True),
+            UserStatement(action="password", users=(user("a", ""),), lenient=True),
         ),
         (
             "ALTER USER USER() IDENTIFIED BY 'x'",
-            UserOrder(action="password", users=(user(None, "x"),)),
+            UserStatement(action="password", users=(user(None, "x"),)),
         ),
         (
             "ALTER USER user IDENTIFIED BY 'x'",
-            UserOrder(action="password", users=(user("user", "x"),)),
+            UserStatement(action="password", users=(user("user", "x"),)),
         ),
         (
             "CREATE USER a@'10.1.%' IDENTIFIED BY 'x', b@LocalHost IDENTIFIED BY 'y' REQUIRE SSL",
-            UserOrder(
+            UserStatement(
                 action="create",
                 users=(user("a", "x", "10.1.%"), user("b", "y", "localhost")),
                 require=Requirement(kind="ANY"),
@@ -89,7 +89,7 @@ def user(
         ),
         (
             "ALTER USER a REQUIRE ISSUER '/CN=b' SUBJECT '/CN=a' AND CIPHER 'c'",
-            UserOrder(
+            UserStatement(
                 action="password",
                 users=(user("a"),),
                 require=Requirement(kind="SPECIFIED", subject="/CN=a", issuer="/CN=b", cipher="c"),
@@ -97,19 +97,19 @@ def user(
         ),
         (
             "ALTER USER a REQUIRE NONE",
-            UserOrder(action="password", users=(user("a"),), require=NONE),
+            UserStatement(action="password", users=(user("a"),), require=NONE),
         ),
         ("SHOW GRANTS FOR a@'::1'", Show(what="grants", user="a", host="::1")),
         ("SHOW CREATE USER CURRENT_USER", Show(what="create user")),
-        ("SET PASSWORD = 'x'", UserOrder(action="password", users=(user(None, "x"),))),
-        ("SET PASSWORD FOR a@'%' = 'x'", UserOrder(action="password", users=(user("a", "x"),))),
+        ("SET PASSWORD = 'x'", UserStatement(action="password", users=(user(None, "x"),))),
+        ("SET PASSWORD FOR a@'%' = 'x'", UserStatement(action="password", users=(user("a", "x"),))),
         (
             "DROP USER IF EXISTS a, 'b'@'%'",
-            UserOrder(action="drop", users=(user("a"), user("b")), lenient=True),
+            UserStatement(action="drop", users=(user("a"), user("b")), lenient=True),
         ),
         (
             "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO a, CURRENT_USER()",
-            UserOrder(
+            UserStatement(
                 action="grant",
                 users=(user("a"), user(None)),
                 rights=rights_of(("REPLICATION SLAVE", "REPLICATION CLIENT")),
@@ -117,21 +117,21 @@ def user(
         ),
         (
             "GRANT SELECT, BINLOG_ADMIN ON *.* TO a",
-            UserOrder(
+            UserStatement(
                 action="grant", users=(user("a"),), rights=rights_of(("SELECT", "BINLOG_ADMIN"))
             ),
         ),
         (
             "GRANT ALL ON *.* TO a",
-            UserOrder(action="grant", users=(user("a"),), rights=rights_of(("ALL",))),
+            UserStatement(action="grant", users=(user("a"),), rights=rights_of(("ALL",))),
         ),
         (
             "REVOKE SUPER ON *.* FROM a",
-            UserOrder(action="revoke", users=(user("a"),), rights=rights_of(("SUPER",))),
+            UserStatement(action="revoke", users=(user("a"),), rights=rights_of(("SUPER",))),
         ),
         (
             "REVOKE ALL PRIVILEGES, GRANT OPTION FROM a",
-            UserOrder(action="revoke", users=(user("a"),), rights=rights_of(("ALL",))),
+            UserStatement(action="revoke", users=(user("a"),), rights=rights_of(("ALL",))),
         ),
     ],
 )
@@ -259,5 +259,5 @@ def test_a_password_is_read_as_it_was_written(password: str) -> None:
     quoted = password.replace("'", "''").replace("\\", "\\\\")
     parsed = parse(f"CREATE USER a IDENTIFIED BY '{quoted}'")
 
-    assert isinstance(parsed, UserOrder)
+    assert isinstance(parsed, UserStatement)
     assert parsed.users[0].password == password

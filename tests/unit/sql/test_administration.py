@@ -13,7 +13,7 @@ from kingbus.accounts.users import (
     rights_of,
 )
 from kingbus.mysql.errors import MySQLError, access_denied
-from kingbus.sql.admin_statements import AccountPassword, UserOrder
+from kingbus.sql.admin_statements import AccountPassword, UserStatement
 from kingbus.sql.administration import SourceChange
 from kingbus.sql.queries import Session, answer
 from kingbus.sql.replica_status import ReceiverRow
@@ -184,18 +184,20 @@ async def test_users_are_changed() -> None:
     await ask("DROP USER a", on)
 
     assert source.administration.asked == [
-        UserOrder(action="create", users=(AccountPassword(user="a", password="x"),), lenient=True),
-        UserOrder(
+        UserStatement(
+            action="create", users=(AccountPassword(user="a", password="x"),), lenient=True
+        ),
+        UserStatement(
             action="grant",
             users=(AccountPassword(user="a"), AccountPassword(user="repl")),
             rights=frozenset({REPLICATION}),
         ),
-        UserOrder(
+        UserStatement(
             action="revoke",
             users=(AccountPassword(user="a"),),
             rights=RIGHTS_OF_PRIVILEGE["ALL"],
         ),
-        UserOrder(action="drop", users=(AccountPassword(user="a"),)),
+        UserStatement(action="drop", users=(AccountPassword(user="a"),)),
     ]
     source.administration.left_out = ["a"]
     await ask("CREATE USER IF NOT EXISTS a IDENTIFIED BY 'x'", on)
@@ -234,7 +236,8 @@ async def test_a_user_changes_its_own_password_only() -> None:
 
     assert (
         source.administration.asked
-        == [UserOrder(action="password", users=(AccountPassword(user="repl", password="x"),))] * 3
+        == [UserStatement(action="password", users=(AccountPassword(user="repl", password="x"),))]
+        * 3
     )
     assert await error("ALTER USER repl IDENTIFIED BY 'x', a IDENTIFIED BY 'y'", on) == 1227
     for more in ("REQUIRE NONE", "RETAIN CURRENT PASSWORD"):

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.budget import TURN_STEPS, Budget
+from kingbus.sql.budget import STEPS_PER_YIELD, Budget
 from kingbus.sql.conditions import compare
 from kingbus.sql.gtid_functions import PIECE_CHARS, gtid_set, gtid_subtract, gtid_text, pieces
 from kingbus.sql.queries import answer
@@ -209,7 +209,7 @@ async def test_a_long_gtid_set_with_an_error_is_rejected(wrong: str) -> None:
 async def test_all_kinds_of_work_draw_from_one_budget() -> None:
     """Whoever draws from it, the sum counts."""
     budget = Budget()
-    budget.spend(TURN_STEPS - 1, "one")
+    budget.spend(STEPS_PER_YIELD - 1, "one")
     assert not budget.is_turn
     budget.spend(1, "another")
     assert budget.is_turn

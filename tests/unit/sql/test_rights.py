@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.mysql.errors import MySQLError
 from kingbus.sql import statements
-from kingbus.sql.admin_statements import ControlReplica, UserAction, UserOrder
+from kingbus.sql.admin_statements import ControlReplica, UserAction, UserStatement
 from kingbus.sql.statements import Show, Statement, parse
 from tests.support.replicas.served_properties import MemorySource
 from tests.support.sql.sessions import ask, session
@@ -48,7 +48,7 @@ def kind(statement: Statement) -> str:
     match statement:
         case Show(what=what):
             return f"SHOW {what}"
-        case UserOrder(action=action) | ControlReplica(action=action):
+        case UserStatement(action=action) | ControlReplica(action=action):
             return action
     return type(statement).__name__
 
@@ -58,7 +58,7 @@ def test_every_statement_is_listed() -> None:
     known = {f"SHOW {what}" for what in ("variables", "status")}
     known |= {f"SHOW {what}" for _, what in statements._SHOWS}
     known |= {*get_args(UserAction), *get_args(ControlReplica.__annotations__["action"])}
-    others = set(get_args(Statement)) - {Show, UserOrder, ControlReplica}
+    others = set(get_args(Statement)) - {Show, UserStatement, ControlReplica}
     known |= {each.__name__ for each in others}
     examples = [sql for text in NEEDED.values() for sql in listed(text)]
     assert {kind(parse(sql)) for sql in examples} == known

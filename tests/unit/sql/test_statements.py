@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from kingbus.mysql.errors import MySQLError
 from kingbus.sql.conditions import Like, compare
 from kingbus.sql.statements import (
-    Administer,
     Do,
     Kill,
     Nothing,
@@ -18,6 +17,7 @@ from kingbus.sql.statements import (
     Set,
     Show,
     Transaction,
+    UnsupportedAdminStatement,
     Use,
     parse,
 )
@@ -194,7 +194,7 @@ def test_settings_for_one_statement_change_nothing():
             "PURGE BINARY LOGS BEFORE DATE_SUB(NOW(), INTERVAL 90 MINUTE)",
             PurgeLogs(before=Call("now", ()), seconds=5400),
         ),
-        ("RESET MASTER", Administer(name="RESET MASTER", privilege="RELOAD")),
+        ("RESET MASTER", UnsupportedAdminStatement(name="RESET MASTER", privilege="RELOAD")),
     ],
 )
 def test_statements_are_parsed_in_old_and_new_syntax(sql: str, statement: object) -> None:

@@ -22,8 +22,8 @@ from kingbus.state.command import (
     MalformedCommandError,
     UnknownCommandVersionError,
     decode,
+    downgrade_session,
     encode,
-    in_older_words,
     split,
     version_needed,
 )
@@ -138,10 +138,10 @@ def test_a_session_can_be_encoded_for_older_members() -> None:
     reduced.
     """
     session = ReceiverSession(source_uuid="u", mode="gtid", gtid_mode="ON", variables={"a": "b"})
-    in_older_words(session)
+    downgrade_session(session)
     assert session == ReceiverSession(source_uuid="u")
     for other in (ReceiverSession(mode="position"), ReceiverSession(flavor="mariadb")):
-        in_older_words(other)
+        downgrade_session(other)
         assert version_needed(Command(receiver_session=other)) == 2
 
 

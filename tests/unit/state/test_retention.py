@@ -6,9 +6,9 @@ from hypothesis import strategies as st
 
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.retention import (
-    Calendar,
     Need,
     Policy,
+    RetentionClock,
     Usage,
     decide,
     index_share,
@@ -256,7 +256,7 @@ def test_file_age_ignores_event_timestamps():
 
 def test_a_forward_clock_jump_is_accepted_only_once_it_persists():
     """A clock that is wrong for a while makes no file old, and one that was behind recovers."""
-    calendar = Calendar()
+    calendar = RetentionClock()
     assert calendar.now(1000.0, 0.0) == 1000.0
     assert calendar.now(1010.0, 10.0) == 1010.0
     assert calendar.now(90_000.0, 20.0) == 1020.0

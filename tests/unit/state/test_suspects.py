@@ -58,9 +58,9 @@ def test_a_restart_waits_for_somebody_who_can_examine_the_shutdown(choice):
     note_sighting(choice, restarted)
     record = record_of(choice, "b")
     assert (record.suspect, record.binlog) == ("", "bin.1")
-    assert suspects.doubt_of(choice, "b") == suspects.UNEXAMINED
+    assert suspects.suspicion_of(choice, "b") == suspects.UNEXAMINED
     note_sighting(choice, replace(restarted, shutdown="last-orderly"))
-    assert not suspects.doubt_of(choice, "b")
+    assert not suspects.suspicion_of(choice, "b")
 
 
 def test_an_orderly_restart_does_not_excuse_an_earlier_unexamined_one(choice):
@@ -76,7 +76,7 @@ def test_a_comparison_settles_an_unexamined_restart(choice):
     note_sighting(choice, restarted)
     verify(choice)
     note_sighting(choice, restarted)
-    assert not suspects.doubt_of(choice, "b")
+    assert not suspects.suspicion_of(choice, "b")
 
 
 def test_a_difference_replaces_an_earlier_suspicion_and_verification(choice):

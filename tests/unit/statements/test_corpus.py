@@ -17,11 +17,11 @@ from kingbus.filtering.statements import Action, judge
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.mistakes.log.later_ddl import LaterDdl
 from kingbus.procedures.mistakes.log.later_log import LaterLog
-from kingbus.procedures.mistakes.log.mistakes import Mistake, Use
+from kingbus.procedures.mistakes.log.mistakes import Mistake, TableChanges
 from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.recovery.dependence import Tracer
 from kingbus.search.criteria import Criteria
-from kingbus.search.descriptions import Description, Tables
+from kingbus.search.descriptions import Description, TableMapCache
 from kingbus.statements.reader import ANSI_QUOTES, MSSQL, NO_BACKSLASH_ESCAPES, UTF8
 from kingbus.statements.statement import Table
 from tests.support.spelling import KEYWORDS, SPELLINGS
@@ -93,7 +93,7 @@ def query(text: str, sql_mode: int = 0) -> bytes:
 
 
 def search_finds(table: Table, event: bytes) -> bool:
-    description = Description(Tables(), Criteria(tables=(table,)))
+    description = Description(TableMapCache(), Criteria(tables=(table,)))
     description.take(event)
     return description.matches
 
@@ -117,7 +117,7 @@ def recovery_warns(table: Table, event: bytes) -> bool:
 
 def undo_heeds(table: Table, event: bytes) -> bool:
     mistake, ddl = Mistake(io.BytesIO()), LaterDdl([{"gtid": "0-1-2"}])
-    mistake.uses[table] = Use(turn=1)
+    mistake.uses[table] = TableChanges(turn=1)
     later = LaterLog(mistake, ())
     later.cutter.has_checksums = False
     later.cutter.take(event)

@@ -14,15 +14,15 @@ from kingbus.crc import crc32
 from kingbus.raft.types import Entry, EntryType, entry_size
 from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.at_rest import (
-    AS_THEY_ARE,
     COMPRESSED,
     FORM_BYTES_MAX,
+    PLAIN_AT_REST,
     SEALED,
     AtRest,
     Keyring,
     Packer,
     RestKey,
-    open_body,
+    decode_record_body,
 )
 from kingbus.storage.errors import (
     CorruptRecordError,
@@ -132,7 +132,7 @@ def test_a_size_limit_counts_decoded_bytes_not_stored_bytes(logs, form):
 
 def test_compressed_or_encrypted_entries_are_not_sent_straight_from_the_file(logs):
     """Entries of such segments have to be read; those written before and after need not be."""
-    for form, index in ((AS_THEY_ARE, 1), (COMPRESSES, 2), (SEALS, 3), (AS_THEY_ARE, 4)):
+    for form, index in ((PLAIN_AT_REST, 1), (COMPRESSES, 2), (SEALS, 3), (PLAIN_AT_REST, 4)):
         store = logs.open(segment_bytes=64 << 10, at_rest=form, keys=Keyring([KEY]))
         append(store, entry(index, TEXT))
         store.close()
@@ -178,7 +178,7 @@ def test_encoding_overhead_is_counted_before_a_write(form):
     ("before", "after"),
     [
         pair
-        for pair in pairwise([*FORMS, AS_THEY_ARE])
+        for pair in pairwise([*FORMS, PLAIN_AT_REST])
         if len({(form.transforms, form.key_id) for form in pair}) == 2
     ],
 )
@@ -304,7 +304,15 @@ def test_the_nonces_of_a_segment_are_all_different(logs):
 def test_a_change_of_encoding_starts_a_new_segment(logs):
     """Once, with the first write; the same form goes on where it was, whatever the level."""
     files = []
-    for form in (AS_THEY_ARE, COMPRESSES, AtRest(level=9), BOTH, SEALS, AS_THEY_ARE, AS_THEY_ARE):
+    for form in (
+        PLAIN_AT_REST,
+        COMPRESSES,
+        AtRest(level=9),
+        BOTH,
+        SEALS,
+        PLAIN_AT_REST,
+        PLAIN_AT_REST,
+    ):
         store = logs.open(**OPENING, at_rest=form, keys=Keyring([KEY]))
         files.append(len(logs.segment_paths()))
         append(store, entry(store.last_index() + 1, TEXT))
@@ -474,7 +482,7 @@ def test_a_compressed_frame_cannot_expand_beyond_its_recorded_size():
     frame = zstandard.compress(bytes(10_000_000))
     stored = struct.pack("<II", 100, 0) + frame
     with pytest.raises(ValueError, match="another length than recorded"):
-        open_body(stored, COMPRESSED, None, index=1, term=1, entry_type=0)
+        decode_record_body(stored, COMPRESSED, None, index=1, term=1, entry_type=0)
 
 
 @given(stored=st.binary(max_size=100), flags=st.integers(0, 7))
@@ -483,7 +491,7 @@ def test_no_bytes_open_by_chance(stored, flags):
     cipher = Keyring([KEY]).cipher(KEY.key_id, bytes(16))
     if flags & (COMPRESSED | SEALED):
         with pytest.raises(ValueError, match=r"it|too short"):
-            open_body(stored, flags, cipher, index=1, term=1, entry_type=0)
+            decode_record_body(stored, flags, cipher, index=1, term=1, entry_type=0)
 
 
 @given(data=st.binary(min_size=1, max_size=2000), form=st.sampled_from(FORMS[1:]))

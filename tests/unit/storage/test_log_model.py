@@ -16,7 +16,7 @@ from hypothesis.stateful import (
 )
 
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Snapshot
-from kingbus.storage.at_rest import AS_THEY_ARE, Keyring
+from kingbus.storage.at_rest import PLAIN_AT_REST, Keyring
 from kingbus.storage.errors import FatalStorageError, NoRoomError
 from kingbus.storage.log import LogStore, LogWrite
 from tests.support.storage.logs import Writing
@@ -44,7 +44,7 @@ class LogMachine(RuleBasedStateMachine):
     by record. The last one is what it says now. Each opening takes one of `forms`.
     """
 
-    forms = (AS_THEY_ARE,)
+    forms = (PLAIN_AT_REST,)
 
     @initialize(seed=st.integers(0, 2**32), short_writes=st.booleans())
     def begin(self, seed, short_writes):

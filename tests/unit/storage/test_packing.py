@@ -132,7 +132,7 @@ def test_only_small_committed_and_applied_entries_are_packed(logs):
 def test_entry_tails_are_read_from_packed_and_unpacked_segments(logs, form):
     """Packed ones need no places; the others have none if their entries must be opened."""
     store = written(logs, at_rest=form)
-    _, places = store.read_placed(1, 41, ALL)
+    _, places = store.read_with_offsets(1, 41, ALL)
     found, expected = tails_of(store, ENTRIES, places)
     assert found == (None if form.key else expected)
 

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.at_rest import AS_THEY_ARE
+from kingbus.storage.at_rest import PLAIN_AT_REST
 from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.live_repair import repair_segment
 from kingbus.storage.packing import Packing
@@ -27,7 +27,7 @@ SEGMENT_BYTES = 4096
 class Member(Logs):
     """A closed log of several segments, with truncations; and a peer that has the same entries."""
 
-    def __init__(self, *, seed=0, close=True, form=AS_THEY_ARE):
+    def __init__(self, *, seed=0, close=True, form=PLAIN_AT_REST):
         super().__init__()
         random = Random(seed)
         store = self.open(segment_bytes=SEGMENT_BYTES, at_rest=form)

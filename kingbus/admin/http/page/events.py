@@ -139,7 +139,7 @@ def _sentence(line: replies.AuditData, summaries: Mapping[str, str]) -> str:
     if line.who in _WITHOUT_NAME and line.address:
         who += f" at {line.address}"
     wish, deed = _words(line, summaries.get(line.action))
-    about = _about(line.body)
+    about = _request_object(line.body)
     if line.done:
         return f"{who} {deed}{about}"
     if line.refusal == CHANGE_STARTED:
@@ -159,7 +159,7 @@ def _words(line: replies.AuditData, summary: str | None) -> tuple[str, str]:
     return wish, f"{past} {rest}" if past else f"told kingbus to {wish}"
 
 
-def _about(body: object) -> str:
+def _request_object(body: object) -> str:
     if not isinstance(body, dict):
         return ""
     name: object = next((body[field] for field in _NAMING_FIELDS if body.get(field)), [])

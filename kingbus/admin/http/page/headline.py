@@ -39,12 +39,12 @@ def headline_of(verdict: Verdict, sites: Sequence[Site]) -> Headline:
             word=verdict.status,
             severity=verdict.status.lower(),
             text=verdict.reason,
-            notes=[_joined([*failovers, *risks])] if failovers or risks else [],
+            notes=[_join_sentences([*failovers, *risks])] if failovers or risks else [],
         )
     return Headline(
         word=FAILED_OVER if failovers else AT_RISK if risks else WARNING,
         severity="warning",
-        text=_joined([*failovers, *risks, *troubles]),
+        text=_join_sentences([*failovers, *risks, *troubles]),
         notes=[f"The relay is {verdict.status}: {verdict.reason}."],
     )
 
@@ -76,7 +76,7 @@ def _of_channel(site: Site, sentence: str) -> str:
     return f"Channel {site['channel']}: {sentence}" if site["channel"] else sentence
 
 
-def _joined(sentences: Iterable[str]) -> str:
+def _join_sentences(sentences: Iterable[str]) -> str:
     told = list(sentences)
     more = ["There is more below."] if len(told) > SENTENCES_MAX else []
     return " ".join([*told[:SENTENCES_MAX], *more])

@@ -14,7 +14,7 @@ from kingbus.admin.service.operations import Operations
 from kingbus.admin.status.examiner import Examination
 from kingbus.admin.status.history import STEP_SECONDS, Sample
 from kingbus.api_types import ClusterStatusData
-from kingbus.health.checks.finding import Finding, together
+from kingbus.health.checks.finding import Finding, group_findings
 from kingbus.health.report import SourceStatus
 from kingbus.health.site import sites_of
 from kingbus.health.status_rows import sources_of
@@ -46,7 +46,7 @@ for other clients.
 """
 
 
-class Live:
+class LivePageData:
     """Collects the page's data and caches it as JSON for all viewers."""
 
     def __init__(self, operations: Operations) -> None:
@@ -74,7 +74,7 @@ class Live:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_history)
             examination = await self._operations.examiner.examine()
-        past = self._past(samples)
+        past = self._history_data(samples)
 
         def make() -> tuple[bytes, int]:
             data = shown(examination, time.time()) | past
@@ -84,7 +84,7 @@ class Live:
         pause = max(EVERY_SECONDS / 2, replicas / REPLICAS_A_SECOND)
         self._good_until = trio.current_time() + min(pause, PAUSE_SECONDS_MAX)
 
-    def _past(self, samples: Sequence[Sample]) -> dict[str, Any]:
+    def _history_data(self, samples: Sequence[Sample]) -> dict[str, Any]:
         """Collect the recent events, the charts' data, and how far back the logs and the archive
         reach.
         """
@@ -109,7 +109,7 @@ def shown(examination: Examination, now: float) -> dict[str, Any]:
     # A copied command must reach this cluster, whichever one the viewer's shell is logged in to.
     own = urls.get(report["node"]["name"])
     options = {"admin": shell_word(own[0])} if own else {}
-    findings = [each.with_options(**options) for each in together(examination.findings)]
+    findings = [each.with_options(**options) for each in group_findings(examination.findings)]
     rising = sorted(examination.findings, key=lambda each: get_args(Severity).index(each.severity))
     worst: dict[str, str] = {each.subject: each.severity for each in rising}
     sites, sources = sites_of(report, examination.findings, now), sources_of(report)
@@ -132,15 +132,15 @@ def shown(examination: Examination, now: float) -> dict[str, Any]:
         ],
         "replicas": list(with_instances(rows_of(status, worst, archive), instances)),
         "archive": archive and {"recoverable_until": archive["recoverable_until"]},
-        **_of_first_page(status, examination.findings),
+        **_legacy_keys(status, examination.findings),
     }
 
 
-def _of_first_page(status: ClusterStatusData, findings: Sequence[Finding]) -> dict[str, Any]:
+def _legacy_keys(status: ClusterStatusData, findings: Sequence[Finding]) -> dict[str, Any]:
     """Build the keys that `/live` had in 0.2.0. The page no longer reads them, but scripts may."""
     names = ReplicaNames.in_cluster(status)
     return {
-        "warnings": [each.text for each in together(findings)],
+        "warnings": [each.text for each in group_findings(findings)],
         "away": [{**each, "name": names.of(each)} for each in sorted(status["away"], key=urgency)],
         "left_out": 0,  # The lists are no longer truncated.
     }

@@ -23,7 +23,7 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.http.access import Send
 from kingbus.admin.http.long_reply import LongReply
-from kingbus.admin.http.page.live import EVERY_SECONDS, Live
+from kingbus.admin.http.page.live import EVERY_SECONDS, LivePageData
 from kingbus.admin.service.operations import Operations
 
 VIEWERS_MAX: Final = 32
@@ -75,7 +75,7 @@ class Page:
     def __init__(self, operations: Operations, *, version: str) -> None:
         self._version = version
         self._node = operations.name
-        self._live = Live(operations)
+        self._live = LivePageData(operations)
         self._viewers = trio.Semaphore(VIEWERS_MAX)
         self._html = (_HERE / "index.html").read_bytes()
 
@@ -100,7 +100,7 @@ class Page:
 class _Stream(LongReply):
     """Sends an event each second for as long as the client listens."""
 
-    def __init__(self, live: Live, first: bytes, viewers: trio.Semaphore) -> None:
+    def __init__(self, live: LivePageData, first: bytes, viewers: trio.Semaphore) -> None:
         busy = UnavailableError(
             f"{VIEWERS_MAX} pages of this node are open, which is the limit",
             hint="open the page of another node",

@@ -31,7 +31,7 @@ _FLOAT_BITS: Final = 24
 _WIDER: Final = frozenset({("float", "double"), ("date", "datetime")})
 
 
-def as_logged(column: Column, like: Definition) -> Definition:
+def definition_from_table_map(column: Column, like: Definition) -> Definition:
     """Build a column definition from a table map's column, taking missing details from `like`."""
     words = [word for word, types in LOGGED_AS.items() if column.type in types]
     high, low = divmod(column.metadata, 256)
@@ -99,7 +99,7 @@ def as_specified(spec: ColumnSpec, now: Definition) -> Definition:
 
 def with_logged_width(specified: Definition, column: Column) -> Definition:
     """Correct the assumed character set of a CHAR or VARCHAR by its logged size in bytes."""
-    octets = as_logged(column, specified).octets
+    octets = definition_from_table_map(column, specified).octets
     if specified.charset == "utf8mb4" and 4 * octets == 3 * specified.octets:
         return replace(specified, charset="utf8mb3")
     is_alike = octets == specified.octets
@@ -114,14 +114,14 @@ def is_wider_integer(old: Definition, new: Definition) -> bool:
     return 0 < INTEGER_BITS.get(old.type, 0) < INTEGER_BITS.get(new.type, 0)
 
 
-def loss(old: Definition, new: Definition) -> str:
+def value_loss_reason(old: Definition, new: Definition) -> str:
     """Return why a change of type may have altered values, or an empty string if it preserved
     all.
     """
     if new.is_unsigned and not old.is_unsigned:
         return "was made unsigned"
     if old.type in STRINGS and new.type in STRINGS:
-        return _loss_of_text(old, new)
+        return _text_loss_reason(old, new)
     if old.type in INTEGERS and new.type in INTEGERS:
         growth = INTEGERS.index(new.type) - INTEGERS.index(old.type)
         if not growth and old.is_unsigned != new.is_unsigned:
@@ -143,7 +143,7 @@ def loss(old: Definition, new: Definition) -> str:
     return "" if fits else "was narrowed"
 
 
-def _loss_of_text(old: Definition, new: Definition) -> str:
+def _text_loss_reason(old: Definition, new: Definition) -> str:
     is_wider = old.charset in _UTF8MB3 and new.charset in {*_UTF8MB3, "utf8mb4"}
     width = 1 if old.type in BLOBS else _CHAR_BYTES.get(old.charset, 1)
     if (old.charset != new.charset and not is_wider) or old.octets % width:

@@ -15,11 +15,11 @@ from kingbus.procedures.mistakes.columns.former_types import (
     INTEGERS,
     LISTS,
     STRINGS,
-    as_logged,
     as_specified,
+    definition_from_table_map,
     is_wider_integer,
     keeps_members,
-    loss,
+    value_loss_reason,
     with_logged_width,
 )
 from kingbus.procedures.mistakes.columns.places import Order, arrangements
@@ -30,12 +30,12 @@ from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError
 from kingbus.rows.table_maps import Column, MappedTable
 from kingbus.statements.column_specs import ColumnSpec
-from kingbus.statements.course import Course, Lineage, Step, lineages
+from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, column_histories
 
 _CONDITIONS_MAX: Final = 8
 _PADS_CHARS: Final = 1 << 31
 """PAD_CHAR_TO_FULL_LENGTH in `sql_mode`."""
-_GONE: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
+_DROPPED_COLUMN: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
 _ZERO_TIME: Final = "'0000-00-00 00:00:00'"
 _IMPLICIT: Final = {
     **dict.fromkeys((*INTEGERS, "decimal", "float", "double", "bit", "year"), "0"),
@@ -50,7 +50,7 @@ _DROPS_INDEX: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
 
 
 def map_columns(
-    course: Course,
+    course: SchemaHistory,
     mapped: MappedTable,
     defined: Sequence[Definition],
     only: Collection[str] = (),
@@ -69,7 +69,7 @@ def map_columns(
 class _Mapper:
     def __init__(
         self,
-        course: Course,
+        course: SchemaHistory,
         mapped: MappedTable,
         defined: Sequence[Definition],
         only: Collection[str],
@@ -86,10 +86,10 @@ class _Mapper:
 
     def run(self) -> ColumnMap:
         found, logged = self._found, self._mapped.columns
-        columns, order = self._only_reading()
+        columns, order = self._unambiguous_order()
         order += (None,) * (len(logged) - len(order))
         found.places = tuple(self._places[each.new.lower()] if each else None for each in order)
-        found.then = tuple(self._then(each, at) for at, each in enumerate(order))
+        found.then = tuple(self._former_definition(each, at) for at, each in enumerate(order))
         kept = [at for at, each in enumerate(order) if each]
         unnamed = [replace(logged[at], is_named=False) for at in kept]
         check_agreement(replace(self._mapped, columns=unnamed), [found.then[at] for at in kept])
@@ -97,19 +97,19 @@ class _Mapper:
             if place is not None and (widen := widener(found.then[at], self._defined[place])):
                 found.wideners[at] = widen
         for each in columns:
-            if not each.old and each.new and not self._now(each).is_generated:
-                self._fill(each)
+            if not each.old and each.new and not self._current_definition(each).is_generated:
+                self._record_added_value(each)
             elif each.old and each.new and not self._matters(each):
-                name = self._now(each).name
+                name = self._current_definition(each).name
                 found.unknown[name] = (
                     f"{self._name} was altered since: the values of column {name} are uncertain"
                 )
         return found
 
-    def _matters(self, column: Lineage) -> bool:
+    def _matters(self, column: ColumnHistory) -> bool:
         return column.new.lower() in (self._only or self._places)
 
-    def _now(self, column: Lineage) -> Definition:
+    def _current_definition(self, column: ColumnHistory) -> Definition:
         return self._defined[self._places[column.new.lower()]]
 
     def _refusal(self, step: Step, reason: str) -> AlteredError:
@@ -117,7 +117,7 @@ class _Mapper:
 
     # -- places -----------------------------------------------------------------------------
 
-    def _only_reading(self) -> tuple[list[Lineage], Order]:
+    def _unambiguous_order(self) -> tuple[list[ColumnHistory], Order]:
         readings = {
             tuple(each and each.new.lower() for each in order): (columns, order)
             for columns, order in reversed(list(self._by_names()) or list(self._by_types()))
@@ -128,7 +128,7 @@ class _Mapper:
         if not steps or not self._places:
             check_agreement(self._mapped, self._defined)
             raise AlteredError(f"{self._name} was altered by a statement that is not in the log")
-        for each in lineages(steps):
+        for each in column_histories(steps):
             if each.old and each.displaced_by:
                 reason = f"the log does not show where column {each.old} stood"
                 if not any(it.is_named for it in self._mapped.columns):
@@ -136,18 +136,18 @@ class _Mapper:
                 raise self._refusal(each.displaced_by, reason)
         raise self._refusal(steps[-1], "the log does not show which columns it had before")
 
-    def _by_names(self) -> Iterator[tuple[list[Lineage], Order]]:
+    def _by_names(self) -> Iterator[tuple[list[ColumnHistory], Order]]:
         """Match columns by their names in the table map or CREATE TABLE, if DDL maps them to
         today's names.
         """
         logged = [each.name for each in self._mapped.columns if each.is_named]
         for names in (logged, [each.name for each in self._course.former or ()]):
-            columns = lineages(self._course.steps, names)
+            columns = column_histories(self._course.steps, names)
             by_name = {each.old: each for each in columns if each.old}
             if (
                 [each.new.lower() for each in columns if each.new] == list(self._places)
                 and len(by_name) == len(names) > 0
-                and self._is_width(len(names))
+                and self._may_have_had_columns(len(names))
                 and all(self._fits(by_name[name], at) for at, name in enumerate(names))
             ):
                 yield (
@@ -156,21 +156,26 @@ class _Mapper:
                 )
                 return
 
-    def _by_types(self) -> Iterator[tuple[list[Lineage], Order]]:
+    def _by_types(self) -> Iterator[tuple[list[ColumnHistory], Order]]:
         steps = self._course.steps
         count = sum(each.is_conditional for step in steps for each in step.alteration.columns)
         for guesses in product((True, False), repeat=count) if count <= _CONDITIONS_MAX else ():
-            changed = lineages(steps, guesses=guesses)
+            changed = column_histories(steps, guesses=guesses)
             by_name = {each.new.lower(): each for each in changed if each.new}
-            columns = [by_name.pop(name, Lineage(name, name)) for name in self._places]
+            columns = [by_name.pop(name, ColumnHistory(name, name)) for name in self._places]
             columns += [each for each in changed if not each.new]
             old = [each for each in columns if each.old]
             is_distinct = len({each.old.lower() for each in old}) == len(old)
-            if not by_name and is_distinct and self._is_width(len(old)) and _are_last(columns):
+            if (
+                not by_name
+                and is_distinct
+                and self._may_have_had_columns(len(old))
+                and _added_columns_are_last(columns)
+            ):
                 orders = arrangements(old, self._fits, self._matters)
                 yield from ((columns, order) for order in orders)
 
-    def _is_width(self, count: int) -> bool:
+    def _may_have_had_columns(self, count: int) -> bool:
         """Tell whether the table may have had `count` visible columns when the table map was
         logged.
 
@@ -182,7 +187,7 @@ class _Mapper:
             return any(_DROPS_INDEX.search(step.statement.text) for step in steps)
         return extra in {0, hidden} or (extra > 0 and bool(steps))
 
-    def _fits(self, column: Lineage, at: int) -> bool:
+    def _fits(self, column: ColumnHistory, at: int) -> bool:
         logged = self._mapped.columns[at]
         if logged.is_named:
             return logged.name.lower() == column.old.lower()
@@ -196,17 +201,21 @@ class _Mapper:
     def _is_converted(self, now: Definition) -> bool:
         return bool(self._conversions) and now.charset != "binary"
 
-    def _unchanged(self, column: Lineage, logged: Column) -> Definition:
-        now = self._now(column)  # A new primary key makes its columns NOT NULL.
+    def _unchanged(self, column: ColumnHistory, logged: Column) -> Definition:
+        now = self._current_definition(column)  # A new primary key makes its columns NOT NULL.
         return replace(now, is_nullable=logged.is_nullable) if self._changes_key else now
 
     # -- values -----------------------------------------------------------------------------
 
-    def _then(self, column: Lineage | None, at: int) -> Definition:
+    def _former_definition(self, column: ColumnHistory | None, at: int) -> Definition:
         logged = self._mapped.columns[at]
         if column is None:
-            return replace(as_logged(logged, _GONE), name=logged.name, charset="binary")
-        like = now = self._now(column)
+            return replace(
+                definition_from_table_map(logged, _DROPPED_COLUMN),
+                name=logged.name,
+                charset="binary",
+            )
+        like = now = self._current_definition(column)
         is_redefined = bool(column.specs)
         if self._is_converted(now):
             if now.type in STRINGS:
@@ -215,7 +224,7 @@ class _Mapper:
                     column.specs.append((self._conversions[-1], spec))
             elif not is_redefined:
                 # Converting the character set keeps the numbers of ENUM and SET members.
-                return as_logged(logged, now)
+                return definition_from_table_map(logged, now)
         if not column.specs:
             return self._unchanged(column, logged)
         if known := self._course.known.get(column.old.lower()):
@@ -230,7 +239,7 @@ class _Mapper:
             resized = with_logged_width(now, logged)
             if not is_redefined or (resized.charset == "utf8mb3" and self._names_charset(column)):
                 like = resized
-        then = as_logged(logged, like)
+        then = definition_from_table_map(logged, like)
         if not now.is_generated:
             for step, reason in self._losses(column, then):
                 raise self._refusal(step, f"column {column.old} {reason}")
@@ -240,8 +249,8 @@ class _Mapper:
                 self._found.lost_values.append((at, re.compile(pattern), refusal))
         return then
 
-    def _losses(self, column: Lineage, then: Definition) -> Iterator[tuple[Step, str]]:
-        now = self._now(column)
+    def _losses(self, column: ColumnHistory, then: Definition) -> Iterator[tuple[Step, str]]:
+        now = self._current_definition(column)
         for step, spec in column.specs:
             new = now if spec is column.specs[-1][1] else as_specified(spec, now)
             if spec.is_generated:
@@ -250,7 +259,9 @@ class _Mapper:
                 yield step, "was numbered by AUTO_INCREMENT"
             elif then.type == "char" != new.type and step.statement.sql_mode & _PADS_CHARS:
                 yield step, "was padded with spaces"
-            elif (reason := loss(then, new)) and not (column.old and is_wider_integer(then, new)):
+            elif (reason := value_loss_reason(then, new)) and not (
+                column.old and is_wider_integer(then, new)
+            ):
                 yield step, reason
         known = self._course.known.get(column.old.lower())
         specs = [(column.specs[0][0], known), *column.specs] if known else column.specs
@@ -259,7 +270,7 @@ class _Mapper:
                 yield step, "had its members removed, renamed or reordered"
 
     def _lost_values(
-        self, column: Lineage, then: Definition, logged: Column
+        self, column: ColumnHistory, then: Definition, logged: Column
     ) -> Iterator[tuple[Step, str, str]]:
         """Yield the DDL steps that may have altered only certain values of a column.
 
@@ -273,16 +284,16 @@ class _Mapper:
                 yield step, "-.*", "was made unsigned"
             if spec.is_numbered and not (known and known.is_numbered):
                 yield step, "0", "held 0, which AUTO_INCREMENT replaces"
-            if spec.is_nullable is False and self._now(column).is_nullable:
+            if spec.is_nullable is False and self._current_definition(column).is_nullable:
                 yield step, "NULL", "held NULL, which it did not allow for a time"
 
     def _check_unlogged(
-        self, column: Lineage, then: Definition, logged: Column, *, is_redefined: bool
+        self, column: ColumnHistory, then: Definition, logged: Column, *, is_redefined: bool
     ) -> None:
         """Record the parts of a column's former definition that neither the table map nor DDL
         shows.
         """
-        now, known = self._now(column), self._course.known.get(column.old.lower())
+        now, known = self._current_definition(column), self._course.known.get(column.old.lower())
         # Only the first redefinition matters, because later signs and members are compared with it.
         steps = [column.specs[0][0]]
         lacking: list[Unknown] = []
@@ -315,15 +326,15 @@ class _Mapper:
                 )
             )
 
-    def _names_charset(self, column: Lineage) -> bool:
+    def _names_charset(self, column: ColumnHistory) -> bool:
         of_table = any(step.alteration.charset for step in self._course.steps)
         return of_table or any(spec.charset for _, spec in column.specs)
 
-    def _fill(self, column: Lineage) -> None:
+    def _record_added_value(self, column: ColumnHistory) -> None:
         """Record the value that existing rows got in an added column, which is its default at the
         time.
         """
-        now, (step, spec) = self._now(column), column.specs[0]
+        now, (step, spec) = self._current_definition(column), column.specs[0]
         value, is_modified = spec.default, len(column.specs) > 1
         if value == "":
             is_required = spec.is_nullable is False or not (is_modified or now.is_nullable)
@@ -350,7 +361,7 @@ class _Mapper:
             self._found.added[now.name] = value
 
 
-def _are_last(columns: Sequence[Lineage]) -> bool:
+def _added_columns_are_last(columns: Sequence[ColumnHistory]) -> bool:
     """Tell whether the columns added at the end of the table follow all columns that have not
     moved.
     """

@@ -8,23 +8,23 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
-from kingbus.statements.course import Lineage
+from kingbus.statements.course import ColumnHistory
 
 MOVED_MAX: Final = 8
 """The maximum number of moved columns to try, because each such column doubles the work."""
 
-Order: TypeAlias = tuple[Lineage | None, ...]
+Order: TypeAlias = tuple[ColumnHistory | None, ...]
 """An order of columns, in which None stands for a column that was dropped or is irrelevant."""
-_State: TypeAlias = tuple[int, frozenset[Lineage], int]
+_State: TypeAlias = tuple[int, frozenset[ColumnHistory], int]
 """A search state: the count of unmoved columns placed, the moved columns left, and the count of
 dropped columns left.
 """
 
 
 def arrangements(
-    columns: Sequence[Lineage],
-    fits: Callable[[Lineage, int], bool],
-    matters: Callable[[Lineage], bool] = bool,
+    columns: Sequence[ColumnHistory],
+    fits: Callable[[ColumnHistory, int], bool],
+    matters: Callable[[ColumnHistory], bool] = bool,
 ) -> list[Order]:
     """Return up to two possible former orders of `columns`, which are given in their current
     order.
@@ -38,7 +38,7 @@ def arrangements(
     for place in range(len(columns)):
         following: dict[_State, list[Order]] = defaultdict(list)
         for (count, left, gaps), orders in states.items():
-            ways: list[tuple[Lineage | None, _State]] = [
+            ways: list[tuple[ColumnHistory | None, _State]] = [
                 (each, (count, left - {each}, gaps)) for each in left if fits(each, place)
             ]
             if count < len(fixed) and fits(fixed[count], place):

@@ -8,12 +8,12 @@ from datetime import UTC, datetime
 
 from kingbus.binlog.header import EventHeader
 from kingbus.procedures.mistakes.log.timeline import Timeline
-from kingbus.statements.course import Course, lineages
+from kingbus.statements.course import SchemaHistory, column_histories
 
 
-def added_times(course: Course, timeline: Timeline) -> Iterator[tuple[str, str]]:
+def added_times(course: SchemaHistory, timeline: Timeline) -> Iterator[tuple[str, str]]:
     """Yield the current name of each added time column, with SQL for its value in a UTC session."""
-    for column in lineages(course.steps):
+    for column in column_histories(course.steps):
         if column.old or len({(it.type, sum(it.sizes)) for _, it in column.specs}) != 1:
             continue
         step, spec = column.specs[0]

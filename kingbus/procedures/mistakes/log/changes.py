@@ -40,7 +40,7 @@ class UndoStep(LaterStep):
     __slots__ = ()
 
 
-class Fate(IntEnum):
+class LaterOutcome(IntEnum):
     """The effect of later transactions on a row that the mistake changed."""
 
     LEFT = 0
@@ -74,7 +74,7 @@ class Change(NamedTuple):
     """In a table without a key, the number of equal rows, each of which has its own `Change`."""
     copy: int = 0
     """The index of this row among the equal rows that `copies` counts."""
-    fate: int = Fate.LEFT
+    fate: int = LaterOutcome.LEFT
     is_tied: bool = False
     """Whether the row may be one of the rows that took each other's keys; see
     `KeyedRows.is_entangled`.
@@ -85,7 +85,7 @@ class Change(NamedTuple):
     """
 
 
-def filled(before: Image, after: Image) -> Image:
+def complete_after_image(before: Image, after: Image) -> Image:
     """Complete an update's after-image with the unchanged values from its before-image."""
     return [new or old for old, new in zip(before, after, strict=True)]
 
@@ -93,7 +93,7 @@ def filled(before: Image, after: Image) -> Image:
 def steps_of(rows: Rows) -> Iterator[Step]:
     """Yield each row of an event before and after its change."""
     for before, after in zip_longest(rows.before, rows.after, fillvalue=Image()):
-        yield before, filled(before, after) if before and after else after
+        yield before, complete_after_image(before, after) if before and after else after
 
 
 def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
@@ -168,7 +168,7 @@ class KeyedRows:
                 "UPDATE r SET broken = 1 WHERE EXISTS"
                 " (SELECT 1 FROM r s WHERE s.old = r.old AND s.rowid > r.rowid)"
             )
-            yield from self._net(rows)
+            yield from self._net_changes(rows)
 
     def _key_of(self, image: Image) -> str | None:
         return "\t".join([image[at] for at in self._key]) if image else None
@@ -229,12 +229,12 @@ class KeyedRows:
             else:  # The row may have been restored, for example by an undo.
                 key, is_hit = now, bool(old) and _is_like(change.former, step[1])
             if is_hit:
-                fate = Fate.REWRITTEN if key in {None, old, new} else Fate.MOVED
+                fate = LaterOutcome.REWRITTEN if key in {None, old, new} else LaterOutcome.MOVED
                 rows.execute("UPDATE r SET now = ?, fate = ? WHERE rowid = ?", (key, fate, number))
             elif now and now == start and not isinstance(step, UndoStep):
                 rows.execute("UPDATE r SET written = 1 WHERE rowid = ?", (number,))
 
-    def _net(self, rows: sqlite3.Connection) -> Iterator[Change]:
+    def _net_changes(self, rows: sqlite3.Connection) -> Iterator[Change]:
         """Yield the net changes. If a key passed from one row to another, yield one change for the
         key.
 
@@ -292,9 +292,12 @@ def _count(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
         )
         return
     note = "UPDATE r SET fate = ? WHERE digest = ? AND added * ? < 0"
-    rows.execute(note, (Fate.MOVED if added < 0 and step.after else Fate.REWRITTEN, digest, added))
+    rows.execute(
+        note,
+        (LaterOutcome.MOVED if added < 0 and step.after else LaterOutcome.REWRITTEN, digest, added),
+    )
     if isinstance(step, UndoStep):
-        rows.execute(note, (Fate.LEFT, digest, -added))
+        rows.execute(note, (LaterOutcome.LEFT, digest, -added))
 
 
 def temporary_database() -> sqlite3.Connection:

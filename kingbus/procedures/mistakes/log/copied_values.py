@@ -4,19 +4,19 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.statements.course import Course, lineages
+from kingbus.statements.course import SchemaHistory, column_histories
 
 _EXPRESSIONS: Final = re.compile(r"(?is)\b(?:DEFAULT|AS)\b(.*)")
 _PLACE: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
 
 
-def computed_from(course: Course, present: list[str]) -> Iterator[tuple[str, str]]:
+def computed_from(course: SchemaHistory, present: list[str]) -> Iterator[tuple[str, str]]:
     """Yield each column from which an added column may have been computed, with a refusal message.
 
     The names are the current names in lower case, or "" for a dropped column. `present` lists the
     current columns except generated columns.
     """
-    columns = lineages(course.steps)
+    columns = column_histories(course.steps)
     names = [(name, name) for name in present]
     names += [(each.old, each.new) for each in columns if each.old]
     names += [(spec.name, each.new) for each in columns for _, spec in each.specs]

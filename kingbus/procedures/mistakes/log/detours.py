@@ -14,7 +14,7 @@ from kingbus.statements.reach import reach_of
 from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table
 
 
-class Detours:
+class IndirectWrites:
     """Collects the tables and functions that later statements use. Call `take` in log order.
 
     Each name is stored with the turn of its last use, which is the number of the mistake's
@@ -48,9 +48,9 @@ class Detours:
         """
         yield from ((turn, text) for text, turn in self._doubts.items())
         for verb, uses, ask in (
-            ("writes to", self._written, catalogue.doubt_of_writing),
-            ("reads", self._read, catalogue.doubt_of_reading),
-            ("calls", self._called, catalogue.doubt_of_calling),
+            ("writes to", self._written, catalogue.why_writing_may_spread),
+            ("reads", self._read, catalogue.why_reading_may_write),
+            ("calls", self._called, catalogue.why_calling_may_write),
         ):
             for name, turn in uses.items():
                 if doubt := ask(name):
@@ -63,14 +63,14 @@ class Detours:
             self._forget_plain(statement.tables)
             if replaces:  # The statement does not name the table of the former trigger.
                 schema = Table(subject.db, ALL_TABLES)
-                self._lose(self._written, [schema], "whose schema has lost a trigger since")
+                self._mark_dropped(self._written, [schema], "whose schema has lost a trigger since")
         elif subject is not None and what == "FUNCTION":
             if replaces:
-                self._lose(self._called, [Table(subject.db, subject.table)])
+                self._mark_dropped(self._called, [Table(subject.db, subject.table)])
         elif statement.renames or (replaces and what in {"TABLE", "VIEW", "DATABASE"}):
             self._forget_plain(statement.tables)
             for uses in (self._written, self._read, self._called):
-                self._lose(uses, statement.tables)
+                self._mark_dropped(uses, statement.tables)
         if (verb, what) == ("CREATE", "TABLE") and "EXISTS" not in statement.options:
             self._plain.update(statement.tables)
 
@@ -78,7 +78,7 @@ class Detours:
         for table in tables:
             self._plain = {each for each in self._plain if not each.meets(table)}
 
-    def _lose(
+    def _mark_dropped(
         self,
         uses: dict[Table, int],
         gone: Iterable[Table],

@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from kingbus.procedures.mistakes.log.timeline import Timeline
-from kingbus.procedures.mistakes.shapes import Catalogue, Shape
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.course import lineages
+from kingbus.statements.course import column_histories
 from kingbus.statements.statement import Statement, Table
 
 _RULE: Final = re.compile(r"(?is)\bDELETE\b.*\b(?:CASCADE|SET)\b")
@@ -64,7 +64,7 @@ def replaced_tables(timeline: Timeline) -> Iterator[Table]:
 
 
 def may_have_referred(
-    timeline: Timeline, catalogue: Catalogue, child: Table, parent: Shape
+    timeline: Timeline, catalogue: Catalogue, child: Table, parent: TableStructure
 ) -> bool:
     """Tell whether `child` may have had a foreign key to `parent`.
 
@@ -89,7 +89,7 @@ def _key_types(timeline: Timeline, catalogue: Catalogue, table: Table) -> dict[s
     """
     former = timeline.former(table, timeline.start)
     steps = timeline.course(former, timeline.start).steps if former else ()
-    if any(each.old for each in lineages(steps)) or not catalogue.is_readable(table):
+    if any(each.old for each in column_histories(steps)) or not catalogue.is_readable(table):
         return None
     types = {
         each.name.lower(): each.type if each.type.endswith("int") else ""

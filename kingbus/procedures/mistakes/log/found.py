@@ -16,17 +16,17 @@ Found = Mapping[str, Any]
 def gtids_of(found: Iterable[Found]) -> GtidSet:
     """Return the GTIDs of these transactions as a set."""
     gtids = GtidSet()
-    for uuid, tag, number in map(_parsed, found):
+    for uuid, tag, number in map(_parse_gtid, found):
         gtids.add(uuid, tag, number, number)
     return gtids
 
 
 def is_among(found: Found, gtids: GtidSet) -> bool:
     """Tell whether a set contains a transaction."""
-    return gtids.contains_gtid(*_parsed(found))
+    return gtids.contains_gtid(*_parse_gtid(found))
 
 
-def _parsed(found: Found) -> tuple[bytes, str, int]:
+def _parse_gtid(found: Found) -> tuple[bytes, str, int]:
     origin = found["gtid"].rstrip(digits)
     return *_origin(origin), int(found["gtid"][len(origin) :])
 

@@ -12,7 +12,7 @@ from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.key_weights import Key
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.spools import Run
+from kingbus.procedures.mistakes.log.spools import RowEventRun
 from kingbus.rows.errors import AlteredError, InexactError
 from kingbus.rows.exact_rows import Image
 from kingbus.rows.sessions import NULL
@@ -20,7 +20,7 @@ from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE
 
 
-class Mover(Enum):
+class KeyChanger(Enum):
     MISTAKE = auto()
     UNDO = auto()
     """An earlier undo, of this mistake or of another."""
@@ -35,7 +35,7 @@ class KeyMove(NamedTuple):
     old: Key
     new: Key
     turn: int
-    mover: Mover
+    mover: KeyChanger
     digest: bytes
     """A hash of the row's values with the new key, or else with the old one."""
 
@@ -84,7 +84,9 @@ def key_of(image: Image, places: Sequence[int]) -> Key:
     return () if NULL in values else tuple(values)
 
 
-def _runs(key: ForeignKey, mistake: Mistake, later: LaterLog) -> Iterator[tuple[Run, Mover]]:
+def _runs(
+    key: ForeignKey, mistake: Mistake, later: LaterLog
+) -> Iterator[tuple[RowEventRun, KeyChanger]]:
     """Yield the parent table's row events in log order, each with the kind of transaction that
     logged it.
 
@@ -93,7 +95,10 @@ def _runs(key: ForeignKey, mistake: Mistake, later: LaterLog) -> Iterator[tuple[
     use = mistake.uses.get(key.parent)
     own = mistake.runs(key.parent) if use and use.kinds != {DELETE} else ()
     yield from heapq.merge(
-        ((run, Mover.MISTAKE) for run in own),
-        ((run, Mover.UNDO if run.is_undo else Mover.OTHERS) for run in later.runs(key.parent)),
+        ((run, KeyChanger.MISTAKE) for run in own),
+        (
+            (run, KeyChanger.UNDO if run.is_undo else KeyChanger.OTHERS)
+            for run in later.runs(key.parent)
+        ),
         key=lambda each: each[0].turn,
     )

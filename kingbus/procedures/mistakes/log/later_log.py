@@ -11,10 +11,10 @@ from typing import Final
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.detours import Detours
+from kingbus.procedures.mistakes.log.detours import IndirectWrites
 from kingbus.procedures.mistakes.log.event_cutter import EventCutter
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.spools import Run
+from kingbus.procedures.mistakes.log.spools import RowEventRun
 from kingbus.procedures.mistakes.shapes import Catalogue
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.servers.foreign_keys import ForeignKey
@@ -68,7 +68,7 @@ class LaterLog:
         # undo.
         self._borders = [self._begun]
         self._ends: dict[Table, int] = {}
-        self._detours = Detours()
+        self._detours = IndirectWrites()
         self._turn = 1
         self._is_mistake = False
         self._timeline = mistake.timeline
@@ -84,7 +84,7 @@ class LaterLog:
         """Whether the later log proves that no undo has changed the watched tables."""
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
 
-    def check_detours(self, catalogue: Catalogue) -> None:
+    def check_indirect_writes(self, catalogue: Catalogue) -> None:
         """Add to `unread` the tables that statements may have changed indirectly. Call it after
         reading.
         """
@@ -96,7 +96,7 @@ class LaterLog:
     def has_rows_of(self, table: Table) -> bool:
         return table in self._ends
 
-    def runs(self, table: Table) -> Iterator[Run]:
+    def runs(self, table: Table) -> Iterator[RowEventRun]:
         last = self._ends.get(table, 0)
         for number, (start, end) in enumerate(pairwise([*self._borders, last])):
             for run in self._spool.runs(table, start, min(end, last)):
@@ -108,7 +108,7 @@ class LaterLog:
             self._is_mistake = event in self._mistake.turns
             self._turn = self._mistake.turns.get(event, self._turn)
             self._begun = self._spool.size
-            self._place(event)
+            self._advance_timeline(event)
         elif self._is_mistake:
             pass
         elif type_ == EventType.TABLE_MAP:
@@ -121,7 +121,7 @@ class LaterLog:
         elif type_ in QUERIES and not is_begin(event):
             self._read_statement(statement_of(event))
 
-    def _place(self, gtid_event: bytes) -> None:
+    def _advance_timeline(self, gtid_event: bytes) -> None:
         self._point = self._timeline.ddl_points.get(gtid_event, self._point)
         # A search orders the transactions of different servers by their clocks, which may disagree
         # with the log's order.

@@ -11,13 +11,13 @@ from kingbus.procedures.mistakes.columns.widening import logged_literal
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.changes import (
     Change,
-    Fate,
     KeyedRows,
+    LaterOutcome,
     LaterStep,
     Step,
     Turn,
     UndoStep,
-    filled,
+    complete_after_image,
     keyless_changes,
 )
 from kingbus.procedures.mistakes.log.copied_values import computed_from
@@ -28,8 +28,8 @@ from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.new_rows import NewRows
 from kingbus.procedures.mistakes.log.parent_keys import ParentKeys
-from kingbus.procedures.mistakes.log.spools import Run, together
-from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.log.spools import RowEventRun, group_by_table_map
+from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError
@@ -54,7 +54,7 @@ class LoggedTable:
         self,
         mistake: Mistake,
         later: LaterLog,
-        shape: Shape,
+        shape: TableStructure,
         decoders: Decoders,
         ask: Ask,
         limit: int,
@@ -175,19 +175,19 @@ class LoggedTable:
             if self.is_migrated and not each.fate and NULL in each.former:
                 self._check_nulls(each)
             if not each.fate and any(key.has_lost_parent(each[:2]) for key in self.parents):
-                yield each._replace(fate=Fate.ADOPTED)
+                yield each._replace(fate=LaterOutcome.ADOPTED)
             else:
                 yield each
 
     def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
         """Iterate over every row change of the mistake, oldest first."""
-        return chain.from_iterable(steps for _, steps in self._own_turns(advance))
+        return chain.from_iterable(steps for _, steps in self._mistake_steps_by_turn(advance))
 
     def frees_keys_later(self, advance: Callable[[int], None]) -> bool:
         """Tell whether a later transaction has deleted a row of the table or changed a row's
         key.
         """
-        steps = chain.from_iterable(steps for _, steps in self._later_turns(advance))
+        steps = chain.from_iterable(steps for _, steps in self._later_steps_by_turn(advance))
         return any(
             before and (not after or any(before[at] != after[at] for at in self.key))
             for before, after in self.new_rows.watch(steps)
@@ -198,11 +198,15 @@ class LoggedTable:
 
         Among changes with the same turn number, the mistake's changes come first.
         """
-        turns = heapq.merge(self._own_turns(advance), self._later_turns(advance), key=itemgetter(0))
+        turns = heapq.merge(
+            self._mistake_steps_by_turn(advance),
+            self._later_steps_by_turn(advance),
+            key=itemgetter(0),
+        )
         return chain.from_iterable(steps for _, steps in turns)
 
-    def _own_turns(self, advance: Callable[[int], None]) -> Iterator[Turn]:
-        for runs in together(self._mistake.runs(self.shape.table)):
+    def _mistake_steps_by_turn(self, advance: Callable[[int], None]) -> Iterator[Turn]:
+        for runs in group_by_table_map(self._mistake.runs(self.shape.table)):
             decoder = self._decoders.of(self.shape.table, runs[0].table_map, runs[0].point)
             added = [at for at in self.added if self._kept[at] in decoder.added]
             turns: list[Turn] = []
@@ -219,8 +223,8 @@ class LoggedTable:
             yield from turns
             advance(sum(run.size for run in runs))
 
-    def _later_turns(self, advance: Callable[[int], None]) -> Iterator[Turn]:
-        for runs in together(self._later.runs(self.shape.table)):
+    def _later_steps_by_turn(self, advance: Callable[[int], None]) -> Iterator[Turn]:
+        for runs in group_by_table_map(self._later.runs(self.shape.table)):
             try:
                 events = list(self._images(runs))
             except InexactError as error:
@@ -230,7 +234,7 @@ class LoggedTable:
                 yield run.turn, list(self._later_steps(run, before, after))
             advance(sum(run.size for run in runs))
 
-    def _later_steps(self, run: Run, *sides: list[Image]) -> Iterator[Step]:
+    def _later_steps(self, run: RowEventRun, *sides: list[Image]) -> Iterator[Step]:
         """Yield the row changes of a later event. They are not undone, so only their keys must be
         known.
         """
@@ -240,11 +244,13 @@ class LoggedTable:
             if not all([known[at] for at in self.key] or known):
                 self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
             elif before and "" in after:
-                yield step(before, filled(before, after))
+                yield step(before, complete_after_image(before, after))
             else:
                 yield step(before, after)
 
-    def _images(self, runs: Sequence[Run]) -> Iterator[tuple[Run, list[Image], list[Image]]]:
+    def _images(
+        self, runs: Sequence[RowEventRun]
+    ) -> Iterator[tuple[RowEventRun, list[Image], list[Image]]]:
         """Yield the before-images and after-images of each event. All runs must share one table
         map.
         """
@@ -266,8 +272,8 @@ class LoggedTable:
         if "" in before or "" in after:
             for at, (old, new) in enumerate(zip(before, after, strict=True)):
                 if not old and (new or at in self.key or not self.key):
-                    raise self._lacking(at)
-            after = filled(before, after)
+                    raise self._missing_value_error(at)
+            after = complete_after_image(before, after)
         for name in self._referenced:
             if before[self.places[name]] != after[self.places[name]]:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
@@ -301,9 +307,9 @@ class LoggedTable:
         if "" in image:
             for at, value in enumerate(image):
                 if not value and at not in added:
-                    raise self._lacking(at)
+                    raise self._missing_value_error(at)
 
-    def _lacking(self, at: int) -> RefusedError:
+    def _missing_value_error(self, at: int) -> RefusedError:
         return RefusedError(
             f"the row images of {self.shape.table} lack values of column {self.columns[at].name}, "
             "because binlog_row_image was not FULL"

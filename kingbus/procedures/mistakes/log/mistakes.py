@@ -9,11 +9,11 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.binlog.table_map import BODY_AT
 from kingbus.procedures.mistakes.errors import NoRowsError, RefusedError
-from kingbus.procedures.mistakes.log.spools import Run, Spool
+from kingbus.procedures.mistakes.log.spools import RowEventRun, Spool
 from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.rows.layout import ROW_EVENTS
-from kingbus.statements.course import Course
+from kingbus.statements.course import SchemaHistory
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, QUERIES, Statement, Table, is_begin, statement_of
 from kingbus.texts import plain
@@ -24,7 +24,7 @@ _CASCADES_ARE_LOGGED: Final = 16
 
 
 @dataclass(slots=True)
-class Use:
+class TableChanges:
     """A summary of how the mistake has changed one table."""
 
     gtids: list[str] = field(default_factory=list)
@@ -57,7 +57,7 @@ class Mistake(TransactionReader):
         """The timeline point of each of the mistake's transactions, indexed by the transaction's
         number.
         """
-        self.uses: dict[Table, Use] = {}
+        self.uses: dict[Table, TableChanges] = {}
         self.turns: dict[bytes, int] = {}
         """Maps the GTID event of each transaction to its number (its turn), counted from 1."""
         self.spool = Spool(file, self.timeline)
@@ -75,12 +75,12 @@ class Mistake(TransactionReader):
         self.points.append(self.timeline.own_points.get(gtid, self.points[-1]))
         self.spool.begin(self.points[-1])
 
-    def course(self, table: Table) -> Course:
+    def course(self, table: Table) -> SchemaHistory:
         """Return a table's schema history since the mistake first changed the table."""
         use = self.uses[table]
         return self.timeline.course(use.names[use.point], use.point)
 
-    def runs(self, table: Table) -> Iterator[Run]:
+    def runs(self, table: Table) -> Iterator[RowEventRun]:
         """Iterate over the mistake's row events for a table, oldest first."""
         use = self.uses[table]
         return self.spool.runs(table, use.start, use.end)
@@ -105,7 +105,7 @@ class Mistake(TransactionReader):
             raise MalformedEventError(f"{self.gtid} has rows of a table that it does not describe")
         table = mapped.table
         if (use := self.uses.get(table)) is None:
-            use = self.uses[table] = Use(turn=self._turn, start=self.spool.size)
+            use = self.uses[table] = TableChanges(turn=self._turn, start=self.spool.size)
         if self.gtid not in use.gtids[-1:]:
             use.gtids.append(self.gtid)
         use.names[mapped.point] = mapped.logged

@@ -2,14 +2,14 @@
 
 from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.spools import together
-from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.log.spools import group_by_table_map
+from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.errors import AlteredError
-from kingbus.statements.course import lineages
+from kingbus.statements.course import column_histories
 from kingbus.statements.statement import UPDATE
 
 
-def leave_out_doubts(mistake: Mistake, shape: Shape, decoders: Decoders) -> None:
+def skip_uncertain_columns(mistake: Mistake, shape: TableStructure, decoders: Decoders) -> None:
     """Restrict a table's decoders to the columns that match with certainty, if the undo needs no
     others.
     """
@@ -31,7 +31,7 @@ def leave_out_doubts(mistake: Mistake, shape: Shape, decoders: Decoders) -> None
         return
     needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
     needed.update(name for key in shape.parents for name in key.columns)
-    for column in lineages(course.steps):
+    for column in column_histories(course.steps):
         if any(spec.is_generated for _, spec in column.specs):
             # The column may have been computed from the mistake's wrong values.
             needed.add(column.new.lower())
@@ -39,7 +39,7 @@ def leave_out_doubts(mistake: Mistake, shape: Shape, decoders: Decoders) -> None
     only = tuple(name for name in names if name in needed or are_certain(name))
     if not are_certain(*only):
         return
-    for runs in together(mistake.runs(table)):
+    for runs in group_by_table_map(mistake.runs(table)):
         decoder = decoders.of(table, runs[0].table_map, runs[0].point, only)
         decoder.decode_all([event for run in runs for event in run.events])
         if decoder.has_lost_updates:

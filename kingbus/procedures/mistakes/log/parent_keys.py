@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Final
 
 from kingbus.procedures.mistakes.log.changes import Step, Turn, temporary_database
-from kingbus.procedures.mistakes.log.key_moves import KeyMove, Mover, key_of
+from kingbus.procedures.mistakes.log.key_moves import KeyChanger, KeyMove, key_of
 from kingbus.procedures.mistakes.log.key_weights import Key, KeyWeights
 from kingbus.rows.errors import InexactError
 from kingbus.servers.foreign_keys import ForeignKey
@@ -28,9 +28,9 @@ _HISTORY: Final = (
 )
 _FREED: Final = "freed = :turn, mark = :mark"
 _GIVEN: Final = {
-    Mover.OTHERS: "taken = :turn",
-    Mover.MISTAKE: "lent = :turn",
-    Mover.UNDO: (
+    KeyChanger.OTHERS: "taken = :turn",
+    KeyChanger.MISTAKE: "lent = :turn",
+    KeyChanger.UNDO: (
         "taken = CASE WHEN mark = :mark THEN taken ELSE MAX(taken, freed) END,"
         " lent = CASE WHEN freed THEN lent ELSE :turn END, freed = 0"
     ),
@@ -149,9 +149,9 @@ class ParentKeys:
                 continue
             # A row that regains its key is recognized by the key that it had in between, or by its
             # values.
-            if old and each.mover is Mover.OTHERS:
+            if old and each.mover is KeyChanger.OTHERS:
                 change(_FREED, weight=old, turn=each.turn, mark=new or each.digest)
-            if old and new and each.mover is Mover.OTHERS:
+            if old and new and each.mover is KeyChanger.OTHERS:
                 change("moved = :turn", weight=new, turn=each.turn)
             if new:
                 change(_GIVEN[each.mover], weight=new, turn=each.turn, mark=old or each.digest)

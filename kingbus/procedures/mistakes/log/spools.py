@@ -15,7 +15,7 @@ _HEAD: Final = Struct("III")
 _RUN_BYTES: Final = 16 << 10
 
 
-class Run(NamedTuple):
+class RowEventRun(NamedTuple):
     """Consecutive row events of one table. `turn` is the number of the mistake's transactions so
     far.
     """
@@ -33,7 +33,7 @@ class Run(NamedTuple):
         return _HEAD.size * len(self.events) + sum(map(len, self.events))
 
 
-class Mapped(NamedTuple):
+class SpooledTableMap(NamedTuple):
     """A table map event at one timeline point.
 
     `table` is the table's current name, or its logged name if the table no longer exists.
@@ -46,9 +46,9 @@ class Mapped(NamedTuple):
     event: bytes
 
 
-def together(runs: Iterable[Run]) -> Iterator[list[Run]]:
+def group_by_table_map(runs: Iterable[RowEventRun]) -> Iterator[list[RowEventRun]]:
     """Group adjacent runs with one table map, since small events are decoded faster together."""
-    group: list[Run] = []
+    group: list[RowEventRun] = []
     room = 0
     for run in runs:
         size = sum(map(len, run.events))
@@ -72,7 +72,7 @@ class Spool:
         self._file = file
         self._timeline = timeline
         self._point = timeline.start
-        self._maps: list[Mapped] = []
+        self._maps: list[SpooledTableMap] = []
         self._numbers: dict[bytes, int] = {}
         self._mapped: dict[int, int] = {}
 
@@ -87,10 +87,12 @@ class Spool:
         if number == len(self._maps):
             logged = logged_table(event)
             table = self._timeline.present(logged, self._point)
-            self._maps.append(Mapped(table or logged, logged, bool(table), self._point, event))
+            self._maps.append(
+                SpooledTableMap(table or logged, logged, bool(table), self._point, event)
+            )
         self._mapped[table_id(event)] = number
 
-    def map_of(self, event: bytes) -> Mapped | None:
+    def map_of(self, event: bytes) -> SpooledTableMap | None:
         number = self._mapped.get(table_id(event))
         return None if number is None else self._maps[number]
 
@@ -101,9 +103,9 @@ class Spool:
     def cut_back(self, size: int) -> None:
         self.size = self._file.seek(size)
 
-    def runs(self, table: Table, start: int, end: int) -> Iterator[Run]:
+    def runs(self, table: Table, start: int, end: int) -> Iterator[RowEventRun]:
         """Yield the events of a table between the file offsets `start` and `end`, oldest first."""
-        run, room = Run(0, b"", []), 0
+        run, room = RowEventRun(0, b"", []), 0
         maps = {number: each for number, each in enumerate(self._maps) if each.table == table}
         while start < end:
             self._file.seek(start)
@@ -115,7 +117,7 @@ class Spool:
             if size > room or turn != run.turn or mapped.event is not run.table_map:
                 if run.events:
                     yield run
-                run, room = Run(turn, mapped.event, [], mapped.point), _RUN_BYTES
+                run, room = RowEventRun(turn, mapped.event, [], mapped.point), _RUN_BYTES
             run.events.append(event)
             room -= size
         if run.events:

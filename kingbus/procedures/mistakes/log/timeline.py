@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from kingbus.procedures.mistakes.log.found import Found, is_after
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
-from kingbus.statements.course import Course
+from kingbus.statements.course import SchemaHistory
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import Table
 
@@ -32,7 +32,7 @@ class Timeline:
         self.unseen = ""
         """The reason why later DDL may be missing, or an empty string if none is missing."""
         self.ignores_case = ignores_case
-        self._courses: dict[tuple[Table, int], Course] = {}
+        self._courses: dict[tuple[Table, int], SchemaHistory] = {}
         for ddl in self.ddl:
             self.tables.add(ddl.statement, ddl.gtid)
             self.ddl_points[ddl.gtid_event] = self.tables.now
@@ -41,7 +41,7 @@ class Timeline:
         """Return the point of a transaction that is not DDL, and is not before `since`."""
         return bisect_left(self.ddl, x=True, lo=since, key=lambda ddl: is_after(ddl.found, found))
 
-    def course(self, logged: Table, point: int) -> Course:
+    def course(self, logged: Table, point: int) -> SchemaHistory:
         """Return the schema history, from `point` on, of the table that was then named `logged`."""
         if (logged, point) not in self._courses:
             self._courses[logged, point] = self.tables.follow(logged, point)
@@ -51,18 +51,18 @@ class Timeline:
         """Return the name that an existing table had at `point`, or None if it did not exist
         then.
         """
-        return self._translated(table, self.tables.now, point)
+        return self._name_at_point(table, self.tables.now, point)
 
     def present(self, logged: Table, point: int) -> Table | None:
         """Return the current name of the table that was named `logged` at `point`.
 
         Return None for a dropped table, and for the shadow table of an online schema change.
         """
-        table = self._translated(logged, point, self.tables.now)
+        table = self._name_at_point(logged, point, self.tables.now)
         former = table and self.former(table, point)
         return table if former and former.meets(logged) else None
 
-    def _translated(self, table: Table, at: int, point: int) -> Table | None:
+    def _name_at_point(self, table: Table, at: int, point: int) -> Table | None:
         name = self.tables.name_at(table, at, point)
         if name is None and self.tables.name_at(table, at, at) is None:
             # The table was created by a statement that is not in the log.

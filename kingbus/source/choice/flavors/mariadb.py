@@ -91,12 +91,12 @@ class MariaDBSets(ServerSets):
         new source without a domain has missed all of another server's writes.
         """
         info = self.info
-        found = GtidSet() if info.is_galera else self._skipped(executed.subtract(purged))
+        found = GtidSet() if info.is_galera else self._skipped_gtids(executed.subtract(purged))
         unknown = domains - {*Position.of(info.gtid_executed).last, *info.applied.last}
         keys = {key for key in _keys_of(executed) if _domain_of(key) in unknown}
         return found.union(executed.only(keys))
 
-    def _skipped(self, executed: GtidSet) -> GtidSet:
+    def _skipped_gtids(self, executed: GtidSet) -> GtidSet:
         """Return the transactions that the server lacks although it may have all later ones, such
         as a local write at a replica from which the relay pulled.
 
@@ -130,7 +130,7 @@ class MariaDBSets(ServerSets):
     ) -> bool:
         if self.lacking(executed, source, position):
             return False
-        return self._skipped(executed).contains(lacks)
+        return self._skipped_gtids(executed).contains(lacks)
 
     def in_place_of(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
         """Return the server's transactions that the relay lacks, if they share a domain with

@@ -21,9 +21,11 @@ class MySQLSets(ServerSets):
     def lacking(
         self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
     ) -> GtidSet:
-        return executed.subtract(self.info.gtid_executed).subtract(self._committing(source))
+        return executed.subtract(self.info.gtid_executed).subtract(
+            self._gtids_being_committed(source)
+        )
 
-    def _committing(self, source: ReceiverSession | None) -> GtidSet:
+    def _gtids_being_committed(self, source: ReceiverSession | None) -> GtidSet:
         """Return the transactions that the server is still committing but will not roll back.
 
         With AFTER_SYNC, a source does not count a transaction as executed until a replica has

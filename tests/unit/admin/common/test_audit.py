@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.admin.common.audit import SAME_MAX, Audit, without_secrets
+from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX, Audit, without_secrets
 from kingbus.pb.command_pb2 import Command, MemberAttributes, SourceChoice
 from kingbus.state.audit import LINES_MAX
 from kingbus.state.command import encode
@@ -132,17 +132,17 @@ async def test_refused_requests_do_not_evict_changes_from_the_audit_log(pair: Pa
     """Somebody who may not do a thing tries it again and again."""
     browser = Browser(pair.n2, TOKENS)
     headers = {"authorization": "Bearer read-token"}
-    for _ in range(SAME_MAX + 5):
+    for _ in range(REPEATS_PER_MINUTE_MAX + 5):
         await browser.ask("PUT", "/binlog/syncer/stop", headers=headers)
-    assert len(await lines(browser)) == SAME_MAX
+    assert len(await lines(browser)) == REPEATS_PER_MINUTE_MAX
 
 
 async def test_refusals_are_limited_whatever_they_name(pair: Pair) -> None:
     """In SQL the client chooses the names in an action."""
     audit = pair.n2.operations.audit
-    for number in range(SAME_MAX + 5):
+    for number in range(REPEATS_PER_MINUTE_MAX + 5):
         await audit.note(who="ana", address="", action=f"DROP USER 'a{number}'", refusal="1227")
-    assert len(audit.last(100)) == SAME_MAX
+    assert len(audit.last(100)) == REPEATS_PER_MINUTE_MAX
 
 
 @pytest.mark.parametrize(("callers", "kept"), [(1, LINES_MAX // 8), (50, LINES_MAX // 4)])

@@ -8,7 +8,7 @@ import trio.testing
 
 from kingbus.admin.api.errors import GoneError, NotFoundError, UnavailableError
 from kingbus.admin.api.schema import ReadEntries
-from kingbus.admin.files.storage import HASH_BYTES_MAX, WAIT_SECONDS_MAX, StorageQuestions
+from kingbus.admin.files.storage import HASH_BYTES_MAX, WAIT_SECONDS_MAX, StorageOperations
 from kingbus.raft.types import Entry
 from kingbus.storage.errors import CorruptRecordError
 from tests.support.relay_node import MemoryLog, RelayNode, run_inline
@@ -21,7 +21,7 @@ def log_of(*data):
 
 
 def questions(log, *, applied=None, digest_at=None):
-    return StorageQuestions(
+    return StorageOperations(
         log=log,
         applied=lambda: log.last_index() if applied is None else applied,
         digest_at=digest_at,

@@ -9,7 +9,7 @@ from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.replies import AuditData, JournalData
 from kingbus.admin.http.page import events, live
 from kingbus.admin.http.page.headline import headline_of
-from kingbus.admin.http.page.live import Live
+from kingbus.admin.http.page.live import LivePageData
 from kingbus.admin.status import examiner
 from kingbus.health.verdict import Verdict
 from kingbus.problems import CHANGE_STARTED
@@ -21,7 +21,7 @@ from tests.support.health.replicas import attached
 async def test_a_follower_shows_the_whole_cluster(autojump_clock):
     """All members and the source, and a verdict of them; asked once for all who look."""
     pair = Pair()
-    page = Live(pair.n2.operations)
+    page = LivePageData(pair.n2.operations)
     source = {"mysql_addr": "10.0.0.9:3306", "mysql_user": "repl", "mysql_password": "hunter2"}
     await pair.n2.operations.forward("PUT", "/binlog/syncer/start", source)
     found = []
@@ -49,7 +49,7 @@ async def test_many_replicas_are_all_listed_but_less_often(autojump_clock):
     """What an open page costs a node each second does not grow with them."""
     pair = Pair()
     pair.n1.listener.attached = [attached(str(number)) for number in range(1000)]
-    page = Live(pair.n1.operations)
+    page = LivePageData(pair.n1.operations)
     first = await page.snapshot()
 
     facts = json.loads(first)
@@ -189,7 +189,7 @@ async def test_the_page_promptly_reports_a_missing_leader(autojump_clock):
     """It does not wait for one, as other requests do."""
     pair = Pair()
     pair.shared.leader_id = 0
-    page = Live(pair.n2.operations)
+    page = LivePageData(pair.n2.operations)
     began = trio.current_time()
     facts = json.loads(await page.snapshot())
 
@@ -211,5 +211,5 @@ async def test_an_unavailable_receiver_status_is_shown_as_source_unknown(
         raise UnavailableError("it is busy")
 
     monkeypatch.setattr(operations.sources, "receiver", receiver)
-    facts = json.loads(await Live(operations).snapshot())
+    facts = json.loads(await LivePageData(operations).snapshot())
     assert facts["verdict"] == {"status": "DEGRADED", "reason": f"source unknown: {reason}"}

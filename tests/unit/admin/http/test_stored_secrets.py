@@ -16,7 +16,7 @@ import pytest
 
 from kingbus.accounts.roles import Role
 from kingbus.accounts.users import new_user
-from kingbus.admin.common.audit import SAME_MAX
+from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX
 from kingbus.admin.http.access import Access
 from kingbus.admin.http.app import create_app
 from kingbus.admin.service.sql import SqlAdministration
@@ -280,7 +280,7 @@ async def test_a_contacted_address_is_audited_despite_many_refusals_or_a_long_re
     """Neither by many refusals before, nor by a long request."""
     address = scene.server.address
     with scene.watched("after refusals") as has_dialled:
-        for _ in range(SAME_MAX + 1):
+        for _ in range(REPEATS_PER_MINUTE_MAX + 1):
             await scene.ask("PUT", "/binlog/syncer/stop", json={"unknown": 1})
         await scene.ask("PUT", "/binlog/syncer/failover", json={"to": address})
         assert has_dialled()

@@ -5,8 +5,8 @@ from dataclasses import replace
 from kingbus.admin.api.schema import Rewound
 from kingbus.admin.channels.guards import Presence
 from kingbus.admin.channels.promotion_evidence import Evidence
-from kingbus.admin.journal.failovers import ATTEMPTS_MAX, REASONS_SECONDS, FailoverStory
-from kingbus.admin.journal.news import FORGET_SECONDS, SOURCE, News, Observation, lines_of
+from kingbus.admin.journal.failovers import ATTEMPTS_MAX, REASONS_SECONDS, PromotionJournal
+from kingbus.admin.journal.news import FORGET_SECONDS, SOURCE, ChangeTracker, Observation, lines_of
 from kingbus.pb.command_pb2 import FencedServer, JournalLine, Promotion
 from kingbus.source.monitor.monitor import SessionState
 from kingbus.state.instances import FORMER_SOURCE, REPLICA, Instance
@@ -43,16 +43,16 @@ class Journal:
         self.lines: list[JournalLine] = []
 
     def promotion(self, found: Evidence, now: float) -> list[str]:
-        story = FailoverStory(self.channel, self.lines, now)
+        story = PromotionJournal(self.channel, self.lines, now)
         return self._add(list(story.of_promotions([found], [], "")), now)
 
     def old_source(self, last: Promotion, entry: Instance | None, seen: Presence) -> list[str]:
         now = self.lines[-1].time / 1e6 + 60
-        story = FailoverStory(self.channel, self.lines, now)
+        story = PromotionJournal(self.channel, self.lines, now)
         return self._add(list(story.old_sources(last, filter(None, [entry]), {"old:1": seen})), now)
 
     def _add(self, observed: list[Observation], now: float) -> list[str]:
-        news = News(self.lines).of(SOURCE, observed, now)
+        news = ChangeTracker(self.lines).of(SOURCE, observed, now)
         added = lines_of(news, self.lines[-1].time if self.lines else 0, now)
         self.lines += added
         return [each.text for each in added]
@@ -79,7 +79,7 @@ def test_failover_steps_are_journaled_once_and_in_order() -> None:
 def test_the_receiver_state_is_ordered_correctly_among_the_failover_steps() -> None:
     pulling = Observation(kind=SOURCE, subject="", state="any", text="")
     for address, index in (("old:1", 0), ("new:1", 3)):
-        told = FailoverStory("", (), 104).of_promotions([witnessed("done")], [pulling], address)
+        told = PromotionJournal("", (), 104).of_promotions([witnessed("done")], [pulling], address)
         assert list(told).index(pulling) == index
 
 
@@ -163,7 +163,7 @@ def test_the_old_source_is_followed_until_it_rejoins_even_after_the_next_promoti
 
 def test_a_rewind_names_the_transactions_and_their_copy() -> None:
     report = Rewound(address="old:1", transactions=2, gtids="a:8-9", file="/saved/a.binlog")
-    (told,) = FailoverStory("", (), 0).rewinds([report])
+    (told,) = PromotionJournal("", (), 0).rewinds([report])
     assert told.text == (
         "old:1 was rewound by 2 transactions that no other server has (a:8-9); "
         "a copy is in /saved/a.binlog"

@@ -16,7 +16,7 @@ from kingbus.admin.journal.news import (
     PURGE_PAUSE_SECONDS,
     REPLICA,
     WARNING,
-    News,
+    ChangeTracker,
     Observation,
     lines_of,
 )
@@ -38,7 +38,9 @@ WARNED = Observation(
 )
 
 
-def told(news: News, kind: str, facts: Sequence[Observation], now: float = 0.0) -> list[str]:
+def told(
+    news: ChangeTracker, kind: str, facts: Sequence[Observation], now: float = 0.0
+) -> list[str]:
     """The states that get a line, which is then stored."""
     found = news.of(kind, facts, now)
     news.note(found, now)
@@ -47,21 +49,21 @@ def told(news: News, kind: str, facts: Sequence[Observation], now: float = 0.0) 
 
 def test_a_new_leader_journals_only_abnormal_states_and_later_changes() -> None:
     """What is as ever is told once it has changed, and each state once."""
-    news = News(())
+    news = ChangeTracker(())
     assert told(news, MEMBER, [UP]) == []
     assert told(news, MEMBER, [DOWN], 1) == ["down"]
     assert told(news, MEMBER, [DOWN], 2) == []
-    assert told(News(()), MEMBER, [DOWN]) == ["down"]
+    assert told(ChangeTracker(()), MEMBER, [DOWN]) == ["down"]
     assert told(news, MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
 
 
 def test_a_new_leader_continues_the_journal() -> None:
     """It repeats nothing, and tells what changed when nobody led."""
     lines = lines_of([DOWN, WARNED], 0, 100.0)
-    news = News(lines)
+    news = ChangeTracker(lines)
     assert told(news, MEMBER, [DOWN], 101) == []
     assert told(news, WARNING, [replace(WARNED, text="n1: 12 s behind")], 101) == []
-    assert told(News(lines), MEMBER, [UP], 101) == ["up"]
+    assert told(ChangeTracker(lines), MEMBER, [UP], 101) == ["up"]
 
 
 async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
@@ -86,13 +88,13 @@ async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
 
 def test_an_event_that_was_not_stored_is_retried() -> None:
     """A line that could not be stored comes with the next look."""
-    news = News(())
+    news = ChangeTracker(())
     assert news.of(MEMBER, [DOWN], 0) == news.of(MEMBER, [DOWN], 1) == [DOWN]
 
 
 def test_removed_members_and_cleared_warnings_are_recorded() -> None:
     """Of members that were removed, and of warnings, unless the member does not answer."""
-    news = News(())
+    news = ChangeTracker(())
     assert told(news, WARNING, [WARNED]) == ["on"]
     assert news.of(WARNING, [], 1, silent={"n1"}) == []
     assert told(news, WARNING, [], 2) == ["over"]
@@ -112,7 +114,7 @@ def test_a_joining_member_is_not_journaled_as_down_before_it_has_joined() -> Non
         for number in (1, 2)
     )
     cluster = Cluster(cluster_id=1, index=1, members=members)
-    news, texts = News(()), []
+    news, texts = ChangeTracker(()), []
     for up, announced in (({1}, ()), ({1, 2}, (2,)), ({1}, (2,))):
         status = FakeStatus(1, "leader", 1, 10, up=frozenset(up))
         found = news.of(MEMBER, list(facts.members(cluster, status, announced)), 0)
@@ -151,14 +153,14 @@ def test_replicas_of_one_host_are_told_apart() -> None:
 
 def test_flapping_does_not_fill_the_journal() -> None:
     """A few lines a minute about each subject; the last state is told in the end."""
-    news = News(())
+    news = ChangeTracker(())
     looks = [told(news, MEMBER, [(UP, DOWN)[at % 2]], at) for at in range(59)]
     assert sum(map(len, looks)) == LINES_A_MINUTE
     assert told(news, MEMBER, [UP], 200) + told(news, MEMBER, [DOWN], 201) != []
     purges = [
         Observation(kind=PURGE, subject="", state=f"binlog.{at}", text="") for at in range(100)
     ]
-    news = News(())
+    news = ChangeTracker(())
     told(news, PURGE, purges[:1])
     assert [at for at in range(1, 100) if told(news, PURGE, [purges[at]], at * 20)] == [
         1,
@@ -172,7 +174,7 @@ def test_flapping_does_not_fill_the_journal() -> None:
 
 def test_the_first_file_is_no_purge() -> None:
     """A new cluster has no files at first, and nothing was purged when it gets one."""
-    news = News(())
+    news = ChangeTracker(())
     first = Observation(kind=PURGE, subject="", state="binlog.1", text="")
     assert told(news, PURGE, []) == told(news, PURGE, [first], 1) == []
     assert told(news, PURGE, [replace(first, state="binlog.2")], 2) == ["binlog.2"]
@@ -180,7 +182,7 @@ def test_the_first_file_is_no_purge() -> None:
 
 def test_an_unknown_state_records_nothing() -> None:
     """An empty state is neither news nor an end."""
-    news = News(())
+    news = ChangeTracker(())
     told(news, MEMBER, [UP])
     assert told(news, MEMBER, [replace(UP, state="")], 1) == []
     assert told(news, MEMBER, [UP], 2) == []

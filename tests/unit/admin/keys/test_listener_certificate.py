@@ -3,14 +3,14 @@
 from collections.abc import Callable
 
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
-from kingbus.replicas.server.certificate import MadeCertificate
+from kingbus.replicas.server.certificate import GeneratedCertificate
 from tests.support.admin.fakes import FakeKeys, Member1, Pair
 
 
-class Shown(list[MadeCertificate]):
+class Shown(list[GeneratedCertificate]):
     """What the listeners of a node were given, in order."""
 
-    async def show(self, made: MadeCertificate) -> None:
+    async def show(self, made: GeneratedCertificate) -> None:
         self.append(made)
 
 

@@ -19,7 +19,7 @@ from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.keys.rotation import Rotation
 from kingbus.pb.command_pb2 import Command, JoinToken, MemberAttributes, SourceConfig
 from kingbus.security.authority import Authority, Trust, is_or_follows
-from kingbus.security.requirement import Secured
+from kingbus.security.requirement import ConnectionTls
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret, KeyNotKeptError, WrongKeyError
 from kingbus.state.command import COMMAND_VERSION
 from tests.support.admin.api_client import Browser
@@ -260,13 +260,13 @@ async def test_a_revoked_certificate_stays_revoked(
     assert set(rotation.revoked.times) == {"b", "c"}
 
 
-async def client_of(rotation: Rotation, name: str) -> Secured:
+async def client_of(rotation: Rotation, name: str) -> ConnectionTls:
     """What a listener knows of a client with a new certificate."""
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
     pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     issued = await rotation.issue(IssueCertificate(name=name, public_key=pem, ttl=86400))
     made = x509.load_pem_x509_certificate(issued["certificate"].encode())
-    return Secured(
+    return ConnectionTls(
         name=name,
         issuer="/" + made.issuer.rfc4514_string(),
         serial=made.serial_number,

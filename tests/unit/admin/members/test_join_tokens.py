@@ -10,7 +10,7 @@ import trio
 
 from kingbus.admin.api.token_text import MalformedTokenError, TokenText, hash_of, new_secret
 from kingbus.admin.http.access import Access
-from kingbus.admin.members.join_tokens import Reception
+from kingbus.admin.members.join_tokens import JoinCallHandler
 from kingbus.daemon.tls.peer_trust import PeerTrust
 from kingbus.pb.command_pb2 import Command, MemberAttributes
 from kingbus.security.authority import Authority, fingerprint_of
@@ -38,7 +38,7 @@ async def create(pair: Pair, **wanted: object) -> TokenText:
 
 async def join(pair: Pair, token: TokenText, **member: object) -> tuple[int, Any]:
     """What a follower answers a node that calls it: a status, and members or a message."""
-    reception = Reception(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
+    reception = JoinCallHandler(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
     asked = {"secret": token.secret.reveal(), "member": {**N4, **member}}
     answer = json.loads(await reception.handle_call(0, json.dumps(asked).encode()))
     body = answer["body"]
@@ -156,7 +156,7 @@ async def test_a_refused_join_does_not_use_up_the_token(pair: Pair) -> None:
 async def test_joins_and_refusals_are_audited(pair: Pair) -> None:
     """Tokens that somebody invents do not push out what others did."""
     token, operations = await create(pair), pair.n2.operations
-    reception = Reception(
+    reception = JoinCallHandler(
         forward=operations.forward,
         keys=FakeKeys(pair.secret),  # type: ignore[arg-type]
         audit=operations.audit,
@@ -173,7 +173,7 @@ async def test_joins_and_refusals_are_audited(pair: Pair) -> None:
 
 
 async def test_a_malformed_body_is_refused(pair: Pair) -> None:
-    reception = Reception(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
+    reception = JoinCallHandler(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
     for body in (b"", b"\xff", b"[" * 100_000, b"[]", b'{"secret":""}'):
         assert json.loads(await reception.handle_call(0, body))["status"] == 400
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from kingbus.admin.api.schema import ReplaceMember
-from kingbus.admin.members.renewal import Renewal
+from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.pb.command_pb2 import Command, ServerConfig
 from kingbus.state.command import encode
 from tests.support.admin.fakes import Pair
@@ -20,7 +20,9 @@ async def test_a_retry_keeps_role_admin_url_and_listener(votes, was_added):
     node = shared.nodes[shared.leader_id]
     node.peers = SimpleNamespace(active=set, was_heard=lambda _: False)
     node.member_id = node.id
-    renewal = Renewal(node=node, relays=node, transport=None, states=lambda: [shared.state])
+    renewal = MemberReplacement(
+        node=node, relays=node, transport=None, states=lambda: [shared.state]
+    )
     old = await node.membership.add("n4", [URL], [ADMIN_URL], learner=not votes)
     listener = ServerConfig(member_id=old.id, address="127.0.0.1:3390")
     await node.propose(encode(Command(server_config=listener)))

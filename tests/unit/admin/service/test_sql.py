@@ -26,7 +26,7 @@ from kingbus.pb.command_pb2 import (
 from kingbus.retention.purger import SeenReplica
 from kingbus.security.requirement import NONE, Requirement
 from kingbus.security.secrets import SOURCE_PASSWORD
-from kingbus.sql.admin_statements import AccountPassword, UserAction, UserOrder
+from kingbus.sql.admin_statements import AccountPassword, UserAction, UserStatement
 from kingbus.sql.administration import SourceChange
 from kingbus.state.relay_state import RelayState
 from kingbus.state.retention import Need
@@ -84,7 +84,9 @@ class Rig:
             for name, password in zip(names, passwords, strict=True)
         )
         more.pop("native", None)
-        return list(await self.follower.change_users(UserOrder(action=action, users=users, **more)))
+        return list(
+            await self.follower.change_users(UserStatement(action=action, users=users, **more))
+        )
 
 
 @pytest.fixture
@@ -340,28 +342,28 @@ async def test_accounts_with_the_same_name_and_different_hosts_are_separate(rig:
     )
     ssl = Requirement(kind="ANY")
     for user in (here, anywhere):
-        made = UserOrder(action="create", users=(user,), require=ssl if user is here else None)
+        made = UserStatement(action="create", users=(user,), require=ssl if user is here else None)
         await rig.follower.change_users(made)
         assert (await refused(rig.follower.change_users(made)))[0] == 1396
     assert rig.state.users.keys() == {"a", "a\x0010.1.%"}
     assert rig.state.users["a"].host == ""
 
-    await rig.follower.change_users(UserOrder(action="grant", users=(here,), **order))
+    await rig.follower.change_users(UserStatement(action="grant", users=(here,), **order))
     assert list(rig.state.users["a"].rights) == []
-    again = UserOrder(action="revoke", users=(here, anywhere), **order)
+    again = UserStatement(action="revoke", users=(here, anywhere), **order)
     assert await rig.follower.change_users(again) == ["a"]
     password = rig.state.users["a\x0010.1.%"].sha2_verifier
     free = replace(here, password=None)
-    await rig.follower.change_users(UserOrder(action="password", users=(free,), require=NONE))
+    await rig.follower.change_users(UserStatement(action="password", users=(free,), require=NONE))
     found = stored_user(rig.state.users["a\x0010.1.%"])
     assert (found.require, found.verifier.sha2) == (NONE, password)
     code, message = await refused(
         rig.follower.change_users(
-            UserOrder(action="drop", users=(replace(here, host="10.2.%"), anywhere))
+            UserStatement(action="drop", users=(replace(here, host="10.2.%"), anywhere))
         )
     )
     assert (code, "'a'@'10.2.%'" in message) == (1396, True)
-    await rig.follower.change_users(UserOrder(action="drop", users=(here,)))
+    await rig.follower.change_users(UserStatement(action="drop", users=(here,)))
     assert rig.state.users.keys() == {"a"}
 
 
@@ -378,7 +380,7 @@ async def test_a_bound_administrator_changes_its_channel_s_users(rig: Rig) -> No
             assert (await refused(changed))[0] == code
         # Otherwise the one with that name could not log in from there any more.
         here = AccountPassword(user=name, password="y", host="10.1.0.7")
-        made = UserOrder(action="create", users=(here,), within=1)
+        made = UserStatement(action="create", users=(here,), within=1)
         assert (await refused(rig.follower.change_users(made)))[0] == 1396
     assert has_password(rig.state.users["free"], "x")
 
@@ -419,7 +421,7 @@ async def test_a_listeners_user_has_two_passwords_for_a_time(rig: Rig) -> None:
 
     async def alter(**how: Any) -> None:
         user = AccountPassword(user="replica", **how)
-        await rig.follower.change_users(UserOrder(action="password", users=(user,)))
+        await rig.follower.change_users(UserStatement(action="password", users=(user,)))
 
     assert (await refused(rig.change("password", "replica", "nobody", passwords="yz")))[0] == 1396
     assert [valid(number) for number in members] == [["one"]] * 2
@@ -449,7 +451,9 @@ async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
     rig.follower._runner = slowly
     async with trio.open_nursery() as nursery:
         for name in ("a", "b", "c"):
-            order = UserOrder(action="create", users=(AccountPassword(user=name, password="x"),))
+            order = UserStatement(
+                action="create", users=(AccountPassword(user=name, password="x"),)
+            )
             nursery.start_soon(rig.follower.change_users, order)
     assert at_once == [1, 1, 1]
     assert set(rig.state.users) == {"a", "b", "c"}

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.accounts.users import new_user, stored_user
 from kingbus.admin.api.schema import ChangeUsers
-from kingbus.admin.users.capture import resealed
+from kingbus.admin.users.capture import reencrypt_passwords
 from kingbus.admin.users.plan import plan_users, users_at
 from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
 from kingbus.security.secrets import QUERIES_PASSWORD, ClusterSecret
@@ -82,7 +82,7 @@ async def test_options_outlast_grants_configured_users_and_keys() -> None:
     assert users_at(state.users, [new_user("cdc", "configured")], 0) == [cdc]
 
     assert pair.secret is not None
-    (sealed,) = resealed(state.users.values(), new.joined_by(pair.secret))
+    (sealed,) = reencrypt_passwords(state.users.values(), new.with_other_key(pair.secret))
     assert new.open(sealed.queries.password, QUERIES_PASSWORD) == SECRET
     assert stored_user(sealed) == cdc, "sessions go on"
 

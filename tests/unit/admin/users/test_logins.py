@@ -5,7 +5,7 @@ import pytest
 from kingbus.accounts.users import new_user
 from kingbus.admin.users.logins import Logins
 from kingbus.pb.command_pb2 import TlsRequirement, User
-from kingbus.security.requirement import Secured
+from kingbus.security.requirement import ConnectionTls
 from kingbus.state.accounts import key_of
 
 
@@ -34,7 +34,7 @@ async def test_logins_are_restricted_by_host_and_tls_requirement(
     stored = {key_of(user): user for user in users}
     logins = Logins(users=lambda: stored, listener=lambda: None, channels=dict)
     assert logins.knows("ana")
-    client = Secured(protocol="TLSv1.3" if is_secure else "")
+    client = ConnectionTls(protocol="TLSv1.3" if is_secure else "")
     found = await logins.check("ana", "secret", host=host, client=client)
     assert (None if found is None else str(found.role)) == role
 
@@ -44,7 +44,7 @@ async def test_a_certificate_replaces_the_password(require: str, is_enough: bool
     """Unless the account requires a certificate: then it needs both, as in MySQL."""
     user = account("10.1.%", "operate", require)
     logins = Logins(users=lambda: {key_of(user): user}, listener=lambda: None, channels=dict)
-    client = Secured(protocol="TLSv1.3", name="ana", is_verified=True)
+    client = ConnectionTls(protocol="TLSv1.3", name="ana", is_verified=True)
     assert (logins.certified(client, host="10.1.0.7") is not None) == is_enough
     assert logins.certified(client, host="10.2.0.7") is None
     assert await logins.check("ana", "secret", host="10.1.0.7", client=client) is not None

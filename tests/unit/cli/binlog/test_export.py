@@ -9,7 +9,13 @@ import pytest
 
 from kingbus.archive.directory import DirectoryStore
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.binlog.export_writer import Exported, ExportError, HeldFile, chosen, export
+from kingbus.cli.binlog.export_writer import (
+    ExportableFile,
+    ExportError,
+    ExportResult,
+    chosen,
+    export,
+)
 
 UUID = "aaaaaaaa-0000-0000-0000-000000000001"
 
@@ -29,9 +35,9 @@ class MemoryFiles:
         self.bytes_left = 1 << 30
         self.read_bytes = 0
 
-    def files(self) -> list[HeldFile]:
+    def files(self) -> list[ExportableFile]:
         return [
-            HeldFile(
+            ExportableFile(
                 name=name,
                 size=len(data),
                 closed=name != self.open,
@@ -64,7 +70,7 @@ class PatientFiles(MemoryFiles):
         return self.content[name][offset : offset + size_max]
 
 
-def run(source: MemoryFiles, directory: Path) -> list[Exported]:
+def run(source: MemoryFiles, directory: Path) -> list[ExportResult]:
     return list(export(source, source.files(), directory))
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.cli.binlog.commands import _name_cut_off, kept_note
+from kingbus.cli.binlog.commands import _warn_of_cut_off_replicas, kept_note
 from kingbus.cli.common.connection import client
 from kingbus.cli.main import invoke
 from kingbus.retention.purger import SeenReplica
@@ -90,5 +90,5 @@ def test_purge_asks_for_confirmation_if_the_affected_replicas_cannot_be_determin
 
     monkeypatch.setattr(api_with_loss.pair.n1.purger, "would_cut_off", fail)
     with client(api_with_loss.url, None) as api:
-        assert _name_cut_off(api, "", {"to": "binlog.000002"})
+        assert _warn_of_cut_off_replicas(api, "", {"to": "binlog.000002"})
     assert "replicas may still need these files: no leader" in capsys.readouterr().err

@@ -6,13 +6,13 @@ from kingbus.binlog import charsets
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.rows.json_values import decode_json
 from kingbus.rows.row_values import decode_value
-from kingbus.rows.table_maps import Bytes, Column
+from kingbus.rows.table_maps import ByteReader, Column
 from kingbus.rows.times import decode_decimal
 
 
 def value(type_: int, metadata: int, data: bytes, **more: object) -> object:
     column = Column(type=type_, metadata=metadata, name="c", **more)
-    return decode_value(column, Bytes(memoryview(data)))
+    return decode_value(column, ByteReader(memoryview(data)))
 
 
 def test_a_negative_time_is_a_complement_with_its_fraction():
@@ -42,8 +42,8 @@ def test_a_vector_is_shown_in_its_bytes():
 
 
 def test_a_decimal_keeps_all_its_digits():
-    assert decode_decimal(4, 2, Bytes(memoryview(b"\x81\x05"))) == "1.05"
-    assert decode_decimal(4, 2, Bytes(memoryview(b"\x7e\xfa"))) == "-1.05"
+    assert decode_decimal(4, 2, ByteReader(memoryview(b"\x81\x05"))) == "1.05"
+    assert decode_decimal(4, 2, ByteReader(memoryview(b"\x7e\xfa"))) == "-1.05"
 
 
 @pytest.mark.parametrize("data", [b"\x00\x01", b"\x02\xff\xff\x00\x00", b"\x0c\xff", b"\x0e\x00"])

@@ -13,7 +13,7 @@ from kingbus.cli.main import invoke
 from kingbus.pb.command_pb2 import Command
 from kingbus.security.authority import Authority, Identity
 from kingbus.security.certificate_files import read_pair
-from kingbus.security.requirement import Secured
+from kingbus.security.requirement import ConnectionTls
 from kingbus.security.revocations import Revocations
 from tests.support.admin.running_api import RunningApi
 
@@ -57,7 +57,7 @@ def test_a_name_whose_certificate_was_revoked_gets_another_one(
         assert begins < datetime.now(UTC)
         issuer = f"/CN={made.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value}"
         shown.append(
-            Secured(name="app", issuer=issuer, serial=made.serial_number, is_verified=True)
+            ConnectionTls(name="app", issuer=issuer, serial=made.serial_number, is_verified=True)
         )
         if not number:
             assert invoke(["ca", "revoke", "app"]) == 0

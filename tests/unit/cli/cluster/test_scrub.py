@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
-from kingbus.cli.cluster.commands import Node, NotComparedError, _compared
+from kingbus.cli.cluster.commands import Node, NotComparedError, _compare_nodes
 
 LAST = 30
 FILES = (3, 12, 21)
@@ -53,7 +53,7 @@ class Member(AdminClient):
 def scrubbed(members: Sequence[Member]) -> dict[str, Any]:
     nodes = [Node(name=f"n{number}", api=member) for number, member in enumerate(members, 1)]
     with ThreadPoolExecutor(len(nodes)) as pool:
-        return _compared(nodes, pool)
+        return _compare_nodes(nodes, pool)
 
 
 @pytest.mark.parametrize("at", range(1, 8))

@@ -11,8 +11,8 @@ import pytest
 from kingbus.admin.status import cluster_status
 from kingbus.cli.main import invoke
 from kingbus.daemon.measures import WRITES_MIN, write_seconds
-from kingbus.health.checks.appliers import applying, of_relay
-from kingbus.health.checks.examination import examined
+from kingbus.health.checks.appliers import applying, rows_from_relay
+from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.finding import EXIT_CODES, worst_of
 from kingbus.health.member_warnings import STALL_SECONDS, stalled_disk
 from kingbus.health.verdict import verdict_of
@@ -158,7 +158,7 @@ def test_each_fault_produces_its_findings_and_exit_code(
     """Each is named once, with what it is about; never taken lighter than by `status --check`."""
     facts = copy.deepcopy(healthy)
     fault(facts)
-    findings = examined(facts, NOW)
+    findings = find_problems(facts, NOW)
     assert [each.code for each in findings] == found
     assert EXIT_CODES[worst_of(findings)] == code
     assert not about or findings[0].subject == about
@@ -180,7 +180,7 @@ def test_two_hours_of_retention_are_reported_unless_the_archive_serves_older_fil
     measures(reserve_seconds=7200)(facts)
     archive(serving=serving)(facts)
     source(seconds_behind_source=lag, status="stopped" if lag is None else "running")(facts)
-    codes = [each.code for each in examined(facts, NOW)]
+    codes = [each.code for each in find_problems(facts, NOW)]
     assert [code for code in codes if not code.startswith("source-")] == found
 
 
@@ -188,7 +188,7 @@ def test_sizes_in_findings_are_shown_in_readable_units(healthy: Facts) -> None:
     """The warning has them in bytes."""
     facts = copy.deepcopy(healthy)
     warns(f"reserve-data-size ({2 << 30}) is less than 3 x the source's")(facts)  # an older member
-    (found,) = examined(facts, NOW)
+    (found,) = find_problems(facts, NOW)
     assert found.problem.startswith("reserve-data-size (2GB) is less than 3 x the source's")
 
 
@@ -197,7 +197,7 @@ def test_removing_a_dead_member_is_advised_only_while_a_majority_is_up(healthy: 
     for names, can_be_removed in ((["n3"], True), (["n2", "n3"], False)):
         facts = copy.deepcopy(healthy)
         dead(*names, of=3)(facts)
-        found = examined(facts, NOW)[-1]
+        found = find_problems(facts, NOW)[-1]
         assert found.code == "member-down"
         assert ("member remove" in found.advice) is can_be_removed
 
@@ -206,7 +206,7 @@ def test_suggested_commands_for_a_named_channel_include_the_channel_option(healt
     """They name it, or they would change another source."""
     facts = copy.deepcopy(healthy)
     facts["named_sources"]["two"] = facts["source"] | {"status": "error", "error": DENIED}
-    (found,) = examined(facts, NOW)
+    (found,) = find_problems(facts, NOW)
     assert found.subject == "source 10.0.0.9:3306 of channel two"
     assert found.action == "kingbus source password --channel two --password-file FILE"
 
@@ -287,8 +287,8 @@ def test_applier_problems_of_a_replica_are_reported_but_an_intended_delay_is_not
 def test_other_sources_of_a_replica_do_not_matter(healthy: Facts) -> None:
     """Only the row whose source is the relay; all, if it cannot be told."""
     rows = [row(Source_UUID="other"), row(Source_UUID=healthy["source"]["syncer_uuid"].upper())]
-    assert of_relay(rows, healthy) == rows[1:]
-    assert of_relay(rows[:1], healthy) == rows[:1]
+    assert rows_from_relay(rows, healthy) == rows[1:]
+    assert rows_from_relay(rows[:1], healthy) == rows[:1]
 
 
 # What members measure ----------------------------------------------------------------------------
@@ -324,7 +324,7 @@ def test_the_smallest_reserve_is_named(healthy: Facts) -> None:
     archive(serving=False)(facts)
     measures(free_bytes=2 * GB, reserve_seconds=7200)(facts)
     member("n2", measures=HEALTHY.model_dump() | {"reserve_bytes": 6 << 30})(facts)
-    (found,) = examined(facts, NOW)
+    (found,) = find_problems(facts, NOW)
     assert found.cause.startswith("the smallest reserve-data-size is 6GB (on n2), which")
     warning = reserve_warning({"n1": 9 << 30, "n2": 2 << 30, "n3": 0}, 1 << 30)
     assert warning.startswith("the smallest reserve-data-size (2GB, on n2) is less")
@@ -334,7 +334,10 @@ def test_replicas_of_one_host_are_told_apart(healthy: Facts) -> None:
     facts = copy.deepcopy(healthy)
     away(None)(facts)
     replica(host="db7", uuid="a", lag_seconds=600.0)(facts)
-    assert [each.subject for each in examined(facts, NOW)] == ["replica db7 (b)", "replica db7 (a)"]
+    assert [each.subject for each in find_problems(facts, NOW)] == [
+        "replica db7 (b)",
+        "replica db7 (a)",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -355,7 +358,7 @@ def test_member_warnings_appear_in_the_verdict(
     warns(warning)(facts)
     if is_away:
         away(None)(facts)
-    verdict = verdict_of(facts["cluster"], examined(facts, NOW))
+    verdict = verdict_of(facts["cluster"], find_problems(facts, NOW))
     assert str(verdict).startswith(said)
 
 
@@ -378,7 +381,7 @@ def test_the_suggested_listener_address_is_derived_from_the_other_members(
     ):
         each["peerURLs"] = [f"http://{host}:9696"]
         member(each["name"], listener=own)(facts)
-    (found,) = examined(facts, NOW)
+    (found,) = find_problems(facts, NOW)
     assert f" --addr {address} " in found.action
 
 
@@ -389,9 +392,9 @@ def test_missing_listeners_are_a_fault_only_if_disconnected_replicas_are_known(
     facts["cluster_status"]["replicas"] = []
     for name in ("n1", "n2", "n3"):
         member(name, listener=None)(facts)
-    assert examined(facts, NOW) == []  # it may be meant for the archive alone
+    assert find_problems(facts, NOW) == []  # it may be meant for the archive alone
     away(None)(facts)
-    broken = [each.code for each in examined(facts, NOW) if each.is_broken]
+    broken = [each.code for each in find_problems(facts, NOW) if each.is_broken]
     assert broken == ["listener-stopped"] * 3
-    verdict = verdict_of(facts["cluster"], examined(facts, NOW))
+    verdict = verdict_of(facts["cluster"], find_problems(facts, NOW))
     assert str(verdict) == "DEGRADED no member listens for replicas"

@@ -8,7 +8,7 @@ import trio
 
 from kingbus import config
 from kingbus.config.credentials import Credentials
-from kingbus.daemon.configured.reload import Reloading
+from kingbus.daemon.configured.reload import PasswordReloader
 from kingbus.daemon.side_tasks import SideTasks
 from kingbus.daemon.startup.signals import Stop
 from kingbus.security.secrets import SecretError
@@ -32,7 +32,7 @@ async def test_a_failed_reload_does_not_stop_the_node() -> None:
         return ()
 
     found = config.parse({"name": "n", "peer-url": "http://h:1", "data-dir": "d"})
-    reloading, stop = Reloading(found, take=take, runner=run), Stop()  # type: ignore[arg-type]
+    reloading, stop = PasswordReloader(found, take=take, runner=run), Stop()  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
         await nursery.start(reloading.run, stop, SideTasks())
         for left in (2, 1, 0):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.daemon.copy.choice import Standing, pays, ranked
+from kingbus.daemon.copy.choice import DonorStatus, is_copy_worthwhile, rank_donors
 
 
 @pytest.mark.parametrize(
@@ -18,34 +18,37 @@ from kingbus.daemon.copy.choice import Standing, pays, ranked
 def test_a_copy_is_chosen_only_if_the_member_is_far_enough_behind(
     first: int, theirs: int, own: int, expected: bool
 ) -> None:
-    assert pays(Standing(first=first, applied=theirs), applied=own, entries_min=100) == expected
+    assert (
+        is_copy_worthwhile(DonorStatus(first=first, applied=theirs), applied=own, entries_min=100)
+        == expected
+    )
 
 
 def test_the_leader_comes_after_followers_that_are_up_to_date() -> None:
     peers = {
-        1: Standing(applied=1000, leads=True),
-        2: Standing(applied=500),
-        3: Standing(applied=1000, refusal="its files are damaged"),
-        4: Standing(applied=1000, recipients=1),
-        5: Standing(applied=990),
+        1: DonorStatus(applied=1000, leads=True),
+        2: DonorStatus(applied=500),
+        3: DonorStatus(applied=1000, refusal="its files are damaged"),
+        4: DonorStatus(applied=1000, recipients=1),
+        5: DonorStatus(applied=990),
     }
     round_trips = dict.fromkeys(peers, 0.001)
-    assert ranked(peers, round_trips, entries_min=100) == [5, 4, 1, 2]
+    assert rank_donors(peers, round_trips, entries_min=100) == [5, 4, 1, 2]
 
 
 def test_the_nearest_fit_donor_comes_first_even_if_it_leads() -> None:
     peers = {
-        1: Standing(applied=1000),
-        2: Standing(applied=1000, leads=True, recipients=1),
-        3: Standing(applied=1000),
-        4: Standing(applied=500),
-        5: Standing(applied=1000, refusal="its files are damaged"),
+        1: DonorStatus(applied=1000),
+        2: DonorStatus(applied=1000, leads=True, recipients=1),
+        3: DonorStatus(applied=1000),
+        4: DonorStatus(applied=500),
+        5: DonorStatus(applied=1000, refusal="its files are damaged"),
     }
     round_trips = {1: 0.16, 2: 0.001, 3: 0.08, 4: 0.001, 5: 0.001}
-    assert ranked(peers, round_trips, entries_min=100) == [2, 3, 1, 4]
+    assert rank_donors(peers, round_trips, entries_min=100) == [2, 3, 1, 4]
 
 
 @pytest.mark.parametrize("to_leader", [0.001, 0.029, 0.149, 0.16])
 def test_a_follower_that_is_hardly_farther_comes_before_the_leader(to_leader: float) -> None:
-    peers = {1: Standing(applied=1000, leads=True), 2: Standing(applied=1000)}
-    assert ranked(peers, {1: to_leader, 2: to_leader + 0.01}, entries_min=100) == [2, 1]
+    peers = {1: DonorStatus(applied=1000, leads=True), 2: DonorStatus(applied=1000)}
+    assert rank_donors(peers, {1: to_leader, 2: to_leader + 0.01}, entries_min=100) == [2, 1]

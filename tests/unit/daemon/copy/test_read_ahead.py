@@ -8,9 +8,9 @@ from trio.testing import MockClock
 
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.download import READ_SECONDS_MAX
-from kingbus.daemon.copy.read_ahead import HELD_READS_MAX, QUIET_READS_MIN, READS_MAX, ReadAhead
+from kingbus.daemon.copy.read_ahead import BUFFERED_READS_MAX, QUIET_READS_MIN, READS_MAX, ReadAhead
 from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError
-from kingbus.storage.copy.staging import Wanted
+from kingbus.storage.copy.staging import MissingRange
 
 CHUNK_BYTES = 100
 NEAR, FAR = 0.0005, 0.16
@@ -27,19 +27,19 @@ class LinkedFiles:
         self.reply_bytes_max = CHUNK_BYTES
         self.seconds_per_reply = 0.0
         """How long each reply occupies the link."""
-        self.asked: list[Wanted] = []
+        self.asked: list[MissingRange] = []
         self.in_flight = self.most_in_flight = 0
         self._link = trio.Lock()
 
-    def ranges(self) -> list[Wanted]:
-        return [Wanted(name, 0, len(data)) for name, data in self.files.items()]
+    def ranges(self) -> list[MissingRange]:
+        return [MissingRange(name, 0, len(data)) for name, data in self.files.items()]
 
     def reader(self, nursery: trio.Nursery) -> ReadAhead:
         return ReadAhead(
             nursery, self.ask, round_trip_seconds=self.round_trip, chunk_bytes=CHUNK_BYTES
         )
 
-    async def ask(self, part: Wanted) -> bytes:
+    async def ask(self, part: MissingRange) -> bytes:
         self.asked.append(part)
         self.in_flight += 1
         self.most_in_flight = max(self.most_in_flight, self.in_flight)
@@ -59,7 +59,7 @@ class LinkedFiles:
         async with trio.open_nursery() as nursery:
             reads = self.reader(nursery)
             for at, wanted in enumerate(ranges):
-                reads.plan(ranges[at : at + 1 + HELD_READS_MAX])
+                reads.plan(ranges[at : at + 1 + BUFFERED_READS_MAX])
                 while len(copied[wanted.name]) < wanted.length:
                     copied[wanted.name] += await reads.take()
         return copied
@@ -123,7 +123,7 @@ async def test_a_stalled_disk_stops_the_reads(autojump_clock: MockClock) -> None
         reads = donor.reader(nursery)
         reads.plan(donor.ranges())
         taken = len(await reads.take()) // CHUNK_BYTES
-    assert len(donor.asked) == taken + HELD_READS_MAX
+    assert len(donor.asked) == taken + BUFFERED_READS_MAX
 
 
 async def test_a_file_that_is_wanted_again_replaces_what_was_read_ahead(
@@ -143,7 +143,7 @@ async def test_an_error_is_raised_after_the_data_that_precedes_it(
     donor = LinkedFiles(FAR, size=CHUNK_BYTES)
     async with trio.open_nursery() as nursery:
         reads = donor.reader(nursery)
-        reads.plan([*donor.ranges(), Wanted("purged", 0, 1)])
+        reads.plan([*donor.ranges(), MissingRange("purged", 0, 1)])
         assert await reads.take() == donor.files["file-0"]
         with pytest.raises(StaleOfferError, match="purged"):
             await reads.take()

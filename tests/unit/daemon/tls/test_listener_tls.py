@@ -10,16 +10,21 @@ import pytest
 from kingbus.config import ServerTls
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.tls.listener_tls import ListenerTls
-from kingbus.replicas.server.certificate import MadeCertificate
+from kingbus.replicas.server.certificate import GeneratedCertificate
 from kingbus.security.authority import Lineage, Trust
-from kingbus.security.certificate_files import Authorities, Pair, read_authorities, read_pair
-from kingbus.security.reloaded_files import KeptFiles
+from kingbus.security.certificate_files import (
+    Authorities,
+    CertificatePair,
+    read_authorities,
+    read_pair,
+)
+from kingbus.security.reloaded_files import ReloadedFiles
 from kingbus.security.revocations import Revocations
 from kingbus.security.secrets import ClusterSecret
 from kingbus.threads import Threads
 from tests.support.issued import authority_file, issue
 
-MADE = MadeCertificate.make(datetime.now(UTC))
+MADE = GeneratedCertificate.make(datetime.now(UTC))
 
 
 class Listener:
@@ -83,7 +88,7 @@ async def test_the_listener_offers_the_clusters_certificate_unless_tls_is_disabl
 async def test_a_configured_certificate_wins(tmp_path: Path) -> None:
     """It stays when the cluster has one, until its files are replaced."""
     files = issue(tmp_path)
-    kept = KeptFiles("tls.server", files, partial(read_pair, *files), Pair.outdated)
+    kept = ReloadedFiles("tls.server", files, partial(read_pair, *files), CertificatePair.outdated)
     listener = Listener()
     tls = tls_of(ServerTls(), Credentials(server_pair=kept), listener)
     configured = tls.context
@@ -122,7 +127,7 @@ async def test_client_certificates_are_verified_against_the_cluster_ca_or_the_co
     assert listener.revoked.times == {"app": 1}
 
     file = authority_file(tmp_path)
-    kept = KeptFiles(
+    kept = ReloadedFiles(
         "tls.server.ca", (file,), partial(read_authorities, file), Authorities.outdated
     )
     configured = tls_of(ServerTls(), Credentials(server_clients=kept), issuer=issuer)

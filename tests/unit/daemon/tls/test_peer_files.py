@@ -11,8 +11,13 @@ from kingbus.daemon.tls.peer_tls import PeerFiles
 from kingbus.membership.cluster import ChangeKind, MemberChange
 from kingbus.pb import peer_pb2
 from kingbus.security.authority import MEMBER, Authority, Identity
-from kingbus.security.certificate_files import Authorities, Pair, read_authorities, read_pair
-from kingbus.security.reloaded_files import KeptFiles
+from kingbus.security.certificate_files import (
+    Authorities,
+    CertificatePair,
+    read_authorities,
+    read_pair,
+)
+from kingbus.security.reloaded_files import ReloadedFiles
 from kingbus.threads import Threads
 from kingbus.transport.call import receive_one, stranger_hello
 from kingbus.transport.codec import (
@@ -42,8 +47,10 @@ def files_of(directory, *, host="127.0.0.1", trusted=OTHER_AUTHORITY):
     cert, key = issue(directory, names=(host,), authority=OTHER_AUTHORITY)
     ca = authority_file(directory, trusted)
     return PeerFiles(
-        pair=KeptFiles("tls.peer", (cert, key), lambda: read_pair(cert, key), Pair.outdated),
-        authorities=KeptFiles(
+        pair=ReloadedFiles(
+            "tls.peer", (cert, key), lambda: read_pair(cert, key), CertificatePair.outdated
+        ),
+        authorities=ReloadedFiles(
             "tls.peer.ca", (ca,), lambda: read_authorities(ca), Authorities.outdated
         ),
         runner=Threads(1),

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.daemon.tls.peer_trust import PeerTrust
 from kingbus.membership.cluster import Cluster
-from kingbus.node.discovery import _shown_to
+from kingbus.node.discovery import _membership_visible_to
 from kingbus.pb.command_pb2 import MemberAttributes, PeerTls
 from kingbus.state.relay_state import RelayState
 
@@ -122,4 +122,4 @@ def test_an_older_snapshot_does_not_disable_required_peer_tls():
 def test_the_member_list_is_shown_only_to_nodes_that_are_expected_to_join(name, shown):
     """`a` and `c` have taken part, `b` has not."""
     seen = {CLUSTER.named("a").id, CLUSTER.named("c").id}
-    assert {member.name for member in _shown_to(name, CLUSTER, seen)} == shown
+    assert {member.name for member in _membership_visible_to(name, CLUSTER, seen)} == shown

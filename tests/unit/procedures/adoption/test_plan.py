@@ -7,7 +7,7 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.adoption.checks import NotYetError
-from kingbus.procedures.adoption.plan import Step, Wish, plan
+from kingbus.procedures.adoption.plan import AdoptionRequest, Step, plan
 from kingbus.procedures.adoption.survey import Survey
 from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
 from kingbus.procedures.shared import relay_users
@@ -26,7 +26,7 @@ HISTORY = History(
     source=frozenset({SOURCE, "db1:3306"}),
     former_sources=frozenset(),
 )
-WISH = Wish(command="kingbus instance add db2:3306 --as ana")
+WISH = AdoptionRequest(command="kingbus instance add db2:3306 --as ana")
 
 
 def channel(uuid: str, seen: str = "", **fields) -> Channel:

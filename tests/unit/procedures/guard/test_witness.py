@@ -22,18 +22,18 @@ PROTECTED = Facts(
     semi_sync=SemiSync(word="source", settings=SAFE_SETTINGS | {"enabled": "ON"}),
 )
 UNPROTECTED = replace(PROTECTED, semi_sync=SemiSync(word="source", settings={"enabled": "OFF"}))
-KNOWN = witness.Testimony(source="a:1", safe_until=100.0, started=5)
+KNOWN = witness.SemiSyncEvidence(source="a:1", safe_until=100.0, started=5)
 
 
 def test_a_notice_to_disable_semi_sync_marks_commits_unsafe_before_it_is_off():
-    seen = KNOWN.after_look(PROTECTED, 101, has_notice=True).after_refusal(102)
+    seen = KNOWN.after_poll(PROTECTED, 101, has_notice=True).after_refusal(102)
     assert seen.doubt(200, seconds_since_outage=5000) == SWITCHED_OFF
 
 
 def test_a_source_without_semi_sync_is_unsafe_only_if_it_is_writable():
     restarted = replace(UNPROTECTED, guards=frozenset({"read_only"}), started=101)
-    assert KNOWN.after_look(UNPROTECTED, 101, has_notice=False).doubt(101, 0) == SWITCHED_OFF
-    assert KNOWN.after_look(restarted, 101, has_notice=False).doubt(101, 0) == ""
+    assert KNOWN.after_poll(UNPROTECTED, 101, has_notice=False).doubt(101, 0) == SWITCHED_OFF
+    assert KNOWN.after_poll(restarted, 101, has_notice=False).doubt(101, 0) == ""
 
 
 def test_a_source_that_was_watched_until_it_died_may_be_replaced_after_a_long_outage():
@@ -51,15 +51,15 @@ def test_a_silent_source_is_considered_unsafe_only_if_the_relay_was_down_meanwhi
 
 def test_an_unobserved_period_is_safe_only_if_the_semi_sync_source_did_not_restart():
     restarted = replace(PROTECTED, started=300)
-    assert KNOWN.after_look(PROTECTED, 399, has_notice=False).doubt(400, 0) == ""
-    assert KNOWN.after_look(restarted, 399, has_notice=False).doubt(400, 0) == UNWATCHED
+    assert KNOWN.after_poll(PROTECTED, 399, has_notice=False).doubt(400, 0) == ""
+    assert KNOWN.after_poll(restarted, 399, has_notice=False).doubt(400, 0) == UNWATCHED
 
 
 def test_an_unsafe_commit_record_survives_guard_restarts_until_the_relay_has_it(tmp_path):
-    before = testimony_file.TestimonyFile(tmp_path, "")
-    before.change("a:1", lambda each: each.after_look(UNPROTECTED, 101, has_notice=False))
+    before = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
+    before.change("a:1", lambda each: each.after_poll(UNPROTECTED, 101, has_notice=False))
     before.save()
-    after = testimony_file.TestimonyFile(tmp_path, "")
+    after = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
     assert (after.about("a:1").seen, after.about("b:1").seen) == (SWITCHED_OFF, "")
     after.change("a:1", lambda each: each.settled(0))
     assert not list(tmp_path.iterdir())

@@ -9,7 +9,7 @@ import pytest
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
 from kingbus.procedures.mistakes.log.later_log import LaterLog
-from kingbus.procedures.mistakes.log.mistakes import Mistake, Use
+from kingbus.procedures.mistakes.log.mistakes import Mistake, TableChanges
 from kingbus.procedures.mistakes.shapes import Catalogue
 from kingbus.servers.privileges import Grants
 from kingbus.statements.statement import Table
@@ -35,7 +35,7 @@ def ask(text: str, names: Sequence[Any]) -> list[tuple[Any, ...]]:
 
 def unread_after(log: str, *, turn: int = 1) -> str:
     mistake = Mistake(io.BytesIO())
-    mistake.uses[OWN] = Use(turn=turn)
+    mistake.uses[OWN] = TableChanges(turn=turn)
     later = LaterLog(mistake, ())
     later.cutter.has_checksums = False
     for text in log.split("; "):
@@ -45,7 +45,7 @@ def unread_after(log: str, *, turn: int = 1) -> str:
             timestamp=0, type=EventType.QUERY, server_id=1, size=size, log_pos=0, flags=0
         )
         later.cutter.take(head.encode() + body)
-    later.check_detours(Catalogue(ask, GRANTS, is_mariadb=True))
+    later.check_indirect_writes(Catalogue(ask, GRANTS, is_mariadb=True))
     return later.unread.get(OWN, "")
 
 

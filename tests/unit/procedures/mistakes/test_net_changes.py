@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from kingbus.procedures.mistakes.log.changes import (
     Change,
-    Fate,
     KeyedRows,
+    LaterOutcome,
     LaterStep,
     Step,
     UndoStep,
@@ -70,26 +70,26 @@ def history(text: str) -> list[Step]:
 @pytest.mark.parametrize(
     ("steps", "fate"),
     [
-        ("1ab>1xb 1xb~1xc ~2xb 2xb~", Fate.LEFT),
-        ("1ab>1xb 1xb~1yb 1yb~1xb", Fate.REWRITTEN),
-        ("1ab>1xb 1xb~ ~1xb", Fate.REWRITTEN),
-        ("1ab>1xb 1xb~2xb ~1ab", Fate.MOVED),
-        ("1ab>2ab 2ab~1ab", Fate.REWRITTEN),
-        (">1ab 1ab~2ab 2ab~3ab", Fate.MOVED),
-        (">1ab 1ab~2ab 2ab~", Fate.REWRITTEN),
-        ("1ab> ~1ab 1ab~", Fate.REWRITTEN),
-        ("1ab> ~1zz 1zz~", Fate.LEFT),
-        ("1ab> >1xy 1xy~ ~1xy", Fate.REWRITTEN),
-        ("~1ab 1ab>1xb 1xb~1xc 1xc>1xd", Fate.LEFT),
-        ("1ab>1xb ~1xc", Fate.REWRITTEN),
-        ("1ab>1xb 1xb~7xb 7xb>", Fate.MOVED),
-        ("1ab>1xb 1xb~1yb 1yb<1xb", Fate.LEFT),
-        ("1ab>1xb 1xb~ <1xb", Fate.LEFT),
-        ("1ab>1xb 1xb<1ab 1ab~1xb 1xb~1xc 1xc<1xb", Fate.REWRITTEN),
-        ("1ab> <1ab 1ab<", Fate.LEFT),
+        ("1ab>1xb 1xb~1xc ~2xb 2xb~", LaterOutcome.LEFT),
+        ("1ab>1xb 1xb~1yb 1yb~1xb", LaterOutcome.REWRITTEN),
+        ("1ab>1xb 1xb~ ~1xb", LaterOutcome.REWRITTEN),
+        ("1ab>1xb 1xb~2xb ~1ab", LaterOutcome.MOVED),
+        ("1ab>2ab 2ab~1ab", LaterOutcome.REWRITTEN),
+        (">1ab 1ab~2ab 2ab~3ab", LaterOutcome.MOVED),
+        (">1ab 1ab~2ab 2ab~", LaterOutcome.REWRITTEN),
+        ("1ab> ~1ab 1ab~", LaterOutcome.REWRITTEN),
+        ("1ab> ~1zz 1zz~", LaterOutcome.LEFT),
+        ("1ab> >1xy 1xy~ ~1xy", LaterOutcome.REWRITTEN),
+        ("~1ab 1ab>1xb 1xb~1xc 1xc>1xd", LaterOutcome.LEFT),
+        ("1ab>1xb ~1xc", LaterOutcome.REWRITTEN),
+        ("1ab>1xb 1xb~7xb 7xb>", LaterOutcome.MOVED),
+        ("1ab>1xb 1xb~1yb 1yb<1xb", LaterOutcome.LEFT),
+        ("1ab>1xb 1xb~ <1xb", LaterOutcome.LEFT),
+        ("1ab>1xb 1xb<1ab 1ab~1xb 1xb~1xc 1xc<1xb", LaterOutcome.REWRITTEN),
+        ("1ab> <1ab 1ab<", LaterOutcome.LEFT),
     ],
 )
-def test_a_rows_outcome_is_tracked_through_later_changes(steps: str, fate: Fate) -> None:
+def test_a_rows_outcome_is_tracked_through_later_changes(steps: str, fate: LaterOutcome) -> None:
     assert [each.fate for each in KeyedRows([0]).changes(history(steps))] == [fate]
 
 
@@ -103,7 +103,11 @@ def test_later_work_that_is_no_obstacle_is_noted() -> None:
 
 def test_a_row_without_a_key_that_was_undone_once_is_rewritten() -> None:
     changes = keyless_changes(history("a> >b c> ~a a~ b~ ~b"))
-    assert [each.fate for each in changes] == [Fate.REWRITTEN, Fate.REWRITTEN, Fate.LEFT]
+    assert [each.fate for each in changes] == [
+        LaterOutcome.REWRITTEN,
+        LaterOutcome.REWRITTEN,
+        LaterOutcome.LEFT,
+    ]
 
 
 def test_an_unrelated_row_that_reuses_an_affected_key_is_tracked_separately() -> None:

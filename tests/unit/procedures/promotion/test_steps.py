@@ -10,16 +10,16 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.promotion.scene import Kind, Scene, is_wiped, upstream_links
+from kingbus.procedures.promotion.scene import PromotionSnapshot, StepKind, is_wiped, upstream_links
 from kingbus.procedures.promotion.steps import next_step
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.observations import (
-    Before,
-    Old,
+    OldSourceState,
     PromotionError,
-    Reach,
-    Record,
+    PromotionRecord,
+    Reachability,
     RelayState,
+    SettingsBeforeFence,
 )
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.servers.dialect import Dialect
@@ -34,8 +34,8 @@ MYSQL, MARIADB = Dialect.of("mysql", "8.4.2"), Dialect.of("mariadb", "10.11.18-M
 READ_ONLY = frozenset(("read_only", "super_read_only"))
 ON = SemiSync(word="source", settings={"enabled": "ON", "timeout": "600000"}, is_waiting=True)
 OFF = SemiSync(word="source", settings={"enabled": "OFF", "timeout": "10000"})
-SWITCHED = frozenset({(Kind.SEMI_SYNC, "")})
-DETACHED = SWITCHED | {(Kind.DETACH, "")}
+SWITCHED = frozenset({(StepKind.SEMI_SYNC, "")})
+DETACHED = SWITCHED | {(StepKind.DETACH, "")}
 
 
 def upto(last: int) -> GtidSet:
@@ -68,21 +68,22 @@ RELAY = RelayState(
     upstream=frozenset({"old:3306", A}),
 )
 CHANGED = replace(RELAY, is_changed=True)
-LOST = Old(reach=Reach.LOST)
+LOST = OldSourceState(reach=Reachability.LOST)
 LAGS = Judgement(verdict="behind", missing=5, seconds_behind=60)
 
 
-def old(**changes: Any) -> Old:
-    return Old(reach=Reach.ANSWERS, state=replace(OLD, **changes))
+def old(**changes: Any) -> OldSourceState:
+    return OldSourceState(reach=Reachability.ANSWERS, state=replace(OLD, **changes))
 
 
 def new(*links: ReplicaStatus, **changes: Any) -> Facts:
     return replace(NEW, links=links, **changes)
 
 
-def scene(**changes: Any) -> Scene:
+def scene(**changes: Any) -> PromotionSnapshot:
     return replace(
-        Scene(relay=RELAY, verdict=Judgement(verdict="ready"), old=LOST, new=NEW), **changes
+        PromotionSnapshot(relay=RELAY, verdict=Judgement(verdict="ready"), old=LOST, new=NEW),
+        **changes,
     )
 
 
@@ -95,62 +96,65 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locke
 @pytest.mark.parametrize(
     ("kind", "given_"),
     [
-        (Kind.INSTALL, scene(old=old(), new=new(RELAYED, semi_sync=None))),
-        (Kind.FENCE, scene(old=old())),
-        (Kind.FENCE, scene(old=old(guards=frozenset({"read_only"})))),
-        (Kind.FENCE, scene(old=old(), relay=CHANGED)),
-        (Kind.FENCE, scene(old=replace(LOCKED, is_locked=False))),
-        (Kind.EXPEL, scene(old=replace(LOCKED, has_writers=True))),
+        (StepKind.INSTALL, scene(old=old(), new=new(RELAYED, semi_sync=None))),
+        (StepKind.FENCE, scene(old=old())),
+        (StepKind.FENCE, scene(old=old(guards=frozenset({"read_only"})))),
+        (StepKind.FENCE, scene(old=old(), relay=CHANGED)),
+        (StepKind.FENCE, scene(old=replace(LOCKED, is_locked=False))),
+        (StepKind.EXPEL, scene(old=replace(LOCKED, has_writers=True))),
         # Writes go on while the candidate is far behind, unless it does not gain on them.
-        (Kind.WAIT, scene(old=old(), verdict=LAGS)),
-        (Kind.FENCE, scene(old=old(), verdict=LAGS, is_late=True)),
-        (Kind.WAIT, scene(old=old(guards=READ_ONLY, executed=upto(10)))),
-        (Kind.SEMI_SYNC, scene(old=old(guards=READ_ONLY, executed=upto(10)), accepts_loss=True)),
-        (Kind.START, scene(verdict=LAGS, new=new(replace(RELAYED, **STOPPED)))),
-        (Kind.ATTACH, scene(verdict=LAGS, new=new(DIRECT))),
-        (Kind.ATTACH, scene(verdict=LAGS, is_starved=True)),
-        (Kind.WAIT, scene(verdict=LAGS, is_starved=True, new=new(RELAYED, executed=upto(4)))),
-        (Kind.RELEASE, scene(verdict=LAGS, new=new(RELAYED, semi_sync=replace(ON, waiting=1)))),
-        (Kind.APPLY, scene(new=new(replace(DIRECT, received=upto(10), **STOPPED)))),
-        (Kind.CUT, scene(new=new(DIRECT))),
+        (StepKind.WAIT, scene(old=old(), verdict=LAGS)),
+        (StepKind.FENCE, scene(old=old(), verdict=LAGS, is_late=True)),
+        (StepKind.WAIT, scene(old=old(guards=READ_ONLY, executed=upto(10)))),
+        (
+            StepKind.SEMI_SYNC,
+            scene(old=old(guards=READ_ONLY, executed=upto(10)), accepts_loss=True),
+        ),
+        (StepKind.START, scene(verdict=LAGS, new=new(replace(RELAYED, **STOPPED)))),
+        (StepKind.ATTACH, scene(verdict=LAGS, new=new(DIRECT))),
+        (StepKind.ATTACH, scene(verdict=LAGS, is_starved=True)),
+        (StepKind.WAIT, scene(verdict=LAGS, is_starved=True, new=new(RELAYED, executed=upto(4)))),
+        (StepKind.RELEASE, scene(verdict=LAGS, new=new(RELAYED, semi_sync=replace(ON, waiting=1)))),
+        (StepKind.APPLY, scene(new=new(replace(DIRECT, received=upto(10), **STOPPED)))),
+        (StepKind.CUT, scene(new=new(DIRECT))),
         # The relay has changed to a direct replica before, which has yet to get the rest.
         (
-            Kind.WAIT,
+            StepKind.WAIT,
             scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12)), new=new(DIRECT)),
         ),
         (
-            Kind.START,
+            StepKind.START,
             scene(
                 relay=CHANGED,
                 old=old(guards=READ_ONLY, executed=upto(12)),
                 new=new(replace(DIRECT, **STOPPED)),
             ),
         ),
-        (Kind.WAIT, scene(new=new(replace(DIRECT, received=upto(10), receives="No")))),
-        (Kind.SEMI_SYNC, scene()),
-        (Kind.CHANGE, scene(relay=replace(RELAY, asks_for_semi_sync=False))),
-        (Kind.CHANGE, scene(relay=replace(RELAY, former_semi_sync=OFF.settings))),
-        (Kind.CHANGE, scene(new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
-        (Kind.DETACH, scene(relay=CHANGED, new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
-        (Kind.OPEN, scene(relay=CHANGED, new=new(ELSEWHERE, semi_sync=ON), done=DETACHED)),
+        (StepKind.WAIT, scene(new=new(replace(DIRECT, received=upto(10), receives="No")))),
+        (StepKind.SEMI_SYNC, scene()),
+        (StepKind.CHANGE, scene(relay=replace(RELAY, asks_for_semi_sync=False))),
+        (StepKind.CHANGE, scene(relay=replace(RELAY, former_semi_sync=OFF.settings))),
+        (StepKind.CHANGE, scene(new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
+        (StepKind.DETACH, scene(relay=CHANGED, new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
+        (StepKind.OPEN, scene(relay=CHANGED, new=new(ELSEWHERE, semi_sync=ON), done=DETACHED)),
         # The receiver has the only connection that its account may open.
-        (Kind.DETACH, scene(relay=CHANGED, verdict=UNASKED, new=READY, done=SWITCHED)),
-        (Kind.WAIT, scene(relay=replace(CHANGED, status="error"), verdict=UNASKED, new=READY)),
-        (Kind.WAIT, scene(verdict=UNASKED, new=READY, done=SWITCHED)),
+        (StepKind.DETACH, scene(relay=CHANGED, verdict=UNASKED, new=READY, done=SWITCHED)),
+        (StepKind.WAIT, scene(relay=replace(CHANGED, status="error"), verdict=UNASKED, new=READY)),
+        (StepKind.WAIT, scene(verdict=UNASKED, new=READY, done=SWITCHED)),
         (
-            Kind.WAIT,
+            StepKind.WAIT,
             scene(relay=CHANGED, new=new(semi_sync=replace(ON, is_waiting=False)), done=SWITCHED),
         ),
         (
-            Kind.WAIT,
+            StepKind.WAIT,
             scene(
                 relay=replace(CHANGED, status="connecting"), new=new(semi_sync=ON), done=SWITCHED
             ),
         ),
-        (Kind.DONE, scene(relay=CHANGED, new=new(semi_sync=ON, guards=frozenset()))),
+        (StepKind.DONE, scene(relay=CHANGED, new=new(semi_sync=ON, guards=frozenset()))),
     ],
 )
-def test_the_next_step(kind: Kind, given_: Scene) -> None:
+def test_the_next_step(kind: StepKind, given_: PromotionSnapshot) -> None:
     assert next_step(given_).kind is kind
 
 
@@ -158,7 +162,7 @@ def test_the_next_step(kind: Kind, given_: Scene) -> None:
     ("text", "given_"),
     [
         ("errant", scene(verdict=Judgement(verdict="unfit", reason="errant"), old=old())),
-        ("is alive", scene(old=Old(reach=Reach.HIDDEN))),
+        ("is alive", scene(old=OldSourceState(reach=Reachability.HIDDEN))),
         ("log_slave_updates=OFF", scene(new=new(dialect=MARIADB, unlogged="log_slave_updates"))),
         (
             "binary log lacks the end",
@@ -186,12 +190,12 @@ def test_the_next_step(kind: Kind, given_: Scene) -> None:
                 new=new(
                     replace(RELAYED, applies=False, apply_error=ThreadError(1062, "Duplicate"))
                 ),
-                done=frozenset({(Kind.START, "")}),
+                done=frozenset({(StepKind.START, "")}),
             ),
         ),
     ],
 )
-def test_refusals(text: str, given_: Scene) -> None:
+def test_refusals(text: str, given_: PromotionSnapshot) -> None:
     with pytest.raises(PromotionError, match=text):
         next_step(given_)
 
@@ -228,32 +232,32 @@ _LINKS = st.builds(
         done=st.sampled_from([frozenset(), SWITCHED]),
     )
 )
-def test_nothing_is_given_up_too_early(now: Scene) -> None:
+def test_nothing_is_given_up_too_early(now: PromotionSnapshot) -> None:
     try:
         step = next_step(now)
     except PromotionError:
         return  # a refusal gives nothing up
     ours = [link for link in now.new.links if link.name != ELSEWHERE.name]
     assert all(link in ours for link in step.links)
-    if step.kind not in {Kind.CHANGE, Kind.DETACH, Kind.OPEN, Kind.DONE}:
+    if step.kind not in {StepKind.CHANGE, StepKind.DETACH, StepKind.OPEN, StepKind.DONE}:
         return
     assert not now.verdict.missing
     assert now.new.semi_sync == ON
     assert now.old.state is None or now.old.state.guards
     for link in ours:
         assert link.name != DIRECT.name or (link.receives, link.received) == ("No", upto(9))
-    assert now.relay.is_changed == (step.kind is not Kind.CHANGE)
-    if step.kind is not Kind.DONE and (ours or now.new.guards):
+    assert now.relay.is_changed == (step.kind is not StepKind.CHANGE)
+    if step.kind is not StepKind.DONE and (ours or now.new.guards):
         assert now.old.state is None or now.old.state.executed == upto(9)
-    if step.kind in {Kind.OPEN, Kind.DONE}:
+    if step.kind in {StepKind.OPEN, StepKind.DONE}:
         assert (ours, now.relay.status, now.relay.is_semi_sync_active) == ([], "running", True)
 
 
 def test_a_source_does_not_wait_for_more_replicas_than_it_has() -> None:
     two = {"wait_for_replica_count": "2"}
     own = replace(OFF, settings={"wait_for_replica_count": "1"})
-    assert statements.fitting(two, own, is_pulled_from=False) == own.settings
-    assert statements.fitting(two, replace(own, clients=1), is_pulled_from=False) == two
+    assert statements.candidate_settings(two, own, is_pulled_from=False) == own.settings
+    assert statements.candidate_settings(two, replace(own, clients=1), is_pulled_from=False) == two
 
 
 @pytest.mark.parametrize(
@@ -295,10 +299,12 @@ ALONE = replace(CHANGED, former="", former_uuid="", upstream=frozenset())
 """The relay has always pulled from the candidate."""
 
 
-def following(link: ReplicaStatus = FOLLOWING, relay: RelayState = ALONE, **changes: Any) -> Scene:
+def following(
+    link: ReplicaStatus = FOLLOWING, relay: RelayState = ALONE, **changes: Any
+) -> PromotionSnapshot:
     """The candidate replicates from a server that the relay does not pull from."""
     upstream = replace(old(address=link.address, **changes), address=link.address)
-    former = old(guards=READ_ONLY) if relay.former else Old(reach=Reach.GONE)
+    former = old(guards=READ_ONLY) if relay.former else OldSourceState(reach=Reachability.GONE)
     return scene(
         relay=relay, old=former, new=new(link, semi_sync=ON), upstreams=(upstream,), done=SWITCHED
     )
@@ -327,28 +333,28 @@ def test_the_upstream_is_distinguished_from_servers_with_other_data(
 @pytest.mark.parametrize(
     ("kind", "link", "upstream"),
     [
-        (Kind.FENCE, {}, {}),
-        (Kind.FENCE, STOPPED, {}),
-        (Kind.FENCE, {}, {"executed": upto(12)}),
-        (Kind.START, STOPPED, {"executed": upto(12)}),
-        (Kind.WAIT, {"receives": "Connecting"}, {"executed": upto(12)}),
-        (Kind.WAIT, {"seconds_behind": 60}, {"executed": upto(12)}),
-        (Kind.WAIT, {}, {"executed": upto(12), "guards": READ_ONLY}),
-        (Kind.CUT, {}, {"guards": READ_ONLY}),
+        (StepKind.FENCE, {}, {}),
+        (StepKind.FENCE, STOPPED, {}),
+        (StepKind.FENCE, {}, {"executed": upto(12)}),
+        (StepKind.START, STOPPED, {"executed": upto(12)}),
+        (StepKind.WAIT, {"receives": "Connecting"}, {"executed": upto(12)}),
+        (StepKind.WAIT, {"seconds_behind": 60}, {"executed": upto(12)}),
+        (StepKind.WAIT, {}, {"executed": upto(12), "guards": READ_ONLY}),
+        (StepKind.CUT, {}, {"guards": READ_ONLY}),
     ],
 )
 def test_the_upstream_is_stopped_and_drained_first(
-    relay: RelayState, kind: Kind, link: dict[str, Any], upstream: dict[str, Any]
+    relay: RelayState, kind: StepKind, link: dict[str, Any], upstream: dict[str, Any]
 ) -> None:
     now = following(replace(FOLLOWING, **link), relay, **upstream)
     step = next_step(now)
-    assert (step.kind, step.old) == (kind, now.upstreams[0] if kind is Kind.FENCE else None)
+    assert (step.kind, step.old) == (kind, now.upstreams[0] if kind is StepKind.FENCE else None)
 
 
 def test_each_statement_of_an_attachment_has_its_own_undo() -> None:
     server, node = new(RELAYED, dialect=MARIADB), Address.parse("relay:3391")
     each = statements.attaching(server, [RELAYED], {}, node, user="u", password="p", tls=False)
-    removal = statements.detaching(MARIADB, [statements.CHANNEL])
+    removal = statements.detach_statements(MARIADB, [statements.CHANNEL])
     assert list(each.values()) == [["START SLAVE ''"], removal, []]
     assert statements.can_attach(server, node)
     assert not statements.can_attach(server, Address.parse(RELAYED.address))
@@ -358,8 +364,11 @@ def test_each_statement_of_an_attachment_has_its_own_undo() -> None:
     ("given_", "words"),
     [
         *(
-            (replace(following(), upstreams=(Old(reach=reach, address="up:3306"),)), "is alive")
-            for reach in (Reach.HIDDEN, Reach.LOST)
+            (
+                replace(following(), upstreams=(OldSourceState(reach=reach, address="up:3306"),)),
+                "is alive",
+            )
+            for reach in (Reachability.HIDDEN, Reachability.LOST)
         ),
         (following(links=(ELSEWHERE,)), "up:3306 replicates from other:3306, which is alive"),
         (scene(relay=ALONE, new=new(ELSEWHERE)), "other:3306, which is alive"),
@@ -367,7 +376,9 @@ def test_each_statement_of_an_attachment_has_its_own_undo() -> None:
         (scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12))), f"lack: {A}:10-12"),
     ],
 )
-def test_no_second_writer_and_no_commit_is_left_behind(given_: Scene, words: str) -> None:
+def test_no_second_writer_and_no_commit_is_left_behind(
+    given_: PromotionSnapshot, words: str
+) -> None:
     with pytest.raises(PromotionError, match=words):
         next_step(given_)
     assert next_step(replace(given_, accepts_loss=True))
@@ -394,25 +405,29 @@ def test_an_unfit_candidate_is_refused_before_the_fence(candidate: Facts, words:
         for accepts_loss in (False, True):
             with pytest.raises(PromotionError, match=words):
                 next_step(scene(old=former, new=candidate, accepts_loss=accepts_loss))
-    record = Record(id=1, state="switched", replaces="old:3306", candidate="new:3306")
+    record = PromotionRecord(id=1, state="switched", replaces="old:3306", candidate="new:3306")
     assert next_step(scene(relay=replace(CHANGED, promotion=record), new=candidate))
 
 
 def test_filters_that_take_nothing_from_replicas_are_no_obstacle() -> None:
     other_data = replace(ELSEWHERE, filters=("Replicate_Do_DB=x",), delay=3600)
-    assert next_step(scene(old=old(), new=new(RELAYED, other_data))).kind is Kind.FENCE
+    assert next_step(scene(old=old(), new=new(RELAYED, other_data))).kind is StepKind.FENCE
     alike = scene(old=old(binlog_filters=DO_DB), new=new(RELAYED, binlog_filters=DO_DB))
-    assert next_step(alike).kind is Kind.FENCE
+    assert next_step(alike).kind is StepKind.FENCE
 
 
-@pytest.mark.parametrize("reach", [Reach.LOST, Reach.GONE])
-def test_a_source_that_died_while_commits_were_not_safe_needs_accept_loss(reach: Reach) -> None:
-    now = scene(relay=replace(RELAY, known_loss="semi-sync was off"), old=Old(reach=reach))
+@pytest.mark.parametrize("reach", [Reachability.LOST, Reachability.GONE])
+def test_a_source_that_died_while_commits_were_not_safe_needs_accept_loss(
+    reach: Reachability,
+) -> None:
+    now = scene(
+        relay=replace(RELAY, known_loss="semi-sync was off"), old=OldSourceState(reach=reach)
+    )
     with pytest.raises(PromotionError, match="semi-sync was off") as refusal:
         next_step(now)
     assert "--accept-loss" in refusal.value.hint
-    assert next_step(replace(now, accepts_loss=True)).kind is Kind.SEMI_SYNC
-    assert next_step(replace(now, old=old())).kind is Kind.FENCE, "it is drained instead"
+    assert next_step(replace(now, accepts_loss=True)).kind is StepKind.SEMI_SYNC
+    assert next_step(replace(now, old=old())).kind is StepKind.FENCE, "it is drained instead"
 
 
 def test_a_guard_gives_up_its_promotion_if_the_source_is_back_even_read_only() -> None:
@@ -426,32 +441,34 @@ def test_a_guard_gives_up_its_promotion_if_the_source_is_back_even_read_only() -
 def test_a_lost_source_that_answers_again_without_its_data_is_replaced() -> None:
     now = scene(relay=replace(RELAY, status="error", is_rolled_back=True), is_cut_off=True)
     reused = partial(old, executed=upto(12), semi_sync=OFF)
-    assert next_step(replace(now, old=reused())).kind is Kind.FENCE
-    assert next_step(replace(now, old=reused(guards=READ_ONLY))).kind is Kind.SEMI_SYNC
-    assert next_step(replace(now, old=Old(reach=Reach.HIDDEN, lacks_account=True)))
+    assert next_step(replace(now, old=reused())).kind is StepKind.FENCE
+    assert next_step(replace(now, old=reused(guards=READ_ONLY))).kind is StepKind.SEMI_SYNC
+    assert next_step(
+        replace(now, old=OldSourceState(reach=Reachability.HIDDEN, lacks_account=True))
+    )
     with pytest.raises(PromotionError, match="is alive"):
-        next_step(replace(now, old=Old(reach=Reach.HIDDEN)))
+        next_step(replace(now, old=OldSourceState(reach=Reachability.HIDDEN)))
     assert is_wiped(RELAY, replace(OLD, executed=upto(4), purged=upto(4)))
     assert not is_wiped(RELAY, replace(OLD, executed=upto(4)))
 
 
 def test_a_source_without_a_free_connection_is_not_taken_for_dead() -> None:
-    assert next_step(scene(old=Old(reach=Reach.FULL))).kind is Kind.WAIT
+    assert next_step(scene(old=OldSourceState(reach=Reachability.FULL))).kind is StepKind.WAIT
 
 
 @pytest.mark.parametrize(
     ("rate", "seconds_left", "kind"),
     [
-        (1000, 60, Kind.FENCE),
-        (0, 60, Kind.WAIT),
-        (50, 3600, Kind.WAIT),  # applications would stand for 20 s
-        (200, 4, Kind.WAIT),  # the time would be over first
-        (1000, -1, Kind.WAIT),
+        (1000, 60, StepKind.FENCE),
+        (0, 60, StepKind.WAIT),
+        (50, 3600, StepKind.WAIT),  # applications would stand for 20 s
+        (200, 4, StepKind.WAIT),  # the time would be over first
+        (1000, -1, StepKind.WAIT),
     ],
 )
 @pytest.mark.parametrize("is_late", [False, True])
 def test_writes_go_on_unless_the_candidate_will_catch_up_in_time(
-    rate: float, seconds_left: float, kind: Kind, is_late: bool
+    rate: float, seconds_left: float, kind: StepKind, is_late: bool
 ) -> None:
     """At the relay's source, and at a server that only the candidate replicates from."""
     for now in (scene(old=old(), verdict=CLOSE), following(executed=upto(1009))):
@@ -462,37 +479,39 @@ def test_writes_go_on_unless_the_candidate_will_catch_up_in_time(
 @pytest.mark.parametrize(
     ("is_cut_off", "status", "semi_sync", "kind"),
     [
-        (True, "connecting", ON, Kind.SEMI_SYNC),
-        (False, "connecting", ON, Kind.WAIT),
-        (True, "running", ON, Kind.WAIT),
-        (True, "connecting", replace(ON, is_waiting=False), Kind.WAIT),
-        (True, "connecting", OFF, Kind.WAIT),
-        (True, "connecting", None, Kind.WAIT),
+        (True, "connecting", ON, StepKind.SEMI_SYNC),
+        (False, "connecting", ON, StepKind.WAIT),
+        (True, "running", ON, StepKind.WAIT),
+        (True, "connecting", replace(ON, is_waiting=False), StepKind.WAIT),
+        (True, "connecting", OFF, StepKind.WAIT),
+        (True, "connecting", None, StepKind.WAIT),
     ],
 )
 def test_only_unconfirmed_commits_may_be_left_behind_on_a_disconnected_source(
-    is_cut_off: bool, status: str, semi_sync: SemiSync | None, kind: Kind
+    is_cut_off: bool, status: str, semi_sync: SemiSync | None, kind: StepKind
 ) -> None:
     """It is made read-only all the same."""
     now = scene(relay=replace(RELAY, status=status), is_cut_off=is_cut_off)
     ahead = partial(old, executed=upto(12), semi_sync=semi_sync)
-    assert next_step(replace(now, old=ahead())).kind is Kind.FENCE
+    assert next_step(replace(now, old=ahead())).kind is StepKind.FENCE
     assert next_step(replace(now, old=ahead(guards=READ_ONLY))).kind is kind
     restarted = replace(now, old=ahead(guards=READ_ONLY), was_unprotected=True)
-    assert next_step(restarted).kind is Kind.WAIT
+    assert next_step(restarted).kind is StepKind.WAIT
 
 
 def test_a_suspect_source_that_restarts_during_the_promotion_is_not_fenced_again() -> None:
     """A call-off would take its read-only for the fence, and would make the source writable."""
     restarted = old(guards=frozenset({"read_only"}))
 
-    def after_note_of(source: Old, *, is_suspect: bool) -> Scene:
-        record = Record(id=1, state="begun", replaces="old:3306", candidate="new:3306")
-        relay = replace(RELAY, promotion=replace(record, fenced=(Before.of(source.state),)))
+    def after_note_of(source: OldSourceState, *, is_suspect: bool) -> PromotionSnapshot:
+        record = PromotionRecord(id=1, state="begun", replaces="old:3306", candidate="new:3306")
+        relay = replace(
+            RELAY, promotion=replace(record, fenced=(SettingsBeforeFence.of(source.state),))
+        )
         found = replace(restarted, address="old:3306")
         return scene(relay=relay, old=found, is_old_suspect=is_suspect)
 
     with pytest.raises(PromotionError, match="has restarted during the promotion"):
         next_step(after_note_of(old(), is_suspect=True))
-    assert next_step(after_note_of(old(), is_suspect=False)).kind is Kind.FENCE
-    assert next_step(after_note_of(restarted, is_suspect=True)).kind is Kind.FENCE
+    assert next_step(after_note_of(old(), is_suspect=False)).kind is StepKind.FENCE
+    assert next_step(after_note_of(restarted, is_suspect=True)).kind is StepKind.FENCE

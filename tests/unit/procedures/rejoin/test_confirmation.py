@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.rejoin.confirmation import Run, doubts
+from kingbus.procedures.rejoin.confirmation import ServerRun, doubts
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.facts import Facts
 from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
 
 ON = SemiSync(word="source", settings={"enabled": "ON", **SAFE_SETTINGS})
-CRASHED = Run(times={99, 100})
-IDLE = Run(was_relayed=False)
-WRITTEN = Run(times={200}, was_relayed=False)
+CRASHED = ServerRun(times={99, 100})
+IDLE = ServerRun(was_relayed=False)
+WRITTEN = ServerRun(times={200}, was_relayed=False)
 
 
 @pytest.mark.parametrize(
@@ -31,8 +31,8 @@ WRITTEN = Run(times={200}, was_relayed=False)
         ([replace(WRITTEN, times={90})], "5.7.44", ON, "only later"),
         ([replace(WRITTEN, may_have_gone_on=True)], "5.7.44", ON, "only later"),
         ([replace(WRITTEN, times={90}, may_have_gone_on=True)], "8.4.2", ON, ""),
-        ([Run(times={150}), IDLE], "8.4.2", ON, "did not see"),
-        ([Run(times={90, 95, 99}), IDLE], "8.4.2", ON, "went on"),
+        ([ServerRun(times={150}), IDLE], "8.4.2", ON, "did not see"),
+        ([ServerRun(times={90, 95, 99}), IDLE], "8.4.2", ON, "went on"),
         ([replace(CRASHED, went_on=True)], "8.4.2", ON, "went on"),
         ([replace(CRASHED, groups=3), IDLE], "10.11.9-MariaDB", ON, "went on"),
     ],

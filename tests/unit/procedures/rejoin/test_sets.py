@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.rejoin.sets import (
-    Split,
+    GtidSplit,
     binlog_state,
     is_untouched,
     split_mariadb,
@@ -18,7 +18,7 @@ parse = GtidSet.parse
 
 def test_mysql_gtids_that_the_other_servers_lack_are_the_old_sources_own() -> None:
     split = split_mysql(parse(f"{OLD}:1-9,{NEW}:1-2"), parse(f"{OLD}:1-4:6-7,{NEW}:1-50"))
-    assert split == Split(kept=parse(f"{OLD}:1-4:6-7,{NEW}:1-2"), own=parse(f"{OLD}:5:8-9"))
+    assert split == GtidSplit(kept=parse(f"{OLD}:1-4:6-7,{NEW}:1-2"), own=parse(f"{OLD}:5:8-9"))
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_mariadb_sequence_numbers_that_were_not_replicated_are_the_old_sources_o
 
 
 def test_a_write_during_a_rewind_is_noticed() -> None:
-    split = Split(kept=parse(f"{OLD}:1-7"), own=parse(f"{OLD}:8"))
+    split = GtidSplit(kept=parse(f"{OLD}:1-7"), own=parse(f"{OLD}:8"))
     verdicts = {"": True, f"{OLD}:1-8": True, f"{OLD}:1-9": False, f"{OLD}:1": False}
     for logged, verdict in verdicts.items():
         assert is_untouched(split, parse(logged), is_mariadb=False) == verdict, logged

@@ -12,7 +12,12 @@ import zstandard
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.restore import backup as plan_backup
-from kingbus.procedures.restore.backup import BackupError, BackupState, read_backup, said_in
+from kingbus.procedures.restore.backup import (
+    BackupError,
+    BackupState,
+    parse_backup_text,
+    read_backup,
+)
 from kingbus.statements.statement import Table
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
@@ -170,7 +175,7 @@ PLACE = ("mysql-bin.000003", 157)
     ],
 )
 def test_the_gtid_set_is_read_from_a_backup(text: str, said: BackupState) -> None:
-    assert said_in(text) == said
+    assert parse_backup_text(text) == said
 
 
 @pytest.mark.parametrize(
@@ -185,28 +190,28 @@ def test_the_gtid_set_is_read_from_a_backup(text: str, said: BackupState) -> Non
     ],
 )
 def test_the_binlog_position_is_read_from_a_backup_without_gtids(text: str) -> None:
-    assert said_in(text) == BackupState(file="mysql-bin.000003", position=157)
+    assert parse_backup_text(text) == BackupState(file="mysql-bin.000003", position=157)
 
 
 @pytest.mark.parametrize(
     "text", ["", "\n", "{}", "{", "-- MySQL dump 10.13\nCREATE TABLE t (a INT);\n"]
 )
 def test_unrelated_text_yields_no_backup_state(text: str) -> None:
-    assert said_in(text) is None
+    assert parse_backup_text(text) is None
 
 
 def test_a_gtid_set_dumped_after_the_tables_is_not_trusted() -> None:
     """The source wrote while they were read; the position is that of the rows."""
-    said = said_in(MYSQLDUMP_5_7)
+    said = parse_backup_text(MYSQLDUMP_5_7)
     assert said == BackupState(
         file="mysql-bin.000003", position=157, claimed=GtidSet.parse(f"{A}:1-79")
     )
     without_position = MYSQLDUMP_5_7.replace("CHANGE MASTER", "")
     with pytest.raises(BackupError, match="may name transactions that the dump lacks") as refused:
-        said_in(without_position)
+        parse_backup_text(without_position)
     assert "--backup-gtids SET" in refused.value.hint
-    assert said_in(without_position.replace(f"{A}:1-79", "")) == gtids("")
-    assert said_in(without_position.replace("5.7.40", "5.7.41")) == gtids(f"{A}:1-79")
+    assert parse_backup_text(without_position.replace(f"{A}:1-79", "")) == gtids("")
+    assert parse_backup_text(without_position.replace("5.7.40", "5.7.41")) == gtids(f"{A}:1-79")
 
 
 @pytest.mark.parametrize(
@@ -222,7 +227,7 @@ def test_a_gtid_set_dumped_after_the_tables_is_not_trusted() -> None:
 def test_a_gtid_set_dumped_without_a_lock_causes_a_warning(
     version: str, position: str, is_sure: bool
 ) -> None:
-    said = said_in(MYSQLDUMP.replace("9.4.0", version).replace("CHANGE", position))
+    said = parse_backup_text(MYSQLDUMP.replace("9.4.0", version).replace("CHANGE", position))
     assert said is not None
     assert said.gtids == GtidSet.parse(TWO)
     assert (said.doubt == "") is is_sure
@@ -287,7 +292,7 @@ def test_of_two_positions_the_later_one_counts(
         f"[master]\nExecuted_Gtid_Set = {logged}\n\n[replication]\n# Gtid_Slave_Pos = {applied}\n",
         f"-- SET GLOBAL gtid_slave_pos='{logged}';\n-- SET GLOBAL gtid_slave_pos='{applied}';\n",
     ):
-        assert said_in(text) == gtids(contained)
+        assert parse_backup_text(text) == gtids(contained)
     (tmp_path / "xtrabackup_binlog_info").write_text(f"b.000001\t4\t{logged}\n")
     (tmp_path / "xtrabackup_slave_info").write_text(f"SET GLOBAL gtid_slave_pos = '{applied}';\n")
     assert read_backup(tmp_path).gtids == GtidSet.parse(contained)
@@ -364,7 +369,7 @@ def test_other_backups_without_an_end_are_refused(tmp_path: Path) -> None:
 
 
 def test_very_many_lines_that_begin_a_position_are_read() -> None:
-    assert said_in("CHANGE MASTER TO\n" * 30_000) is None
+    assert parse_backup_text("CHANGE MASTER TO\n" * 30_000) is None
 
 
 @pytest.mark.parametrize("chunk_bytes", [40, 1 << 20])

@@ -156,57 +156,64 @@ def test_the_gtid_set_of_a_named_backup_is_set_on_the_server(
     facts: TargetStatus, executed: str, statements: list[str]
 ) -> None:
     backup = GtidSet.parse(f"{SOURCE}:1-6")
-    assert checks.adopting(replace(facts, executed=GtidSet.parse(executed)), backup) == statements
+    assert (
+        checks.backup_gtid_statements(replace(facts, executed=GtidSet.parse(executed)), backup)
+        == statements
+    )
 
 
 def test_a_server_with_transactions_that_the_named_backup_lacks_is_refused() -> None:
     with pytest.raises(TargetError, match=f"not in the backup: {SOURCE}:5-6"):
-        checks.adopting(RESTORED, GtidSet.parse(f"{SOURCE}:1-4,{OWN}:9"))
+        checks.backup_gtid_statements(RESTORED, GtidSet.parse(f"{SOURCE}:1-4,{OWN}:9"))
 
 
 def test_a_server_whose_gtid_executed_exceeds_its_backup_is_refused() -> None:
     """Of a dump by mysqldump 5.7.36 to 5.7.40, or from binary logs that it found."""
     facts = replace(RESTORED, version="5.7.44", executed=GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1"))
     with pytest.raises(TargetError, match=f"are not in its backup: {SOURCE}:5-6") as refused:
-        checks.check_named(facts, had("1-4"), end=had("1-9"), claimed=None)
+        checks.check_matches_backup(facts, had("1-4"), end=had("1-9"), claimed=None)
     assert f"RESET MASTER; SET GLOBAL gtid_purged='{SOURCE}:1-4'; and" in refused.value.hint
-    checks.check_named(facts, had("1-6"), end=had("1-9"), claimed=None)
+    checks.check_matches_backup(facts, had("1-6"), end=had("1-9"), claimed=None)
     # An earlier run has finished, or a dump claimed just that.
-    checks.check_named(facts, had("1-4"), end=had("1-6"), claimed=None)
+    checks.check_matches_backup(facts, had("1-4"), end=had("1-6"), claimed=None)
     with pytest.raises(TargetError, match="are not in its backup"):
-        checks.check_named(facts, had("1-4"), end=had("1-6"), claimed=had("1-6"))
+        checks.check_matches_backup(facts, had("1-4"), end=had("1-6"), claimed=had("1-6"))
     ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1")
-    checks.check_named(replace(facts, replication=ours), had("1-4"), end=had("1-9"), claimed=None)
+    checks.check_matches_backup(
+        replace(facts, replication=ours), had("1-4"), end=had("1-9"), claimed=None
+    )
 
 
 def test_the_position_of_another_log_is_refused() -> None:
     with pytest.raises(TargetError, match=f"is not one of this log: .* as {SOURCE}:7"):
-        checks.check_named(RESTORED, had("1-7"), end=had("1-9"), claimed=had("1-6"))
+        checks.check_matches_backup(RESTORED, had("1-7"), end=had("1-9"), claimed=had("1-6"))
 
 
 def test_a_backup_without_transactions_is_that_of_an_empty_server() -> None:
     """An unset variable in a script must not have everything applied again."""
     empty = replace(RESTORED, executed=GtidSet.parse(f"{OWN}:1-3"), tables=0)
-    assert checks.adopting(empty, GtidSet()) == [
+    assert checks.backup_gtid_statements(empty, GtidSet()) == [
         "RESET BINARY LOGS AND GTIDS",
         "SET GLOBAL gtid_purged=''",
     ]
     with pytest.raises(TargetError, match="has 3 tables, but the given backup contains"):
-        checks.adopting(replace(empty, tables=3), GtidSet())
+        checks.backup_gtid_statements(replace(empty, tables=3), GtidSet())
     with pytest.raises(TargetError, match="has 3 tables, but the given backup contains"):
-        checks.check_named(RESTORED, GtidSet(), end=had("1-9"), claimed=None)
-    checks.check_named(RESTORED, GtidSet(), end=had("1-6"), claimed=None)  # a run has finished
-    assert checks.adopting(RESTORED, GtidSet()) == []
+        checks.check_matches_backup(RESTORED, GtidSet(), end=had("1-9"), claimed=None)
+    checks.check_matches_backup(
+        RESTORED, GtidSet(), end=had("1-6"), claimed=None
+    )  # a run has finished
+    assert checks.backup_gtid_statements(RESTORED, GtidSet()) == []
 
 
 def test_gtid_slave_pos_of_mariadb_is_set_from_the_backup() -> None:
     facts = replace(RESTORED_MARIADB, executed=GtidSet.parse("0-7-50"))
-    assert checks.adopting(facts, GtidSet.parse("0-1-6")) == [
+    assert checks.backup_gtid_statements(facts, GtidSet.parse("0-1-6")) == [
         "RESET MASTER",
         "SET GLOBAL gtid_slave_pos='0-1-6'",
     ]
     unlogged = replace(RESTORED_MARIADB, executed=GtidSet(), has_binlog=False)
-    assert checks.adopting(unlogged, GtidSet.parse("0-1-6")) == [
+    assert checks.backup_gtid_statements(unlogged, GtidSet.parse("0-1-6")) == [
         "SET GLOBAL gtid_slave_pos='0-1-6'"
     ]
 
@@ -360,7 +367,7 @@ def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> Non
     """A server that restarts in between replicates by itself, so it has no password yet."""
     dialect = Dialect.of("mysql", "8.4.6")
     workers = {"replica_parallel_workers": 4}
-    said = steps.attaching(
+    said = steps.attach_statements(
         dialect, STAGE, NODE, executed=had("1-6"), is_set_up=True, settings=workers
     )
     assert said[:3] == [
@@ -380,7 +387,7 @@ def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> Non
     )
     assert "SOURCE_PASSWORD='it''s'" in said[8]
     assert "SOURCE_AUTO_POSITION=1" in said[8]
-    again = steps.attaching(
+    again = steps.attach_statements(
         dialect, STAGE, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
     )
     assert again == said[8:]
@@ -391,7 +398,7 @@ def test_mariadb_skips_transactions_by_advancing_gtid_slave_pos_after_a_stage() 
     stage = replace(
         STAGE, end=GtidSet.parse("0-1-7"), left_out=GtidSet(), passed=GtidSet.parse("0-1-8..8")
     )
-    said = steps.attaching(
+    said = steps.attach_statements(
         dialect,
         stage,
         NODE,
@@ -407,7 +414,10 @@ def test_mariadb_skips_transactions_by_advancing_gtid_slave_pos_after_a_stage() 
     ]
     assert said[4].startswith("CHANGE MASTER TO MASTER_HOST='10.0.0.1'")
     assert "MASTER_USE_GTID=slave_pos" in said[4]
-    assert steps.passing(dialect, stage) == ["STOP SLAVE", "SET GLOBAL gtid_slave_pos='0-1-8'"]
+    assert steps.skip_statements(dialect, stage) == [
+        "STOP SLAVE",
+        "SET GLOBAL gtid_slave_pos='0-1-8'",
+    ]
     assert steps.next_step(stage, None, GtidSet.parse("0-1-8")) is Step.REACHED
 
 
@@ -418,7 +428,7 @@ def test_a_server_has_its_own_settings_again_at_the_end() -> None:
     changed = steps.changed_settings(dialect, own)
     assert changed == {"replica_parallel_workers": 16, "replica_net_timeout": 20}
     assert steps.changed_settings(dialect, changed) == {}
-    assert steps.detaching(dialect, own) == [
+    assert steps.detach_statements(dialect, own) == [
         "STOP REPLICA",
         "RESET REPLICA ALL",
         "SET GLOBAL replica_parallel_workers=1",
@@ -433,7 +443,7 @@ def test_a_node_that_requires_tls_gets_it() -> None:
     stage = replace(STAGE, tls=True)
     assert not steps.wants_tls(stage, refused)
     for dialect, word in ((Dialect.of("mysql", "8.4.6"), "SOURCE"), (MARIADB_10, "MASTER")):
-        said = steps.attaching(
+        said = steps.attach_statements(
             dialect, stage, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
         )
         assert f"{word}_SSL=1" in said[-1]
@@ -443,14 +453,14 @@ def test_a_server_goes_to_the_next_node_when_it_reaches_none() -> None:
     """Also if that accepts connections and says nothing, as one that hangs."""
     nodes = Nodes([NODE, OTHER], now=0)
     connecting = replace(RUNNING, receives="Connecting")
-    assert nodes.why_moved(connecting, now=14) == ""
-    assert nodes.why_moved(RUNNING, now=20) == ""
-    assert nodes.why_moved(connecting, now=34) == ""
-    assert nodes.why_moved(connecting, now=35) == "10.0.0.1:3390 does not answer"
+    assert nodes.switch_if_unreachable(connecting, now=14) == ""
+    assert nodes.switch_if_unreachable(RUNNING, now=20) == ""
+    assert nodes.switch_if_unreachable(connecting, now=34) == ""
+    assert nodes.switch_if_unreachable(connecting, now=35) == "10.0.0.1:3390 does not answer"
     assert nodes.present == OTHER
     refused = replace(connecting, receive_error=ThreadError(2003, "Connection refused"))
-    assert nodes.why_moved(refused, now=49) == ""
-    assert nodes.why_moved(refused, now=50) == "Connection refused (error 2003)"
+    assert nodes.switch_if_unreachable(refused, now=49) == ""
+    assert nodes.switch_if_unreachable(refused, now=50) == "Connection refused (error 2003)"
     assert nodes.present == NODE
 
 
@@ -466,11 +476,11 @@ def test_a_server_that_cannot_connect_to_any_node_raises_an_error_with_the_reaso
 ) -> None:
     nodes = Nodes([NODE, OTHER], now=0)
     if reached:
-        nodes.why_moved(RUNNING, now=0)
+        nodes.switch_if_unreachable(RUNNING, now=0)
     connecting = replace(RUNNING, receives="Connecting", receive_error=error)
-    assert nodes.why_moved(connecting, now=15)
+    assert nodes.switch_if_unreachable(connecting, now=15)
     with pytest.raises(TargetError, match=why) as refused:
-        nodes.why_moved(connecting, now=30)
+        nodes.switch_if_unreachable(connecting, now=30)
     assert refused.value.hint
 
 

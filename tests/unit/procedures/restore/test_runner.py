@@ -11,7 +11,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures.restore.backup import BackupState
 from kingbus.procedures.restore.planning import RecoveryOptions
 from kingbus.procedures.restore.runner import Recovery
-from kingbus.procedures.restore.steps import Step, next_step, passing
+from kingbus.procedures.restore.steps import Step, next_step, skip_statements
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import one_transaction
@@ -91,7 +91,7 @@ def test_skipping_a_servers_very_next_transaction_needs_no_relay_account(api: Ru
         recovery = Recovery(client, server, options, report=print, shown=print)
         first = next(recovery._stages(plan, GtidSet.parse("0-1-4")))
     assert next_step(first, None, GtidSet.parse("0-1-4")) is Step.REACHED
-    assert passing(server.dialect, first)[1] == "SET GLOBAL gtid_slave_pos='0-1-5'"
+    assert skip_statements(server.dialect, first)[1] == "SET GLOBAL gtid_slave_pos='0-1-5'"
 
 
 def test_a_server_whose_gtid_executed_exceeds_its_backup_is_not_modified(api: RunningApi) -> None:
