@@ -23,7 +23,9 @@ EXAMPLE_SUFFIXES = {".cfg", ".json", ".service", ".sh", ".sql", ".yaml"}
 
 
 def tracked_files() -> set[str]:
-    """The files that git tracks; none without git, as in the image or a source distribution."""
+    """List the files that git tracks; none without git, as in the image or a source
+    distribution.
+    """
     if not Path(".git").exists() or not shutil.which("git"):
         return set()
     command = ["git", "--git-dir", ".git", "ls-files", "-z"]

@@ -41,7 +41,7 @@ class KingbusError(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Problem:
+class ConfigProblem:
     """One problem in a configuration: the key, what is wrong, and the value that was found."""
 
     key: str
@@ -56,6 +56,6 @@ class Problem:
 class ConfigError(KingbusError):
     """A configuration with one or more problems, all of which are collected first."""
 
-    def __init__(self, problems: Sequence[Problem]) -> None:
+    def __init__(self, problems: Sequence[ConfigProblem]) -> None:
         super().__init__("; ".join(str(problem) for problem in problems))
         self.problems = tuple(problems)

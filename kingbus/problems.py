@@ -37,9 +37,12 @@ class Problem:
     subject: str = ""
     """The address of the server concerned; empty if the problem is the reporting member's own."""
     action: str = ""
-    """What to do, as a complete command or a short sentence, if `health.table` cannot know that."""
+    """What to do, as a complete command or a short sentence, if `health.table` cannot know that.
+
+    Between members and in the API's `ProblemData`, this field has the released name `step`.
+    """
     advice: str = ""
-    """A longer form of `action`, with the alternatives."""
+    """A longer form of `action`, with the alternatives. `ProblemData` calls this field `action`."""
     cause: str = ""
     """The part of `text` that gives the reason, for modules that need it separately."""
     is_mild: bool = False

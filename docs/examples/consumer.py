@@ -42,7 +42,7 @@ def save(checkpoint: Path, file: str, position: int) -> None:
 
 
 def printable(value: Any) -> Any:
-    """A value as JSON can hold it. The library returns the keys of JSON columns as bytes."""
+    """Convert a value for JSON. The library returns the keys of JSON columns as bytes."""
     if isinstance(value, dict):
         return {printable(key): printable(each) for key, each in value.items()}
     if isinstance(value, list):

@@ -56,7 +56,7 @@ def note(
 
 
 def _gtids_of(backup: Path | None) -> str:
-    from kingbus.procedures.restore.backup import read_backup
+    from kingbus.procedures.recovery.backup import read_backup
 
     assert backup is not None
     state = read_backup(backup)

@@ -9,16 +9,16 @@ from kingbus.config.model import (
     ServerTls,
     SourceSection,
 )
-from kingbus.errors import Problem
+from kingbus.errors import ConfigProblem
 from kingbus.inputs.units import format_duration, format_size
 
 
-def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     """Yield each conflict between keys, together with the top-level keys that are involved."""
     if config.election_timeout < 5 * config.heartbeat_interval - 1e-9:
         yield (
             ("election-timeout", "heartbeat-interval"),
-            Problem(
+            ConfigProblem(
                 key="election-timeout",
                 message="must be at least 5 x heartbeat-interval "
                 f"({format_duration(config.heartbeat_interval)})",
@@ -32,7 +32,7 @@ def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     if config.reserve_data_size < 2 * segment:
         yield (
             ("reserve-data-size", "segment-size"),
-            Problem(
+            ConfigProblem(
                 key="reserve-data-size",
                 message=f"must hold at least 2 segments of {format_size(segment)}",
                 got=config.reserve_data_size,
@@ -47,35 +47,35 @@ def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     missing = [name for name, path in files.items() if path is None]
     for name in missing if len(missing) < len(files) else ():
         message = "is required: tls.peer.ca, cert and key go together"
-        yield ("tls",), Problem(key=f"tls.peer.{name}", message=message)
+        yield ("tls",), ConfigProblem(key=f"tls.peer.{name}", message=message)
     if config.peer_tls.mode == "disabled" and not missing:
-        yield ("tls",), Problem(key="tls.peer.cert", message="contradicts mode: disabled")
+        yield ("tls",), ConfigProblem(key="tls.peer.cert", message="contradicts mode: disabled")
     if config.peer_tls.mode == "required" and config.cluster_key_file is None:
         message = "needs cluster-key-file: until there is a key, members cannot prove who they are"
-        yield ("tls", "cluster-key-file"), Problem(key="tls.peer.mode", message=message)
+        yield ("tls", "cluster-key-file"), ConfigProblem(key="tls.peer.mode", message=message)
     yield from _check_server_tls(config.server_tls)
     yield from _check_admin_tls(config)
     if config.server is not None and config.server.addr is not None and not config.server.user:
         yield (
             ("server",),
-            Problem(key="server.user", message="is needed with server.addr"),
+            ConfigProblem(key="server.user", message="is needed with server.addr"),
         )
     if config.server is not None and config.server.addr is None and config.server.user:
-        yield ("server",), Problem(key="server.addr", message="is needed with server.user")
+        yield ("server",), ConfigProblem(key="server.addr", message="is needed with server.user")
     if config.archive is not None and config.archive.endpoint and not config.archive.is_s3:
         yield (
             ("archive",),
-            Problem(key="archive.endpoint", message="is only for s3://… in archive.to"),
+            ConfigProblem(key="archive.endpoint", message="is only for s3://… in archive.to"),
         )
     if config.auth.read_token_file is not None and config.auth.token_file is None:
         yield (
             ("auth",),
-            Problem(key="auth.token-file", message="is needed with auth.read-token-file"),
+            ConfigProblem(key="auth.token-file", message="is needed with auth.read-token-file"),
         )
     yield from _check_distinct_ports(config)
 
 
-def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     if not config.initial_cluster:
         return
     members = dict(config.initial_cluster)
@@ -83,12 +83,14 @@ def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Pr
     if config.name not in members:
         yield (
             keys,
-            Problem(key="initial-cluster", message=f"does not name this node ({config.name})"),
+            ConfigProblem(
+                key="initial-cluster", message=f"does not name this node ({config.name})"
+            ),
         )
     elif str(config.peer_url) not in members[config.name]:
         yield (
             keys,
-            Problem(
+            ConfigProblem(
                 key="initial-cluster",
                 message=f"gives this node another URL than peer-url ({config.peer_url})",
                 got=", ".join(members[config.name]),
@@ -96,12 +98,12 @@ def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Pr
         )
 
 
-def _check_at_rest(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_at_rest(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     changed = config.at_rest.level not in {None, ZSTD_LEVEL_DEFAULT}
     if changed and config.at_rest.compress == "none":
         yield (
             ("at-rest",),
-            Problem(key="at-rest.level", message="is only for compress: zstd"),
+            ConfigProblem(key="at-rest.level", message="is only for compress: zstd"),
         )
     if config.at_rest.encrypt == "none":
         return
@@ -110,7 +112,7 @@ def _check_at_rest(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     if file is None:
         yield (
             keys,
-            Problem(
+            ConfigProblem(
                 key="at-rest.encrypt",
                 message="needs cluster-key-file: the key that the cluster makes for itself is kept "
                 "in data-dir, next to the log that it would seal",
@@ -119,7 +121,7 @@ def _check_at_rest(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
     elif file.resolve().is_relative_to(config.data_dir.resolve()):
         yield (
             keys,
-            Problem(
+            ConfigProblem(
                 key="cluster-key-file",
                 message="must not be in data-dir, next to what at-rest.encrypt seals with it",
                 got=str(file),
@@ -127,71 +129,80 @@ def _check_at_rest(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
         )
 
 
-def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     names = [channel.name for channel in config.channels]
     for number, channel in enumerate(config.channels):
         if channel.name in names[:number]:
-            problem = Problem(
+            problem = ConfigProblem(
                 key=f"channels.{number}.name", message="is given twice", got=channel.name
             )
             yield ("channels",), problem
         if channel.source is not None:
             for _, found in _check_source(config, channel.source):
                 key = f"channels.{number}.{found.key}"
-                yield ("channels", "tls"), Problem(key=key, message=found.message, got=found.got)
+                yield (
+                    ("channels", "tls"),
+                    ConfigProblem(key=key, message=found.message, got=found.got),
+                )
 
 
 def _check_source(
     config: Config, source: SourceSection
-) -> Iterator[tuple[tuple[str, ...], Problem]]:
+) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     if not source.addresses:
-        yield ("source",), Problem(key="source.addr", message="is needed")
+        yield ("source",), ConfigProblem(key="source.addr", message="is needed")
     if source.addr is not None and source.addrs:
-        yield ("source",), Problem(key="source.addrs", message="give addr or addrs, not both")
+        yield ("source",), ConfigProblem(key="source.addrs", message="give addr or addrs, not both")
     if not source.user:
-        yield ("source",), Problem(key="source.user", message="is needed")
+        yield ("source",), ConfigProblem(key="source.user", message="is needed")
     if source.tls is not None and config.tls.source is not None:
         yield (
             ("source", "tls"),
-            Problem(key="tls.source", message="must not be set together with source.tls"),
+            ConfigProblem(key="tls.source", message="must not be set together with source.tls"),
         )
     tls = config.tls_of(source)
     if (tls.cert is None) != (tls.key is None):
-        yield ("source", "tls"), Problem(key="source.tls", message="cert and key go together")
+        yield ("source", "tls"), ConfigProblem(key="source.tls", message="cert and key go together")
     if tls.mode in {"verify-ca", "verify-identity"} and tls.ca is None:
-        yield ("source", "tls"), Problem(key="source.tls.ca", message=f"is needed by {tls.mode}")
+        yield (
+            ("source", "tls"),
+            ConfigProblem(key="source.tls.ca", message=f"is needed by {tls.mode}"),
+        )
 
 
-def _check_server_tls(tls: ServerTls) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_server_tls(tls: ServerTls) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     if (tls.cert is None) != (tls.key is None):
         missing, given = ("cert", "key") if tls.cert is None else ("key", "cert")
         message = f"is required with tls.server.{given}"
-        yield ("tls",), Problem(key=f"tls.server.{missing}", message=message)
+        yield ("tls",), ConfigProblem(key=f"tls.server.{missing}", message=message)
     if tls.require and not tls.is_offered:
-        yield ("tls",), Problem(key="tls.server.require", message="contradicts mode: disabled")
+        yield (
+            ("tls",),
+            ConfigProblem(key="tls.server.require", message="contradicts mode: disabled"),
+        )
     if tls.ca is not None and not tls.is_offered:
-        yield ("tls",), Problem(key="tls.server.ca", message="contradicts mode: disabled")
+        yield ("tls",), ConfigProblem(key="tls.server.ca", message="contradicts mode: disabled")
 
 
-def _check_admin_tls(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_admin_tls(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     tls, keys = config.admin_tls, ("tls", "admin-url")
     if (tls.cert is None) != (tls.key is None):
         missing, given = ("cert", "key") if tls.cert is None else ("key", "cert")
         message = f"is required with tls.admin.{given}"
-        yield ("tls",), Problem(key=f"tls.admin.{missing}", message=message)
+        yield ("tls",), ConfigProblem(key=f"tls.admin.{missing}", message=message)
     if tls.names and tls.cert is not None:
         message = "is for the cluster's own certificate; the one in tls.admin.cert has its names"
-        yield ("tls",), Problem(key="tls.admin.names", message=message)
+        yield ("tls",), ConfigProblem(key="tls.admin.names", message=message)
     host = config.admin_url.address.host
     if config.admin_url.is_secure and not host.isascii():
         message = "a certificate names hosts in ASCII: write it as xn--..."
-        yield ("admin-url",), Problem(key="admin-url", message=message, got=host)
+        yield ("admin-url",), ConfigProblem(key="admin-url", message=message, got=host)
     if config.tls.admin is not None and not config.admin_url.is_secure:
         message = f"needs TLS: write admin-url: https://{config.admin_url.address}"
-        yield keys, Problem(key="tls.admin", message=message)
+        yield keys, ConfigProblem(key="tls.admin", message=message)
 
 
-def _check_distinct_ports(config: Config) -> Iterator[tuple[tuple[str, ...], Problem]]:
+def _check_distinct_ports(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
     taken: dict[str, str] = {}
     listeners = [
         ("peer-url", config.peer_url.address),
@@ -210,5 +221,5 @@ def _check_distinct_ports(config: Config) -> Iterator[tuple[tuple[str, ...], Pro
         if other != key:
             yield (
                 (key.split(".", maxsplit=1)[0], other.split(".", maxsplit=1)[0]),
-                Problem(key=key, message=f"is also the address of {other}", got=str(address)),
+                ConfigProblem(key=key, message=f"is also the address of {other}", got=str(address)),
             )

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from kingbus.config.model import AdminTls, Config, PeerTlsOptions, ServerTls
-from kingbus.errors import Problem
+from kingbus.errors import ConfigProblem
 from kingbus.mysql import auth
 from kingbus.security.certificate_files import (
     Authorities,
@@ -96,12 +96,12 @@ class Credentials:
 
 def read_credentials(
     config: Config, environment: Mapping[str, str]
-) -> tuple[Credentials, list[Problem]]:
+) -> tuple[Credentials, list[ConfigProblem]]:
     """Read all credentials, and return them with every problem found.
 
     Only a source's password may be empty.
     """
-    problems: list[Problem] = []
+    problems: list[ConfigProblem] = []
     warnings: list[str] = []
 
     def of_file(
@@ -110,7 +110,7 @@ def read_credentials(
         try:
             found = read(path)
         except SecretError as error:
-            problems.append(Problem(key=key, message=error.explain()))
+            problems.append(ConfigProblem(key=key, message=error.explain()))
             return None
         if oddity := _password_warning(found.reveal()):
             warnings.append(f"{key}: {path} {oddity}")
@@ -126,7 +126,7 @@ def read_credentials(
             return of_file(key, path, read)
         text = environment.get(variable)
         if text is not None and not is_text(text):
-            problems.append(Problem(key=key, message=f"{variable} is not valid UTF-8"))
+            problems.append(ConfigProblem(key=key, message=f"{variable} is not valid UTF-8"))
             return None
         return Secret(text) if text is not None else None
 
@@ -143,7 +143,7 @@ def read_credentials(
         problems += _listener_problems(key, server_password, path or SERVER_PASSWORD_VARIABLE)
         if server_password is None and path is None and SERVER_PASSWORD_VARIABLE not in environment:
             message = "is needed with server.addr (or KINGBUS_SERVER_PASSWORD)"
-            problems.append(Problem(key=key, message=message))
+            problems.append(ConfigProblem(key=key, message=message))
     channels = {}
     for number, channel in enumerate(config.channels):
         source, server = channel.source, channel.server
@@ -200,13 +200,13 @@ def read_archive_keys(path: Path) -> ClusterSecret:
     return ClusterSecret.load(path, "archive key")
 
 
-def _archive_keys(config: Config, problems: list[Problem]) -> ClusterSecret | None:
+def _archive_keys(config: Config, problems: list[ConfigProblem]) -> ClusterSecret | None:
     if config.archive is None or config.archive.encrypt is None:
         return None
     try:
         return read_archive_keys(config.archive.encrypt.key_file)
     except SecretError as error:
-        problems.append(Problem(key="archive.encrypt.key-file", message=error.explain()))
+        problems.append(ConfigProblem(key="archive.encrypt.key-file", message=error.explain()))
         return None
 
 
@@ -223,20 +223,22 @@ def _password_warning(secret: str) -> str:
     return ""
 
 
-def _listener_problems(key: str, password: Secret | None, origin: object) -> Iterator[Problem]:
+def _listener_problems(
+    key: str, password: Secret | None, origin: object
+) -> Iterator[ConfigProblem]:
     """Yield the reason why a listener would refuse to store this password, if there is one."""
     if password is None:
         return
     if not password:
-        yield Problem(key=key, message=f"{origin} is empty, and replicas need a password")
+        yield ConfigProblem(key=key, message=f"{origin} is empty, and replicas need a password")
         return
     try:
         auth.check_password(password.reveal().encode())
     except auth.VerifierError as error:
-        yield Problem(key=key, message=f"{origin}: {error}")
+        yield ConfigProblem(key=key, message=f"{origin}: {error}")
 
 
-def stored_key_problems(config: Config) -> Iterator[Problem]:
+def stored_key_problems(config: Config) -> Iterator[ConfigProblem]:
     """Yield a problem if the cluster key in data-dir is unusable.
 
     Without the key the node has no certificate, so the other members would not even send it the key
@@ -249,14 +251,14 @@ def stored_key_problems(config: Config) -> Iterator[Problem]:
         ClusterSecret.load(path)
     except KeyFormatError as error:
         message = f"{error} (copy {KEY_FILE} from another member, with mode 0600)"
-        yield Problem(key="data-dir", message=message)
+        yield ConfigProblem(key="data-dir", message=message)
     except SecretError as error:
-        yield Problem(key="data-dir", message=error.explain())
+        yield ConfigProblem(key="data-dir", message=error.explain())
 
 
 def _archive_key_problems(
     files: tuple[Path | None, Path | None], found: tuple[Secret | None, Secret | None]
-) -> Iterator[Problem]:
+) -> Iterator[ConfigProblem]:
     """Yield a problem unless the S3 access key and secret key are both given or both absent.
 
     Without both keys, the machine's role is used. Unreadable files are reported elsewhere.
@@ -269,13 +271,13 @@ def _archive_key_problems(
     ):
         if secret is None and file is None:
             message = f"is needed with archive.{other}-key-file (or {variable})"
-            yield Problem(key=f"archive.{name}-key-file", message=message)
+            yield ConfigProblem(key=f"archive.{name}-key-file", message=message)
         elif secret is not None and not secret:
             message = f"{file or variable} is empty"
-            yield Problem(key=f"archive.{name}-key-file", message=message)
+            yield ConfigProblem(key=f"archive.{name}-key-file", message=message)
 
 
-def secret_problems(config: Config, environment: Mapping[str, str]) -> list[Problem]:
+def secret_problems(config: Config, environment: Mapping[str, str]) -> list[ConfigProblem]:
     """Return the problems with all secrets that a start would read, including the cluster key."""
     credentials, problems = read_credentials(config, environment)
     now = datetime.now(UTC)
@@ -286,12 +288,16 @@ def secret_problems(config: Config, environment: Mapping[str, str]) -> list[Prob
         try:
             ClusterSecret.load(config.cluster_key_file)
         except SecretError as error:
-            problems.append(Problem(key="cluster-key-file", message=error.explain()))
+            problems.append(ConfigProblem(key="cluster-key-file", message=error.explain()))
     return problems
 
 
 def _load_certificate_pair(
-    key: str, tls: ServerTls | AdminTls | PeerTlsOptions, problems: list[Problem], *, host: str = ""
+    key: str,
+    tls: ServerTls | AdminTls | PeerTlsOptions,
+    problems: list[ConfigProblem],
+    *,
+    host: str = "",
 ) -> ReloadedFiles[CertificatePair] | None:
     """Load a section's certificate and key, if it names any. They must be valid for `host`."""
     if tls.cert is None or tls.key is None:
@@ -323,7 +329,7 @@ def _peer_host(config: Config) -> str:
 def _authorities(
     key: str,
     path: Path | None,
-    problems: list[Problem],
+    problems: list[ConfigProblem],
     *,
     read: Callable[[Path], Authorities] = read_authorities_of_clients,
 ) -> ReloadedFiles[Authorities] | None:
@@ -333,15 +339,15 @@ def _authorities(
     try:
         return ReloadedFiles(key, (path,), partial(read, path), Authorities.outdated)
     except CertificateError as error:
-        problems.append(Problem(key=key, message=str(error)))
+        problems.append(ConfigProblem(key=key, message=str(error)))
         return None
 
 
-def _certificate_problem(key: str, error: CertificateError) -> Problem:
-    return Problem(key=f"{key}.{error.part}" if error.part else key, message=str(error))
+def _certificate_problem(key: str, error: CertificateError) -> ConfigProblem:
+    return ConfigProblem(key=f"{key}.{error.part}" if error.part else key, message=str(error))
 
 
-def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[Problem]:
+def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[ConfigProblem]:
     """Yield a problem for each certificate that is not valid now.
 
     A node starts despite these problems, because it has other work.
@@ -356,10 +362,10 @@ def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[Proble
     )
     for files in kept:
         if files is not None and (message := files.value.outdated(now)):
-            yield Problem(key=files.key, message=message)
+            yield ConfigProblem(key=files.key, message=message)
 
 
-def _source_tls_problems(config: Config, now: datetime) -> Iterator[Problem]:
+def _source_tls_problems(config: Config, now: datetime) -> Iterator[ConfigProblem]:
     """Check the certificate files for sources, which are otherwise read only when connecting."""
     sections = [("source", config.source)] if config.source is not None else []
     sections += [
@@ -380,5 +386,7 @@ def _source_tls_problems(config: Config, now: datetime) -> Iterator[Problem]:
             yield _certificate_problem(key, error)
             continue
         yield from (
-            Problem(key=key, message=message) for each in found if (message := each.outdated(now))
+            ConfigProblem(key=key, message=message)
+            for each in found
+            if (message := each.outdated(now))
         )

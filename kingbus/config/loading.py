@@ -15,7 +15,7 @@ from kingbus.config.constraints import conflicts
 from kingbus.config.messages import problems_of
 from kingbus.config.model import Config
 from kingbus.config.yaml_file import parse_yaml
-from kingbus.errors import ConfigError, Problem
+from kingbus.errors import ConfigError, ConfigProblem
 from kingbus.inputs.text_files import TextFileError, read_text
 
 FILE_BYTES_MAX = 1 << 20  # a larger file cannot be a configuration
@@ -28,7 +28,7 @@ _STAND_INS: Mapping[str, object] = {
 }
 
 
-Check = Callable[[Config], Iterable[Problem]]
+Check = Callable[[Config], Iterable[ConfigProblem]]
 """A function that finds further problems in a configuration, such as `secret_problems`."""
 
 
@@ -38,7 +38,7 @@ def parse(data: Mapping[str, object], *, joins: bool = False, check: Check | Non
     Raises ConfigError with every problem, including those that `check` finds.
     """
     context = {"joins": joins}
-    found: list[Problem] = []
+    found: list[ConfigProblem] = []
     sound = {str(key): value for key, value in data.items()}
     # An empty section or value (`source:`) counts as not given.
     sound = {key: value for key, value in sound.items() if value is not None}
@@ -71,7 +71,7 @@ def parse_text(text: str, *, joins: bool = False, check: Check | None = None) ->
     if not isinstance(data, dict):
         raise ConfigError(
             [
-                Problem(
+                ConfigProblem(
                     key="the file",
                     message="must have lines of `key: value`, with a plain space after the colon",
                 )
@@ -88,5 +88,5 @@ def load(path: Path, *, joins: bool = False, check: Check | None = None) -> Conf
     try:
         text = read_text(path, FILE_BYTES_MAX)
     except TextFileError as error:
-        raise ConfigError([Problem(key=str(path), message=str(error))]) from None
+        raise ConfigError([ConfigProblem(key=str(path), message=str(error))]) from None
     return parse_text(text, joins=joins, check=check)

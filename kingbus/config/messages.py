@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pydantic import ValidationError
 
 from kingbus.config.model import keys
-from kingbus.errors import Problem
+from kingbus.errors import ConfigProblem
 from kingbus.inputs.reasons import invalid_value
 from kingbus.inputs.values import may_hold_password
 
@@ -16,7 +16,7 @@ _KEY = re.compile(r"[\w.-]{0,64}")
 _SHOWN_CHARACTERS_MAX = 200
 
 
-def problems_of(error: ValidationError) -> Iterator[Problem]:
+def problems_of(error: ValidationError) -> Iterator[ConfigProblem]:
     """Yield one problem for each error that pydantic has reported."""
     for detail in error.errors(include_url=False):
         path = [str(part) for part in detail["loc"]]
@@ -27,10 +27,10 @@ def problems_of(error: ValidationError) -> Iterator[Problem]:
                     path[:-1], path[-1], has_value=detail["input"] is not None
                 )
             case "model_type" | "model_attributes_type":
-                yield Problem(key=key, message="must be a section of keys and values")
+                yield ConfigProblem(key=key, message="must be a section of keys and values")
             case _:
                 got = _value_to_show(key, detail["input"])
-                yield Problem(key=key, message=invalid_value(detail), got=got)
+                yield ConfigProblem(key=key, message=invalid_value(detail), got=got)
 
 
 def shown_key(key: str) -> str:
@@ -42,7 +42,7 @@ def shown_key(key: str) -> str:
     return key if name[0] == key else f"{name[0]}..."
 
 
-def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> Problem:
+def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> ConfigProblem:
     """Build the problem for an unknown key, with a suggestion if a similar key exists.
 
     The value is never shown, because a password may stand under any name.
@@ -61,10 +61,10 @@ def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> P
         hint = f"; did you mean {close[0]}?"
     elif not has_value:  # such as the rest of a password after a comma, in `{...}`
         message = "has an unknown key without a value; quote a value that has a comma"
-        return Problem(key=".".join(section), message=message)
+        return ConfigProblem(key=".".join(section), message=message)
     else:
         hint = ""
-    return Problem(key=".".join([*section, shown_key(name)]), message=f"unknown key{hint}")
+    return ConfigProblem(key=".".join([*section, shown_key(name)]), message=f"unknown key{hint}")
 
 
 def _value_to_show(key: str, value: object) -> object:

@@ -11,7 +11,7 @@ import yaml
 
 from kingbus.config.flaws import flaw_of_key, flaw_of_line
 from kingbus.config.messages import shown_key
-from kingbus.errors import ConfigError, Problem
+from kingbus.errors import ConfigError, ConfigProblem
 from kingbus.inputs.values import UNEXPANDED
 
 _NODES_MAX = 20_000  # a few nested YAML aliases can expand to billions of nodes
@@ -33,11 +33,11 @@ def parse_yaml(text: str) -> object:
         line = text.count("\n", 0, error.position)
         raise _refusal(line, "has a control character") from None
     except (yaml.YAMLError, ValueError, OverflowError, RecursionError):
-        raise ConfigError([Problem(key="the file", message="not valid YAML")]) from None
+        raise ConfigError([ConfigProblem(key="the file", message="not valid YAML")]) from None
     return _Document().value(root, 0) if root is not None else None
 
 
-def _syntax_problem(text: str, marks: list[int]) -> Problem:
+def _syntax_problem(text: str, marks: list[int]) -> ConfigProblem:
     """Build the problem for a YAML syntax error, naming the line that probably caused it.
 
     The parser often notices a mistake only in the next line that is not a comment.
@@ -46,14 +46,14 @@ def _syntax_problem(text: str, marks: list[int]) -> Problem:
     before = [at for at, line in enumerate(lines[: marks[0]]) if line.strip()][-1:]
     for at in (*marks, *before):
         if at < len(lines) and (flaw := flaw_of_line(lines[at])):
-            return Problem(key=f"line {at + 1}", message=f"not valid YAML: {flaw}")
+            return ConfigProblem(key=f"line {at + 1}", message=f"not valid YAML: {flaw}")
     begin = f", from line {marks[-1] + 1} on" if marks[-1] != marks[0] else ""
     message = f"not valid YAML: check indentation, colons, quotes and brackets{begin}"
-    return Problem(key=f"line {marks[0] + 1}", message=message)
+    return ConfigProblem(key=f"line {marks[0] + 1}", message=message)
 
 
 def _refusal(line: int, message: str) -> ConfigError:
-    return ConfigError([Problem(key=f"line {line + 1}", message=message)])
+    return ConfigError([ConfigProblem(key=f"line {line + 1}", message=message)])
 
 
 class _Document:

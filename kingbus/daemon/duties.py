@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.channels.reach import SourceReach
+from kingbus.admin.failover.reach import SourceReach
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.errors import KingbusError

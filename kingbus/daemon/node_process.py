@@ -122,7 +122,7 @@ class NodeProcess:
         return None
 
     async def _run(self, stop: Stop) -> Removed | None:
-        parts, data, control = self._parts, self._parts.data, self._parts.control
+        parts, retention, control = self._parts, self._parts.retention, self._parts.control
         tasks = control.side_tasks
         removed: Removed | None = None
 
@@ -138,7 +138,7 @@ class NodeProcess:
             control.operations.node_ended.set()
             stop.requested.set()
 
-        data.purger.replicas.restore(await self._runner(data.replica_memory.read))
+        retention.purger.replicas.restore(await self._runner(retention.replica_memory.read))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
             # Start watching the lag before the first append can arrive.
@@ -148,7 +148,7 @@ class NodeProcess:
             nursery.start_soon(run_node)
             nursery.start_soon(self._node.lag.run)
             nursery.start_soon(tasks.run, "authentication", control.authentication.run)
-            nursery.start_soon(data.purger.run)
+            nursery.start_soon(retention.purger.run)
             await nursery.start(parts.channels.run)
             await nursery.start(
                 control.endpoints.run, control.operations, control.refresh_metrics, tasks
@@ -184,28 +184,30 @@ class NodeProcess:
 
         Each task must be able to start again after any error.
         """
-        data, control = self._parts.data, self._parts.control
+        retention, control = self._parts.retention, self._parts.control
         tasks: dict[str, Callable[[], Awaitable[None]]] = {
             "donor": self._parts.consensus.donating.run,
             "index watch": partial(
-                self._reopening.watch_index, self._node, self._database, data.repairs.record
+                self._reopening.watch_index, self._node, self._database, retention.repairs.record
             ),
-            "packer": data.packer.run,
-            "healer": data.healer.run,
-            "repair events": data.repairs.run,
-            "replay": data.replay.run,
+            "packer": retention.packer.run,
+            "healer": retention.healer.run,
+            "repair events": retention.repairs.run,
+            "replay": retention.replay.run,
             "freshness": self._parts.consensus.freshness.run,
-            "span noter": data.noter.run,
-            "replica memory": partial(data.replica_memory.run, data.purger.replicas.table),
-            "neighbours": data.neighbours.run,
-            "measures": data.measures.run,
+            "span noter": retention.noter.run,
+            "replica memory": partial(
+                retention.replica_memory.run, retention.purger.replicas.table
+            ),
+            "neighbours": retention.neighbours.run,
+            "measures": retention.measures.run,
             "invitations": self._invite_absent,
             "journal": control.journal.run,
             "problem gauge": control.problem_gauge.run,
             "backlogs": control.operations.backlogs.run,
         }
-        if data.archiving is not None:
-            tasks["archiver"] = data.archiving.archiver.run
+        if retention.archiving is not None:
+            tasks["archiver"] = retention.archiving.archiver.run
         if control.webhook is not None:
             tasks["webhook"] = control.webhook.run
         return tasks
@@ -260,7 +262,7 @@ class NodeProcess:
             nursery.start_soon(self._hand_over, removed)
             if not removed:
                 numbers = [each.number for each in channels.all().values()]
-                nursery.start_soon(self._parts.data.neighbours.send_away, numbers)
+                nursery.start_soon(self._parts.retention.neighbours.send_away, numbers)
         await channels.stop_serving()
         await self._parts.control.endpoints.stop()
         for channel in list(channels.all().values()):

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Self
 
-from kingbus.errors import ConfigError, Problem
+from kingbus.errors import ConfigError, ConfigProblem
 from kingbus.membership.errors import (
     DuplicateMemberError,
     JointConfigurationError,
@@ -348,12 +348,12 @@ def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
     Raises ConfigError with every problem: malformed parts, names or URLs, and a URL that two
     members share.
     """
-    problems: list[Problem] = []
+    problems: list[ConfigProblem] = []
     urls: dict[str, list[str]] = {}
     owners: dict[str, str] = {}
 
     def complain(message: str, got: str) -> None:
-        problems.append(Problem(key="initial-cluster", message=message, got=got))
+        problems.append(ConfigProblem(key="initial-cluster", message=message, got=got))
 
     for part in filter(None, (piece.strip() for piece in text.split(","))):
         name, equals, url = part.partition("=")

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol
 
-from kingbus.errors import ConfigError, Problem
+from kingbus.errors import ConfigError, ConfigProblem
 from kingbus.raft.storage import Storage
 from kingbus.raft.types import NO_LIMIT, NONE, STORAGE_THREADS
 
@@ -106,7 +106,7 @@ class RaftConfig:
         that are 0.
         """
         problems = [
-            Problem(key=f"raft.{key}", message=message, got=getattr(self, key))
+            ConfigProblem(key=f"raft.{key}", message=message, got=getattr(self, key))
             for key, message, wrong in (
                 (
                     "id",

@@ -7,7 +7,7 @@ from typing import Any
 
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError
-from kingbus.admin.channels import promotion_record
+from kingbus.admin.failover import promotion_record
 from kingbus.procedures.promotion.scene import (
     PromotionSnapshot,
     StepKind,

@@ -5,9 +5,9 @@ from dataclasses import replace
 from functools import cache
 from typing import Any, Final, NamedTuple
 
-from kingbus.admin.channels.promotion_record import MAINTENANCE
-from kingbus.admin.channels.reach import LOST_COMMITS
 from kingbus.admin.common import views
+from kingbus.admin.failover.promotion_record import MAINTENANCE
+from kingbus.admin.failover.reach import LOST_COMMITS
 from kingbus.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
 from kingbus.procedures.shared.observations import PromotionRecord, RelayState
 from kingbus.procedures.shared.record import record_of
@@ -133,7 +133,7 @@ def _stays_closed(rules: Rules, record: bytes) -> bool:
 
 
 def reach(world: World) -> str:
-    """Follow `admin.channels.reach`. Guards are told that a `CLOSED` source is lost."""
+    """Follow `admin.failover.reach`. Guards are told that a `CLOSED` source is lost."""
     source = source_of(world)
     if world.is_pulling:
         may_be_closed = world.scenario.has_sightings and not mysql.is_writable(
@@ -170,7 +170,7 @@ def without_guards_notes(key: ViewKey) -> ViewKey:
 
 @cache
 def view_of(key: ViewKey) -> Mapping[str, Any]:
-    """Build the answer to a guard's report, as `admin.channels.guards` does."""
+    """Build the answer to a guard's report, as `admin.failover.guards` does."""
     record, asks, state, is_rolled_back = key
     choice = parsed(record)
     is_paused = instances.in_maintenance(choice, NOW)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache
 
-from kingbus.admin.channels.suspects import problem_of
+from kingbus.admin.failover.suspects import problem_of
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.shared.sightings import sighting_of
 from kingbus.state import suspects

@@ -7,9 +7,9 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.restore import checks
-from kingbus.procedures.restore.target import Target
-from kingbus.procedures.restore.target_status import TargetError, TargetStatus
+from kingbus.procedures.recovery import checks
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
 from kingbus.security.secrets import Secret
 from tests.drills.recovery.drills import (
     Drill,

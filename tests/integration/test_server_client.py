@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.restore.target import Target
-from kingbus.procedures.restore.target_status import TargetError
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target_status import TargetError
 from kingbus.procedures.shared import rights
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client

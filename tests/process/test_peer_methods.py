@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import kingbus
-from kingbus.admin.channels import reach
+from kingbus.admin.failover import reach
 from kingbus.admin.journal import repairs
 from kingbus.admin.keys import cluster_key
 from kingbus.admin.members import join_tokens

@@ -3,10 +3,10 @@
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kingbus.admin.channels.guards import Guards
-from kingbus.admin.channels.instances import Instances
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall
+from kingbus.admin.failover.guards import Guards
+from kingbus.admin.failover.instances import Instances
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.source.monitor.safety import known_loss

@@ -13,22 +13,22 @@ from kingbus.admin.api.errors import (
     ConflictError,
     SourceRefusedError,
 )
-from kingbus.admin.channels import filtered_replicas
-from kingbus.admin.channels.failover import SourceFailover, with_addresses
-from kingbus.admin.channels.guards import Guards
-from kingbus.admin.channels.instance_watch import InstanceWatch
-from kingbus.admin.channels.instances import Instances
 from kingbus.admin.channels.leader_status import LeaderStatus
-from kingbus.admin.channels.outages import Outages
-from kingbus.admin.channels.probe import Answer
-from kingbus.admin.channels.promotion_evidence import PromotionEvidence
-from kingbus.admin.channels.promotions import Promotions
-from kingbus.admin.channels.reach import SourceReach
 from kingbus.admin.channels.source_change import changed_source, merged_source
 from kingbus.admin.channels.source_gaps import SourceGaps
-from kingbus.admin.channels.stored_source import StoredSource
-from kingbus.admin.channels.suspects import Suspects
 from kingbus.admin.common.operation import CHANGE, Applied, LeaderCall, LeaderRoute, Repeat
+from kingbus.admin.failover import filtered_replicas
+from kingbus.admin.failover.guards import Guards
+from kingbus.admin.failover.instance_watch import InstanceWatch
+from kingbus.admin.failover.instances import Instances
+from kingbus.admin.failover.outages import Outages
+from kingbus.admin.failover.probe import Answer
+from kingbus.admin.failover.promotion_evidence import PromotionEvidence
+from kingbus.admin.failover.promotions import Promotions
+from kingbus.admin.failover.reach import SourceReach
+from kingbus.admin.failover.source_switch import SourceFailover, with_addresses
+from kingbus.admin.failover.stored_source import StoredSource
+from kingbus.admin.failover.suspects import Suspects
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.users.capture import check_receiver
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError

@@ -13,14 +13,14 @@ from kingbus.admin.api.codes import NOT_PRIMARY
 from kingbus.admin.api.errors import ForwardedError, UnavailableError, no_leader, status_of
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.channels.instances import CANDIDATES, INSTANCES, with_replicas
 from kingbus.admin.channels.leader_status import SOURCE_STATUS, WITHOUT_SETS
-from kingbus.admin.channels.promotions import PRIMARY, UNCERTAIN
 from kingbus.admin.common.operation import (
     CHANGE,
     ChannelName,
     Route,
 )
+from kingbus.admin.failover.instances import CANDIDATES, INSTANCES, with_replicas
+from kingbus.admin.failover.promotions import PRIMARY, UNCERTAIN
 from kingbus.inputs.addresses import SOURCE_PORT, Address
 from kingbus.source.choice.candidates import WITHHELD
 

@@ -13,8 +13,8 @@ from fastapi.responses import JSONResponse, Response
 from kingbus.accounts.roles import Role
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.replies import Reply
-from kingbus.admin.channels.approvals import approving, servers_named_in
 from kingbus.admin.common.operation import Call, LeaderRoute, Query, Raw, Route, invoke
+from kingbus.admin.failover.approvals import approving, servers_named_in
 from kingbus.admin.http.access import CALLER
 from kingbus.admin.http.answers import large_success, list_success, success
 from kingbus.admin.http.long_reply import while_client_waits

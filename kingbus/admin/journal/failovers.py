@@ -14,8 +14,8 @@ from functools import cached_property
 from typing import Final
 
 from kingbus.admin.api import schema
-from kingbus.admin.channels.guards import Presence
-from kingbus.admin.channels.promotion_evidence import Evidence
+from kingbus.admin.failover.guards import Presence
+from kingbus.admin.failover.promotion_evidence import Evidence
 from kingbus.admin.journal.news import FORGET_SECONDS, SOURCE, Observation
 from kingbus.pb.command_pb2 import JournalLine, Promotion
 from kingbus.state.instances import FORMER_SOURCE, REPLICA, SEEDING, Instance

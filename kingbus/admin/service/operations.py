@@ -11,20 +11,20 @@ from typing import TYPE_CHECKING
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.channels.changes import ChannelOperations
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.channels.guards import Guards
-from kingbus.admin.channels.instances import Instances
 from kingbus.admin.channels.leader_status import LeaderStatus
-from kingbus.admin.channels.promotions import Promotions
-from kingbus.admin.channels.reach import ReachCalls
 from kingbus.admin.channels.servers import ServerOperations, ServerRecords
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_report import SourceReporter
 from kingbus.admin.channels.source_status import SourceStatus
-from kingbus.admin.channels.stored_source import StoredSource
-from kingbus.admin.channels.suspects import Suspects
 from kingbus.admin.common.audit import Audit, AuditRecords
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import Operation, operations_in, operations_of
+from kingbus.admin.failover.guards import Guards
+from kingbus.admin.failover.instances import Instances
+from kingbus.admin.failover.promotions import Promotions
+from kingbus.admin.failover.reach import ReachCalls
+from kingbus.admin.failover.stored_source import StoredSource
+from kingbus.admin.failover.suspects import Suspects
 from kingbus.admin.files.archive import ArchiveOperations
 from kingbus.admin.files.backups import Backups
 from kingbus.admin.files.binlog_files import BinlogFiles

@@ -19,8 +19,6 @@ from kingbus.accounts.users import ServerUser, has_password, is_native, new_user
 from kingbus.admin.api.errors import status_of
 from kingbus.admin.api.schema import ChangeSource, ChangeUsers, member_id_text
 from kingbus.admin.api.validation import validated
-from kingbus.admin.channels.approvals import NamedServers, approving
-from kingbus.admin.channels.instances import NOTE_FILTERED
 from kingbus.admin.channels.source import (
     CHANGE_SOURCE,
     FORGET_SOURCE,
@@ -28,6 +26,8 @@ from kingbus.admin.channels.source import (
     STOP_SOURCE,
 )
 from kingbus.admin.channels.source_change import changed_source
+from kingbus.admin.failover.approvals import NamedServers, approving
+from kingbus.admin.failover.instances import NOTE_FILTERED
 from kingbus.admin.files.purges import PURGE
 from kingbus.admin.service.operations import Operations
 from kingbus.admin.users.changes import send_user_change

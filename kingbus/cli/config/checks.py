@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.errors import Problem
+from kingbus.errors import ConfigProblem
 from kingbus.inputs.units import format_size
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 ARCHIVE_SECONDS_MAX: Final = 10.0
 
 
-def start_problems(config: "Config") -> Iterator[Problem]:
+def start_problems(config: "Config") -> Iterator[ConfigProblem]:
     """Yield the problems for which a node would refuse to start with a valid configuration, using
     the same checks as the start.
     """
@@ -30,7 +30,7 @@ def start_problems(config: "Config") -> Iterator[Problem]:
     yield from source_problems(config)
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
         if path is not None and not (place := _nearest_existing(path)).is_dir():
-            yield Problem(key=key, message=f"{place} is not a directory")
+            yield ConfigProblem(key=key, message=f"{place} is not a directory")
 
 
 def _nearest_existing(path: Path) -> Path:

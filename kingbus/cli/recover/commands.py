@@ -45,9 +45,9 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.binlog.gtid import GtidSet
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.restore.backup import BackupState
-    from kingbus.procedures.restore.runner import Recovery
-    from kingbus.procedures.restore.target import Target
+    from kingbus.procedures.recovery.backup import BackupState
+    from kingbus.procedures.recovery.runner import Recovery
+    from kingbus.procedures.recovery.target import Target
 
 recover_group = typer.Typer(
     name="recover",
@@ -139,9 +139,9 @@ def plan(
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
     from kingbus.procedures.mistakes.history import History
-    from kingbus.procedures.restore import checks
-    from kingbus.procedures.restore.migrations import Migrations, read_migrations
-    from kingbus.procedures.restore.planning import (
+    from kingbus.procedures.recovery import checks
+    from kingbus.procedures.recovery.migrations import Migrations, read_migrations
+    from kingbus.procedures.recovery.planning import (
         PLAN_SECONDS_MAX,
         backup_fields,
         check_start,
@@ -150,10 +150,14 @@ def plan(
         recorded_left_out,
         uuid_of,
     )
-    from kingbus.procedures.restore.scope import checked_scope
-    from kingbus.procedures.restore.selection import added_tables_message
-    from kingbus.procedures.restore.verification import wanted_by
-    from kingbus.procedures.restore.warnings import backup_warnings, end_warnings, gtid_gap_warnings
+    from kingbus.procedures.recovery.scope import checked_scope
+    from kingbus.procedures.recovery.selection import added_tables_message
+    from kingbus.procedures.recovery.verification import wanted_by
+    from kingbus.procedures.recovery.warnings import (
+        backup_warnings,
+        end_warnings,
+        gtid_gap_warnings,
+    )
     from kingbus.recovery.left_out import for_request, packed
     from kingbus.recovery.plan import lacking, text_of
 
@@ -277,8 +281,8 @@ def run(
     )
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.cli.recover.progress import showing
-    from kingbus.procedures.restore.planning import RecoveryOptions
-    from kingbus.procedures.restore.runner import Recovery
+    from kingbus.procedures.recovery.planning import RecoveryOptions
+    from kingbus.procedures.recovery.runner import Recovery
 
     options = RecoveryOptions(
         end=end,
@@ -361,8 +365,8 @@ def _copy_back_lines(
     """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.restore.copy_back import cautions, commands, new_names
-    from kingbus.procedures.restore.evidence import some
+    from kingbus.procedures.recovery.copy_back import cautions, commands, new_names
+    from kingbus.procedures.recovery.evidence import some
 
     of_names = [f"Caution: {text}" for text in recovery.cautions]
     if not recovery.wanted:
@@ -443,7 +447,7 @@ def _show_compared(recovery: "Recovery") -> None:
 
 
 def _show_tables(recovery: "Recovery") -> None:
-    from kingbus.procedures.restore.evidence import some
+    from kingbus.procedures.recovery.evidence import some
 
     say(f"Recovered tables: {some(recovery.recovered) or 'none exists at that end'}.")
     if recovery.behind:
@@ -464,7 +468,7 @@ def _end_of_log(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
     The second value is a warning if the source may have newer transactions, and otherwise "".
     """
     from kingbus.admin.api.client import AdminApiError
-    from kingbus.procedures.restore.warnings import receiver_warning
+    from kingbus.procedures.recovery.warnings import receiver_warning
 
     try:
         status = api.get_binlog_syncer_status(channel=channel)
@@ -501,7 +505,7 @@ def _named_backup(gtids: str | None, backup: Path | None, *, counts: bool) -> "B
     """Return the backup's state from --backup-gtids or --backup; None if neither option is
     given.
     """
-    from kingbus.procedures.restore.backup import BackupState, read_backup
+    from kingbus.procedures.recovery.backup import BackupState, read_backup
 
     if gtids is not None and backup is not None:
         raise UsageError("give --backup-gtids or --backup, not both")
@@ -512,7 +516,7 @@ def _named_backup(gtids: str | None, backup: Path | None, *, counts: bool) -> "B
 
 def _show_left_out(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.procedures.restore.warnings import dependents_of
+    from kingbus.procedures.recovery.warnings import dependents_of
     from kingbus.recovery.left_out import named
     from kingbus.texts import plain
 
@@ -539,7 +543,7 @@ def _show_left_out(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
 
 def _show(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     """Show the plan: the result first, then the statements to use instead of `recover run`."""
-    from kingbus.procedures.restore.checks import uncertain_end_error
+    from kingbus.procedures.recovery.checks import uncertain_end_error
 
     archived = sum(file["archived"] for file in plan["files"])
     fields = {

@@ -24,7 +24,7 @@ from kingbus.texts import counted
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.procedures.restore.target import Target
+    from kingbus.procedures.recovery.target import Target
 
 Before = Annotated[str, typer.Option("--before", help="End right before this transaction (GTID).")]
 After = Annotated[str, typer.Option("--after", help="End right after this transaction (GTID).")]
@@ -90,7 +90,7 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
         url, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
     )
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.restore.target import Target
+    from kingbus.procedures.recovery.target import Target
     from kingbus.security.secrets import Secret
 
     secret = Secret(password(password_file, "KINGBUS_TARGET_PASSWORD") or "")

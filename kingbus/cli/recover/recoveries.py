@@ -85,15 +85,15 @@ def begin(
         )
     from kingbus.binlog.gtid import each_gtid
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.restore.checks import own_writes, uncertain_end_error
-    from kingbus.procedures.restore.planning import (
+    from kingbus.procedures.recovery.checks import own_writes, uncertain_end_error
+    from kingbus.procedures.recovery.planning import (
         PLAN_SECONDS_MAX,
         check_start,
         end_fields,
         uuid_of,
     )
-    from kingbus.procedures.restore.scope import check_for_attaching
-    from kingbus.procedures.restore.warnings import of_left_out
+    from kingbus.procedures.recovery.scope import check_for_attaching
+    from kingbus.procedures.recovery.warnings import of_left_out
     from kingbus.recovery.left_out import for_request
     from kingbus.servers.dialect import HOST, Dialect
     from kingbus.texts import plain

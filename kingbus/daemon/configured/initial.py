@@ -14,7 +14,7 @@ from kingbus.accounts.users import fast_digest_of, has_password
 from kingbus.admin.api import schema
 from kingbus.admin.channels.listener import ListenerControl
 from kingbus.admin.channels.source import SourceOperations
-from kingbus.admin.channels.stored_source import CHANGE_PASSWORD
+from kingbus.admin.failover.stored_source import CHANGE_PASSWORD
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.service.operations import Operations
 from kingbus.config import ChannelServerSection, Config, ServerSection, SourceSection
@@ -22,7 +22,7 @@ from kingbus.config import TlsOptions as ConfiguredTls
 from kingbus.config.credentials import SERVER_PASSWORD_VARIABLE, SOURCE_PASSWORD_VARIABLE
 from kingbus.daemon.configured.password_memory import PasswordMemory
 from kingbus.daemon.startup.options import Options
-from kingbus.errors import KingbusError, Problem
+from kingbus.errors import ConfigProblem, KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.node.machine import Runner
 from kingbus.node.raft_driver import RaftDriver
@@ -294,13 +294,13 @@ class ConfiguredChannels:
                 )
 
 
-def source_problems(config: Config) -> Iterator[Problem]:
+def source_problems(config: Config) -> Iterator[ConfigProblem]:
     """Yield a problem for each configured source that the leader would refuse to store."""
     sections = {f"channels.{at}.source": each.source for at, each in enumerate(config.channels)}
     for key, section in {"source": config.source, **sections}.items():
         source = _source_config(section, config.tls_of(section))
         if source is not None and source.addresses and (problem := config_problem(source)):
-            yield Problem(key=key, message=problem)
+            yield ConfigProblem(key=key, message=problem)
 
 
 def _source_config(source: SourceSection | None, tls: ConfiguredTls) -> SourceConfig | None:

@@ -5,7 +5,7 @@ Each module builds one group from the groups above it in this table. Nothing her
 | module | builds |
 |---|---|
 | `consensus` | the transport and the Raft driver |
-| `data_path` | the archive, the purger, and what members know about each other's replicas |
+| `retention` | the archive, the purger, and what members know about each other's replicas |
 | `security` | the cluster key and all certificates |
 | `control_plane` | the operations, who may use them, the journal and the HTTP endpoints |
 | `parts` | all of these in order, the channels, and the steps of the reconcile loop |

@@ -4,7 +4,7 @@ from functools import partial
 
 from kingbus import __version__
 from kingbus.admin.api.schema import member_id_text
-from kingbus.admin.channels.reach import CALL_METHOD as REACH_METHOD
+from kingbus.admin.failover.reach import CALL_METHOD as REACH_METHOD
 from kingbus.admin.files.storage import StorageOperations
 from kingbus.admin.journal.webhook import Webhook
 from kingbus.admin.journal.writer import Journal
@@ -35,7 +35,7 @@ from kingbus.daemon.startup.sockets import Sockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.daemon.wiring.consensus import Consensus
-from kingbus.daemon.wiring.data_path import DataPath
+from kingbus.daemon.wiring.retention import Retention
 from kingbus.daemon.wiring.security import Security
 from kingbus.node.dial_back import dial_back
 from kingbus.threads import Threads
@@ -52,7 +52,7 @@ class ControlPlane:
         *,
         sockets: Sockets,
         consensus: Consensus,
-        data: DataPath,
+        retention: Retention,
         security: Security,
         identity: IdentityDraw,
         channels: ChannelView,
@@ -73,12 +73,12 @@ class ControlPlane:
             security=(security.peer_trust, security.certificates, security.rotation),
             side_tasks=self.side_tasks,
             webhook=self.webhook,
-            capacity=data.capacity,
-            archiving=data.archiving,
+            capacity=retention.capacity,
+            archiving=retention.archiving,
             configured_channels=configured_channels,
             channels=channels,
         )
-        archiving = data.archiving
+        archiving = retention.archiving
         self.operations = Operations(
             name=opened.prepared.identity.name,
             version=__version__,
@@ -86,22 +86,22 @@ class ControlPlane:
             relays=relays,
             transport=consensus.transport,
             channels=channels.by_name,
-            purger=data.purger,
+            purger=retention.purger,
             rotation=security.rotation,
             election_timeout=config.election_timeout,
             health=NodeHealth(
                 problems=problems.all,
                 certificates=security.certificates.states,
                 copying=consensus.recipient.progress,
-                measures=data.measures.now,
+                measures=retention.measures.now,
                 attempts=channels.attempts,
-                disk_fault=data.capacity.disk_fault,
+                disk_fault=retention.capacity.disk_fault,
                 damage=lambda: opened.store.damage or opened.database.damage,
                 at_rest=opened.store.at_rest_status,
             ),
             services=NodeServices(
                 dial_back=partial(dial_back, dial=PeerTls(None).dial),
-                drain=data.neighbours.drain,
+                drain=retention.neighbours.drain,
                 encrypts=consensus.encrypts,
                 has_identity=identity.wait,
                 knows_accounts=consensus.freshness.wait,
@@ -121,8 +121,8 @@ class ControlPlane:
             node=node,
             relays=relays,
             channels=channels.by_name,
-            seen=data.purger.seen,
-            repairs=data.repairs.take,
+            seen=retention.purger.seen,
+            repairs=retention.repairs.take,
             examiner=self.operations.examiner,
         )
         self.problem_gauge = ProblemGauge(self.operations.examiner)
@@ -130,7 +130,7 @@ class ControlPlane:
             store=opened.store,
             operations=self.operations,
             certificates=security.certificates,
-            purger=data.purger,
+            purger=retention.purger,
             channels=channels,
         )
         self.endpoints = Endpoints(

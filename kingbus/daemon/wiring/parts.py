@@ -29,7 +29,7 @@ from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_policy import PeerPolicy
 from kingbus.daemon.wiring.consensus import Consensus
 from kingbus.daemon.wiring.control_plane import ControlPlane
-from kingbus.daemon.wiring.data_path import DataPath
+from kingbus.daemon.wiring.retention import Retention
 from kingbus.daemon.wiring.security import Security
 from kingbus.pb.command_pb2 import MemberAttributes
 from kingbus.state.command import COMMAND_VERSION
@@ -52,7 +52,7 @@ class NodeComponents:
             opened, runner, PeerPolicy(security, opened.first_key), reopening
         )
         node, view = self.consensus.node, self.consensus.view
-        self.data = DataPath(opened, runner, self.consensus, channel_view)
+        self.retention = Retention(opened, runner, self.consensus, channel_view)
         self.security = Security(
             opened,
             runner,
@@ -73,10 +73,10 @@ class NodeComponents:
             served_id=opened.prepared.identity.served_id,
             identity=self._identity,
             operations=operations,
-            purger=self.data.purger,
-            capacity=self.data.capacity,
+            purger=self.retention.purger,
+            capacity=self.retention.capacity,
             keys=self.security.keys,
-            neighbours=self.data.neighbours,
+            neighbours=self.retention.neighbours,
             tls=self.security.listener_tls,
             passwords=passwords,
             source_tls=self.security.source_tls.contexts,
@@ -84,7 +84,7 @@ class NodeComponents:
             users_applied=channel_view.apply_users,
             knows_accounts=self.consensus.freshness.wait,
             begins_trial=opened.begins_trial,
-            extras=_extras(self.data),
+            extras=_extras(self.retention),
         )
         self.channels = Channels(
             relays=relays, build=partial(Channel, shared), changed=view.changed
@@ -110,7 +110,7 @@ class NodeComponents:
             runner,
             sockets=sockets,
             consensus=self.consensus,
-            data=self.data,
+            retention=self.retention,
             security=self.security,
             identity=self._identity,
             channels=channel_view,
@@ -179,8 +179,8 @@ class NodeComponents:
             await self.security.keys.step()
 
 
-def _extras(data: DataPath) -> ChannelExtras:
-    archiving = data.archiving
+def _extras(retention: Retention) -> ChannelExtras:
+    archiving = retention.archiving
     if archiving is None:
         return ChannelExtras()
     return ChannelExtras(

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.restore import rights
+from kingbus.procedures.recovery import rights
 from kingbus.recovery.plan import lacking
 from tests.support import processes, servers, workload
 from tests.support.backups import (

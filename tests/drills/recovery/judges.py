@@ -4,7 +4,7 @@ import re
 import subprocess
 from collections.abc import Sequence
 
-from kingbus.procedures.restore.warnings import UNCOMPARED
+from kingbus.procedures.recovery.warnings import UNCOMPARED
 from tests.drills.recovery.hints import hint_in
 from tests.drills.recovery.incidents import OF_REPLICA, SNAPSHOT, Incident
 from tests.drills.recovery.operators import Operator

@@ -12,8 +12,8 @@ import trio
 
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.api.replies import MeasuresData
-from kingbus.admin.channels.reach import CALL_METHOD as REACH_METHOD
 from kingbus.admin.channels.source import SourceOperations
+from kingbus.admin.failover.reach import CALL_METHOD as REACH_METHOD
 from kingbus.admin.keys.announcements import Announcements
 from kingbus.admin.keys.rotation import Rotation
 from kingbus.admin.service.operations import NodeServices, Operations

@@ -1,7 +1,7 @@
 """The status of restored servers."""
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.restore.target_status import TargetStatus
+from kingbus.procedures.recovery.target_status import TargetStatus
 
 SOURCE = "aaaaaaaa-0000-0000-0000-000000000001"
 OWN = "bbbbbbbb-0000-0000-0000-000000000002"

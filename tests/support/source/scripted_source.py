@@ -10,7 +10,7 @@ import trio.testing
 
 from kingbus.accounts.users import new_user, stored_user
 from kingbus.admin.api import schema
-from kingbus.admin.channels.failover import SourceFailover
+from kingbus.admin.failover.source_switch import SourceFailover
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.packet import encode_payload

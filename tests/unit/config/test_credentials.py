@@ -10,11 +10,11 @@ from cryptography.hazmat.primitives import hashes
 from kingbus import config
 from kingbus.config.credentials import read_credentials, secret_problems
 from kingbus.daemon import options_of
-from kingbus.errors import ConfigError, Problem
+from kingbus.errors import ConfigError, ConfigProblem
 from tests.support.certificates import certificate
 from tests.support.issued import EXPIRED, OTHER_AUTHORITY, authority_file, issue, issue_to_client
 
-Check = Callable[[config.Config], Iterable[Problem]]
+Check = Callable[[config.Config], Iterable[ConfigProblem]]
 
 SOURCE, SERVER = "KINGBUS_SOURCE_PASSWORD", "KINGBUS_SERVER_PASSWORD"
 
@@ -181,10 +181,10 @@ def test_the_admin_api_certificate_must_match_the_host_of_the_admin_url(tmp_path
         wanted = parsed(admin_url=f"https://{host}:9595", tls={"admin": files})
         return [(problem.key, problem.message) for problem in check(wanted)]
 
-    def starting(wanted: config.Config) -> list[Problem]:
+    def starting(wanted: config.Config) -> list[ConfigProblem]:
         return read_credentials(wanted, {})[1]
 
-    def checked(wanted: config.Config) -> list[Problem]:
+    def checked(wanted: config.Config) -> list[ConfigProblem]:
         return secret_problems(wanted, {})
 
     assert told(checked, "n1.example", cert=cert, key=key, client_ca=cert) == []

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.restore.evidence import cascaded_tables
-from kingbus.procedures.restore.warnings import indirect_write_warnings
+from kingbus.procedures.recovery.evidence import cascaded_tables
+from kingbus.procedures.recovery.warnings import indirect_write_warnings
 from kingbus.recovery import dependence
 from kingbus.recovery.dependents import Dependents, find_chain, find_dependents
 from kingbus.search.ends import find_end

@@ -6,8 +6,8 @@ import pytest
 
 from kingbus.cli.doctor.replica_servers import NEEDS
 from kingbus.errors import KingbusError
+from kingbus.procedures.recovery import rights as restore
 from kingbus.procedures.rejoin import rights as rejoin
-from kingbus.procedures.restore import rights as restore
 from kingbus.procedures.seed import rights as seed
 from kingbus.procedures.shared import rights as promotion
 from kingbus.procedures.undo import rights as undo

@@ -8,7 +8,7 @@ import trio
 
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import SourceRefusedError
-from kingbus.admin.channels import failover
+from kingbus.admin.failover import source_switch
 from kingbus.admin.service import forwarding
 from kingbus.servers.questions import SourceQueries
 from kingbus.source.choice import candidates
@@ -61,7 +61,7 @@ def test_the_longest_candidate_check_fits_within_the_forwarding_timeout() -> Non
 async def test_a_failover_that_times_out_suggests_source_set(
     pull: Pull, autojump_clock: object
 ) -> None:
-    operations = failover.SourceFailover(
+    operations = source_switch.SourceFailover(
         relay=pull.node.relay, receiver=pull.receiver, propose=pytest.fail
     )
     with pytest.raises(SourceRefusedError, match="within 5 s") as caught:

@@ -8,7 +8,7 @@ import pytest
 import trio.testing
 
 from kingbus.admin.api import schema
-from kingbus.admin.channels.failover import SourceFailover
+from kingbus.admin.failover.source_switch import SourceFailover
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig

@@ -4,8 +4,8 @@ import itertools
 
 import pytest
 
-from kingbus.admin.channels.probe import after_timeout
-from kingbus.admin.channels.reach import reach_of
+from kingbus.admin.failover.probe import after_timeout
+from kingbus.admin.failover.reach import reach_of
 from kingbus.servers.wire.driver import LoginProgress
 
 ALIVE = ("writable", "read-only", "busy", "refuses")

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 from kingbus.admin.api.schema import Rewound
-from kingbus.admin.channels.guards import Presence
-from kingbus.admin.channels.promotion_evidence import Evidence
+from kingbus.admin.failover.guards import Presence
+from kingbus.admin.failover.promotion_evidence import Evidence
 from kingbus.admin.journal.failovers import ATTEMPTS_MAX, REASONS_SECONDS, PromotionJournal
 from kingbus.admin.journal.news import FORGET_SECONDS, SOURCE, ChangeTracker, Observation, lines_of
 from kingbus.pb.command_pb2 import FencedServer, JournalLine, Promotion

@@ -1,0 +1,261 @@
+"""The leader's replies to guards (the automatic failover processes), and its record of their
+reports.
+
+Guards report at least once a second, so the leader keeps their reports in memory. The log only says
+whether a guard is expected, which lets a new leader notice that the guard is missing.
+"""
+
+import time
+from collections.abc import Iterator
+from typing import Any, Final, Literal, TypeAlias
+
+import trio
+
+from kingbus.accounts.roles import Role
+from kingbus.admin.api import replies, schema
+from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.common import views
+from kingbus.admin.common.operation import LeaderRoute
+from kingbus.admin.failover.instances import Instances
+from kingbus.admin.failover.outages import Outages
+from kingbus.admin.failover.promotion_record import MAINTENANCE, schedule_of
+from kingbus.admin.failover.promotions import check_promotions_supported
+from kingbus.admin.failover.reach import LOST_COMMITS, SourceReach
+from kingbus.health.table import AWAIT_COOL_DOWN, END_MAINTENANCE, LIST_INSTANCES
+from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.problems import Problem
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.servers.group import members_of
+from kingbus.servers.semi_sync import SWITCH_ON
+from kingbus.servers.server_info import POSITION
+from kingbus.source.choice.records import SourceRecords
+from kingbus.source.monitor.safety import guard_obstacle, note_unsafe
+from kingbus.state.approvals import approve_command
+from kingbus.state.choice import primary_evidence
+from kingbus.state.instances import FORMER_SOURCE, Instance, in_maintenance, to_rejoin
+from kingbus.state.promotion import last_failover, open_promotion, parse_cool_down
+
+GUARDS_MAX: Final = 32
+GONE_SECONDS: Final = 5.0
+REACH_SECONDS: Final = 0.5
+"""How long the reply to a guard's report waits for the members to try logging in to the source."""
+QUIET_SECONDS: Final = 1.0
+_POLL_SECONDS: Final = 0.05
+_UNCHECKED: Final = "the candidates are being checked"
+_NO_GUARD: Final = "no guard runs (`kingbus source guard --as USER`)"
+
+Presence: TypeAlias = Literal["down", "read-only", ""]
+"""The current state of a former source. The value is empty unless one of the two states is
+certain.
+"""
+
+
+class Guards:
+    """Answers the guards of one channel, and keeps their reports."""
+
+    TAG = "source"
+
+    def __init__(
+        self,
+        *,
+        relay: ChannelLog,
+        records: SourceRecords,
+        reach: SourceReach,
+        instances: Instances,
+        outages: Outages,
+    ) -> None:
+        self._outages = outages
+        self._instances = instances
+        self._relay = relay
+        self._records = records
+        self._reach = reach
+        self._reports: dict[str, tuple[float, schema.GuardReport]] = {}
+
+    @LeaderRoute(
+        "POST",
+        "/binlog/syncer/guard/report",
+        name="guard_report",
+        role=Role.OPERATE,
+        summary="A guard's report, and what it decides by",
+        description="The answer waits up to a second for a change. While the receiver does not "
+        "hear the source, all voters log in there.",
+        reply=replies.GuardViewData,
+        changes_nothing=True,
+    )
+    async def report(self, request: schema.GuardReport) -> dict[str, Any]:
+        self._reports = dict(list(self._recent_reports().items())[:GUARDS_MAX])
+        self._reports[request.name] = trio.current_time(), request
+        self._instances.watch.note_facts(request.facts)
+        if request.is_leaving:
+            del self._reports[request.name]
+        elif request.source:
+            await self._wait_for_source_change()
+        reach = await self._reach.now(seconds=REACH_SECONDS)
+        choice = self._relay.state.choice or SourceChoice()
+        is_paused = in_maintenance(choice, time.time())
+        last = choice.promotion
+        failed_over_at = last_failover(choice)
+        return replies.GuardViewData(
+            source=choice.address,
+            reach=reach.state,
+            reached_by=list(reach.reached_by),
+            obstacle=self._obstacle(),
+            promotion=views.promotion(last) if last.id else None,
+            seconds_since_failover=max(0, int(time.time()) - failed_over_at)
+            if failed_over_at
+            else None,
+            # Outside a promotion, a guard of 0.3.0 changes only the servers in this list, so an
+            # empty list pauses such a guard.
+            awaiting_rejoin=[] if is_paused else to_rejoin(choice),
+            is_guarded=choice.is_guarded,
+            schedule=views.schedule(choice),
+            guards=sorted(self._recent_reports()),
+            instances=self._instances.rows(),
+            semi_sync=self._reach.has_semi_sync and self._reach.is_pulled,
+            lost_commits=reach.lacks if reach.lacks == LOST_COMMITS else "",
+            keeps_instances=self._records.keeps_instances,
+            maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
+            primary_evidence=primary_evidence(choice, self._relay.state.last_gtid),
+            seconds_since_outage=self._outages.seconds_since_last(),
+            approved=self._instances.watch.approved(),
+        ).model_dump()
+
+    async def _wait_for_source_change(self) -> None:
+        """Wait up to a second, until the source falls silent or its record changes.
+
+        Do not wait during a promotion.
+        """
+        state = self._relay.state
+        choice = state.choice
+        with trio.move_on_after(0 if open_promotion(choice) else QUIET_SECONDS):
+            while self._reach.is_heard() and state.choice is choice:  # noqa: ASYNC110 - no event
+                await trio.sleep(_POLL_SECONDS)
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/guard",
+        name="expect_guard",
+        role=Role.OPERATE,
+        summary="Record whether a guard is to run, and the source's scheduled events",
+    )
+    async def expect(self, request: schema.ExpectGuard) -> str:
+        def change(choice: SourceChoice) -> None:
+            choice.is_guarded = request.is_guarded
+            if not request.is_guarded:
+                # Without a guard, nobody keeps the schedule up to date.
+                choice.ClearField("schedule")
+            elif request.schedule is not None and request.source == choice.address:
+                choice.schedule.CopyFrom(schedule_of(request.schedule))
+
+        check_promotions_supported(self._records)
+        await self._records.amend(change)
+        return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/unsafe",
+        name="note_unsafe",
+        role=Role.OPERATE,
+        summary="Record that the source may confirm commits which the relay lacks",
+        description="No guard promotes until the relay has seen that commits are safe again.",
+    )
+    async def note_unsafe(self, request: schema.UnsafeCommits) -> str:
+        def change(choice: SourceChoice) -> None:
+            if choice.address != request.source:
+                raise ConflictError(f"the source is {choice.address}, not {request.source}")
+            note_unsafe(choice, request.reason)
+
+        check_promotions_supported(self._records)
+        await self._records.amend(change)
+        return ""
+
+    def readiness(self) -> replies.FailoverReadinessData:
+        """Report whether a guard would replace the source if it died now, and with which
+        candidate.
+        """
+        choice = self._relay.state.choice or SourceChoice()
+        reports = [report for _, report in self._recent_reports().values()]
+        current = [each for each in reports if each.source == choice.address]
+        candidate = next((each.candidate for each in current if each.candidate), "")
+        obstacle = self._obstacle()
+        if not reports:
+            obstacle = "; ".join(filter(None, (_NO_GUARD, obstacle)))
+        elif not (obstacle or candidate):
+            obstacle = current[0].obstacle if current else _UNCHECKED
+        return replies.FailoverReadinessData(
+            is_guarded=choice.is_guarded,
+            guards=sorted(each.name for each in reports),
+            candidate=None if obstacle else candidate,
+            obstacle=obstacle,
+        )
+
+    def problems(self, address: str, found: replies.FailoverReadinessData) -> Iterator[Problem]:
+        """Yield a problem if a guard is expected but would not fail over, with the reason and the
+        remedy.
+        """
+        if not found.is_guarded or found.candidate:
+            return
+        if not found.guards:
+            action = (
+                "start kingbus source guard --as USER. To do without guards from now on, "
+                "start one and stop it with Ctrl-C"
+            )
+        elif found.obstacle == MAINTENANCE:
+            action = END_MAINTENANCE
+        elif approve_command(address) in found.obstacle:
+            action = approve_command(address)
+        elif SWITCH_ON in found.obstacle:
+            action = SWITCH_ON
+        elif self._obstacle():
+            action = "remove that obstacle; if the source dies meanwhile, promote by hand"
+        elif (seconds := parse_cool_down(found.obstacle)) is not None:
+            end = last_failover(self._relay.state.choice or SourceChoice()) + seconds
+            action = AWAIT_COOL_DOWN
+            text = f"the cool-down after the last failover ends at {schema.time_text(end)}"
+            yield Problem(code="cool-down", subject=address, text=text)
+        elif found.obstacle == _UNCHECKED:
+            action = "wait a few seconds; if this stays, read the guard's output"
+        else:
+            action = LIST_INSTANCES
+        text = f"a dead source would not be replaced: {found.obstacle}"
+        yield Problem(code="failover-unready", subject=address, text=text, action=action)
+
+    def former_sources(self) -> dict[str, Presence]:
+        """Return the state of each former source by address: down, read-only, or empty if neither
+        is certain.
+        """
+        entries = [each for each in self._records.instances() if each.role == FORMER_SOURCE]
+        return {each.address: self._presence(each) for each in entries}
+
+    def _presence(self, entry: Instance) -> Presence:
+        watch = self._instances.watch
+        reports = [report.facts for _, report in self._recent_reports().values()]
+        answers = [each[entry.address] for each in reports if entry.address in each]
+        if not any(answers):
+            # The leader's own login distinguishes a dead server from a server that only refuses the
+            # guards.
+            return "down" if watch.judged(entry).verdict == "unreachable" else ""
+        # A report that shows the server as writable may date from before its crash, so it proves
+        # nothing.
+        facts = watch.facts(entry.address)
+        is_same = facts is not None and entry.identity in {"", facts.uuid}
+        return "read-only" if facts is not None and is_same and not facts.is_writable else ""
+
+    def _recent_reports(self) -> dict[str, tuple[float, schema.GuardReport]]:
+        since = trio.current_time() - GONE_SECONDS
+        return {name: each for name, each in self._reports.items() if each[0] > since}
+
+    def _obstacle(self) -> str:
+        state = self._relay.state
+        config, choice = state.source_config, state.choice
+        if config is None or not config.addresses:
+            return "no source is stored"
+        if config.mode == POSITION:
+            return "without GTIDs it is unknown where to continue at another server"
+        if members_of(config, state.source):
+            return "the source's replication group chooses its own primary"
+        if choice is None or not self._records.keeps_promotions:
+            return "the relay has not pulled yet, or a member is too old"
+        if in_maintenance(choice, time.time()):
+            return MAINTENANCE
+        return guard_obstacle(choice, config)

@@ -1,0 +1,441 @@
+"""Keeps in memory the leader's current knowledge about the recorded database servers.
+
+Nodes do not have the operator's login, so guards report each server's state (`Facts`). The leader
+itself logs in with the source's user, to compare histories and to notice a dead server when no
+guard runs.
+"""
+
+import contextlib
+import math
+import time
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import trio
+
+from kingbus.admin.failover.suspects import Suspects, problem_of
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
+from kingbus.problems import LOGIN_REFUSALS, Problem
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
+from kingbus.servers.facts import Facts
+from kingbus.servers.server_info import POSITION
+from kingbus.source.choice.candidates import ASK_SECONDS_MAX, seconds_to_wait
+from kingbus.source.choice.codes import Code
+from kingbus.source.choice.decision import Context, missing_at
+from kingbus.source.choice.fitness import Flaw, Judgement, judge, recorded_obstacles
+from kingbus.source.choice.inquiry import Identity, Login
+from kingbus.source.receiver import Receiver
+from kingbus.state.approvals import approve_command, approved_addresses
+from kingbus.state.identity import identity_of
+from kingbus.state.instances import (
+    FORMER_SOURCE,
+    REPLICA,
+    SEEDING,
+    SOURCE,
+    Instance,
+    in_maintenance,
+)
+from kingbus.state.promotion import open_promotion
+from kingbus.state.suspects import record_of
+from kingbus.texts import add_command, plain, shell_word, verify_command
+
+FACTS_SECONDS: Final = 5.0
+"""A guard's report about a server is ignored once it is older than this."""
+ASK_SECONDS: Final = 3.0
+COMPARE_SECONDS: Final = 30.0
+"""The interval between history comparisons of a healthy candidate. Each comparison may make the
+server read a binlog file.
+"""
+OBSERVE_SECONDS: Final = 5.0
+SOURCE_SECONDS: Final = 60.0
+"""The intervals at which the leader observes a replica (`OBSERVE_SECONDS`) and the source."""
+REFUSED_SECONDS: Final = 60.0
+"""The pause after a refused login, because many refused logins may lock the account."""
+DOWN_SECONDS: Final = 10.0
+"""A server is reported as a problem once it has been unreachable or unfit for this long."""
+REPLACED_SECONDS: Final = 30.0
+"""For this long after a promotion, the failed source counts as down unless it answers."""
+_TICK_SECONDS: Final = 1.0
+_SILENT: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
+_TEMPORARY_FLAWS: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
+"""Temporary flaws, as during a nightly backup, for which no replica is reported as unfit."""
+
+
+@dataclass(slots=True, kw_only=True)
+class _LastLogin:
+    """The result of the leader's last login to a server. It is valid only while `key` stays the
+    same.
+    """
+
+    key: object
+    found: Judgement | None = None
+    at: float = -math.inf
+    silent_since: float = math.inf
+    unfit_since: float = math.inf
+    observed_at: float = -math.inf
+    is_asked: bool = False
+
+    def note(self, found: Judgement) -> None:
+        self.found, self.at = found, trio.current_time()
+        self.silent_since = min(self.silent_since, self.at) if found.code in _SILENT else math.inf
+
+    def is_older(self, seconds: float) -> bool:
+        is_refused = self.found is not None and self.found.code == Code.REFUSED
+        return trio.current_time() - self.at >= (REFUSED_SECONDS if is_refused else seconds)
+
+
+class InstanceWatch:
+    """Monitors the recorded servers of one channel, and judges whether each could be promoted."""
+
+    def __init__(
+        self, *, relay: ChannelLog, receiver: Receiver, identity: Identity, suspects: Suspects
+    ) -> None:
+        self._suspects = suspects
+        self._source_observed: tuple[object, float] = None, -math.inf
+        """The receiver's session during which the leader last observed the source, and when."""
+        self._relay = relay
+        self._receiver = receiver
+        self._identity = identity
+        self._facts: dict[str, tuple[float, Facts]] = {}
+        self._seen: dict[str, _LastLogin] = {}
+        self._comparing = trio.Lock()
+
+    def note_facts(self, reported: Mapping[str, Mapping[str, Any] | None]) -> None:
+        """Store the server states that a guard reported.
+
+        A guard that cannot reach a server does not erase another guard's report about that server.
+        """
+        for entry in self._receiver.records.instances():
+            if data := reported.get(entry.address):
+                # A report in another version's format is ignored.
+                with contextlib.suppress(ValueError):
+                    self._facts[entry.address] = trio.current_time(), Facts.from_json(data)
+
+    def facts(self, address: str) -> Facts | None:
+        at, facts = self._facts.get(address, (-math.inf, None))
+        return facts if trio.current_time() - at < FACTS_SECONDS else None
+
+    def is_replicating(self, address: str) -> bool | None:
+        """Return whether one of the server's channels is receiving and applying, or None without a
+        report.
+
+        A `Judgement` cannot answer this, because it names only the first obstacle to a promotion.
+        """
+        facts = self.facts(address)
+        if facts is None:
+            return None
+        return any(each.applies and each.receives != "No" for each in facts.links)
+
+    def approved(self) -> list[str]:
+        """List the addresses at which guards may log in."""
+        config = self._relay.state.source_config or SourceConfig()
+        return approved_addresses(self._receiver.records.choice(config), config)
+
+    def judged(
+        self, entry: Instance, decision: Judgement | None = None, *, waived: Collection[Flaw] = ()
+    ) -> Judgement:
+        """Judge whether a server could be promoted, from the guards' latest report and a history
+        comparison.
+
+        `decision` is the comparison to use; by default it is the leader's last comparison.
+        """
+        decision = decision or self._last_login_at(entry).found
+        facts = self.facts(entry.address)
+        if self._is_still_lost(entry, decision):
+            return replace(decision or _lost_source_judgement(entry), address=entry.address)
+        if facts is None and decision is not None and decision.verdict == "unreachable":
+            return replace(decision, address=entry.address)
+        return judge(
+            self._with_identity(entry),
+            facts,
+            decision,
+            ours=self._relay_and_source_names(),
+            waived=waived,
+        )
+
+    def _is_still_lost(self, entry: Instance, found: Judgement | None) -> bool:
+        """Return whether a former source is still down, so that it can be reported without the
+        usual delay.
+
+        `found` is the result of the leader's last login since the failover. Guards' reports are
+        ignored just after a promotion, because they may date from before the server failed.
+        """
+        if entry.role != FORMER_SOURCE:
+            return False
+        choice = self._relay.state.choice or SourceChoice()
+        is_recent = time.time() - choice.promotion.time < REPLACED_SECONDS
+        is_just_lost = (
+            entry.awaits_rejoin
+            and not entry.held
+            and entry.address == choice.promotion.replaces
+            and (is_recent or open_promotion(choice) is not None)
+        )
+        if found is None:
+            return is_just_lost and not self._has_answered_since(entry, choice.promotion.time)
+        has_no_facts = self.facts(entry.address) is None
+        return found.code == Code.UNREACHABLE and (is_just_lost or has_no_facts)
+
+    def _has_answered_since(self, entry: Instance, unix_time: float) -> bool:
+        """Return whether a guard has reported on the server so recently that it answered after
+        `unix_time`.
+        """
+        reported_at, _ = self._facts.get(entry.address, (-math.inf, None))
+        age = trio.current_time() - reported_at
+        return age < FACTS_SECONDS and time.time() - age > unix_time + FACTS_SECONDS
+
+    def _with_identity(self, entry: Instance) -> Instance:
+        """Fill in a suspect entry's missing identity from the server that was last seen at its
+        address.
+        """
+        choice = self._relay.state.choice or SourceChoice()
+        record = record_of(choice, entry.identity, entry.address)
+        return replace(entry, identity=record.identity) if entry.doubt else entry
+
+    def _relay_and_source_names(self) -> frozenset[str]:
+        """Collect the addresses and identities of the relay and of its sources."""
+        config = self._relay.state.source_config or SourceConfig()
+        choice = self._receiver.records.choice(config)
+        ours = {
+            self._identity.server_uuid_of(config).lower(),
+            identity_of("", self._identity.server_id_of(config)),
+            *config.addresses,
+            *(name for each in choice.retired for name in (each.address, each.server_uuid)),
+            choice.server_uuid,
+        }
+        return frozenset(ours - {""})
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the problems of all servers other than the source, and a problem for each suspect
+        server.
+        """
+        entries = [self._with_identity(each) for each in self._receiver.records.instances()]
+        yield from filter(None, (problem_of(each, entries) for each in entries))
+        choice = self._relay.state.choice
+        is_guarded, approved = choice is not None and choice.is_guarded, self.approved()
+        guards_act = is_guarded and not in_maintenance(choice or SourceChoice(), time.time())
+        for entry in self._watched_instances():
+            seen, facts = self._last_login_at(entry), self.facts(entry.address)
+            found = seen.found or Judgement(verdict="unchecked")
+            is_down = facts is None and seen.at - seen.silent_since >= DOWN_SECONDS
+            if self._is_still_lost(entry, seen.found):
+                yield _down_problem(
+                    entry, seen.found or _lost_source_judgement(entry), guards_act=guards_act
+                )
+            # A refused login is not reported for a configured address that never accepted one,
+            # because that server may get the account later.
+            elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
+                yield _down_problem(entry, found, guards_act=guards_act)
+            # A guard that was given the address with --candidate reports on the server even without
+            # an approval.
+            if is_guarded and facts is None and entry.address not in approved:
+                yield _unapproved_problem(entry.address)
+            identity = facts.uuid if facts else found.server_uuid.lower()
+            yield from _problems_for_operator(entry, identity)
+            if facts is not None and not any(recorded_obstacles(entry, identity)):
+                yield from self._unfit_problems(entry, seen)
+
+    def _unfit_problems(self, entry: Instance, seen: _LastLogin) -> Iterator[Problem]:
+        """Report a candidate that stays unfit for promotion, which nobody would notice while
+        another is fit.
+        """
+        found, now = self.judged(entry, waived=_TEMPORARY_FLAWS), trio.current_time()
+        is_unfit = entry.role == REPLICA and found.verdict == "unfit"
+        seen.unfit_since = min(seen.unfit_since, now) if is_unfit else math.inf
+        if now - seen.unfit_since >= DOWN_SECONDS:
+            yield Problem(
+                code="instance-unfit",
+                subject=entry.address,
+                text=f"{entry.address} could not be promoted: {plain(found.reason, 500)}",
+            )
+
+    async def compare(self) -> None:
+        """Compare all servers with the relay now. Concurrent requests share one comparison."""
+        began = trio.current_time()
+        async with self._comparing, trio.open_nursery() as nursery:
+            for entry in self._watched_instances():
+                seen = self._last_login_at(entry)
+                if seen.at <= began and seen.is_older(0):
+                    seen.observed_at = -math.inf
+                    nursery.start_soon(self._ask, entry.address, seen, True)
+
+    async def observe(self, addresses: Iterable[str]) -> None:
+        """Log in to each of these servers now, and record its start time, flush settings and
+        filters.
+        """
+        config = self._relay.state.source_config or SourceConfig()
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                login = Login(config=config, address=address)
+                nursery.start_soon(self._suspects.observe, login, self._relay_and_source_names())
+
+    def _source_to_observe(self) -> list[str]:
+        """Return the source's address if it is due for observation: after a new session, or after a
+        long time.
+        """
+        state, now = self._relay.state, trio.current_time()
+        session, at = self._source_observed
+        is_due = session != state.session or now - at >= SOURCE_SECONDS
+        if not (is_due and state.choice and self._receiver.link().is_running):
+            return []
+        self._source_observed = state.session, now
+        return [state.choice.address]
+
+    async def run(self) -> None:
+        """Poll the servers, each in a separate task, while this node runs the receiver. Never
+        returns.
+        """
+        async with trio.open_nursery() as nursery:
+            while True:
+                await trio.sleep(_TICK_SECONDS)
+                self._facts = {at: each for at, each in self._facts.items() if self.facts(at)}
+                if due := self._source_to_observe():
+                    nursery.start_soon(self.observe, due)
+                entries = self._watched_instances()
+                if not entries or (status := self._receiver.status()).status == "stopped":
+                    if not self._comparing.locked():
+                        self._seen.clear()
+                    continue
+                self._seen = {each.address: self._last_login_at(each) for each in entries}
+                # If the source refuses the login, do not try the replicas. They have replicated the
+                # changed password, and also the limit of failed logins that locks the account.
+                is_denied = any(each.code in LOGIN_REFUSALS for each in status.problems)
+                if is_denied or open_promotion(self._relay.state.choice):
+                    continue
+                for address, seen in self._seen.items():
+                    has_facts = address in self._facts
+                    is_fit = has_facts and seen.found is not None and seen.found.is_promotable
+                    if (
+                        seen.is_older(COMPARE_SECONDS if is_fit else ASK_SECONDS)
+                        and not seen.is_asked
+                    ):
+                        nursery.start_soon(self._ask, address, seen, has_facts)
+
+    def _watched_instances(self) -> list[Instance]:
+        return [
+            each
+            for each in self._receiver.records.instances()
+            if each.role not in {SOURCE, SEEDING}
+        ]
+
+    def _last_login_at(self, entry: Instance) -> _LastLogin:
+        key = entry.identity, entry.role, entry.started, self._relay.state.source_config
+        if entry.address not in self._seen or self._seen[entry.address].key != key:
+            self._seen[entry.address] = _LastLogin(key=key)
+        return self._seen[entry.address]
+
+    async def _ask(self, address: str, seen: _LastLogin, compares: bool) -> None:
+        login = Login(config=self._relay.state.source_config or SourceConfig(), address=address)
+        seen.is_asked = True
+        try:
+            if compares and login.config.mode != POSITION:
+                context = Context(is_failover=True, is_operator=True)
+                with contextlib.suppress(KingbusError):  # The relay's own log could not be read.
+                    seen.note((await self._receiver.candidates.compare([login], context))[0])
+            else:
+                seen.note(await self._identify(login))
+            has_answered = seen.found is not None and bool(seen.found.version)
+            if has_answered and trio.current_time() - seen.observed_at >= OBSERVE_SECONDS:
+                seen.observed_at = trio.current_time()
+                await self._suspects.observe(login, self._relay_and_source_names())
+        finally:
+            seen.is_asked = False
+
+    async def _identify(self, login: Login) -> Judgement:
+        """Find out which server answers at an address, without comparing histories."""
+        inquiry, address = self._receiver.inquiry, login.address
+        info, failure = None, None
+        if address in login.config.addresses and (poll := self._receiver.last_poll(address)):
+            known, info, failure = poll.known, poll.report.info, poll.report.failure
+        else:
+            known = inquiry.known(login)
+            with trio.move_on_after(seconds_to_wait(login.config, ASK_SECONDS_MAX)):
+                try:
+                    info = await inquiry.info(login)
+                except KingbusError as error:
+                    failure = error
+        if info is not None:
+            return Judgement(
+                verdict="unchecked",
+                code=Flaw.UNSEEN,
+                version=info.version,
+                server_uuid=info.server_uuid,
+                missing=missing_at(known, info).count(),
+            )
+        reason = str(failure or f"{address}: no answer")
+        if isinstance(failure, SourceBusyError):
+            return Judgement(verdict="unchecked", reason=reason)
+        if failure is None or isinstance(failure, SourceUnreachableError):
+            return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
+        return Judgement(verdict="unfit", code=Code.REFUSED, reason=reason)
+
+
+def _unapproved_problem(address: str) -> Problem:
+    return Problem(
+        code="instance-unfit",
+        subject=address,
+        text=f"guards do not watch {address}, because no administrator has approved its address",
+        action=approve_command(address),
+        advice="if it is one of your servers, run this with the role admin: "
+        f"`{approve_command(address)}`. If not: `kingbus instance remove {shell_word(address)}`",
+    )
+
+
+def _lost_source_judgement(entry: Instance) -> Judgement:
+    """Judge a failed source as unreachable when the leader has not tried it since the failover."""
+    reason = f"{entry.address} has not answered since it was lost"
+    return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
+
+
+def _down_problem(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
+    word = shell_word(entry.address)
+    state, action = "does not answer", f"start the database server at {entry.address}"
+    if found.code == Code.REFUSED:
+        state = "refuses the relay's login, and may be another server now"
+        action = f"give {entry.address} the account with which the relay logs in to the source"
+    elif entry.awaits_rejoin and guards_act and not (entry.held or entry.is_wiped):
+        action += "; a guard then makes it a replica"
+    elif entry.role == FORMER_SOURCE:
+        action += f" with read_only=ON, then run `kingbus source rejoin {word} --as USER`"
+    return Problem(
+        code="instance-down",
+        subject=entry.address,
+        text=f"{entry.address}, a {entry.role.replace('-', ' ')}, {state}",
+        cause=found.reason,
+        action=action,
+        advice=f"{action}. If it is gone for good: `kingbus instance remove {word}`",
+    )
+
+
+def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
+    """Yield the problems of a server that guards do not repair, because an operator must decide.
+
+    `identity` identifies the server that now answers at the entry's address, and is empty if
+    unknown.
+    """
+    address, word = entry.address, shell_word(entry.address)
+    seed, remove = f"kingbus instance seed {word} --as USER", f"kingbus instance remove {word}"
+    is_stranger = identity and entry.identity not in {"", identity}
+    if is_stranger or entry.is_wiped:
+        what = f"is another server now: {identity}, not {entry.identity}"
+        yield Problem(
+            code="instance-replaced",
+            subject=address,
+            text=f"{address} {what if is_stranger else 'was wiped'}; guards leave it alone",
+            action=seed,
+            advice=f"if it is empty: `{seed}`; to replace its data, add --erase. Once it has all "
+            f"data: `{add_command(address)}`, then `{verify_command(address)}`. "
+            f"If it does not belong here: `{remove}`",
+        )
+    elif entry.held:
+        rejoin = f"kingbus source rejoin {word} --as USER"
+        yield Problem(
+            code="transactions-kept",
+            subject=address,
+            text=entry.held if address in entry.held else f"{address}: {entry.held}",
+            action=rejoin,
+            advice=f"show and save them: `{rejoin}`. Repeat at the source what must stay. Then "
+            f"take them back: `{rejoin} --rewind`, or rebuild the server: `{seed} --erase`",
+        )

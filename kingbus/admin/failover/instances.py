@@ -1,0 +1,405 @@
+"""The leader's routes for the record of the database servers."""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict, replace
+from typing import Any, Final
+
+import trio
+
+from kingbus.accounts.roles import Role
+from kingbus.admin.api import replies, schema
+from kingbus.admin.api.errors import (
+    ConflictError,
+    NotFoundError,
+    UnavailableError,
+)
+from kingbus.admin.common import views
+from kingbus.admin.common.operation import LeaderCall, LeaderRoute, Repeat
+from kingbus.admin.failover import filtered_replicas
+from kingbus.admin.failover.approvals import CHANGE_APPROVALS
+from kingbus.admin.failover.instance_watch import InstanceWatch
+from kingbus.admin.failover.promotion_record import open_promotion_error
+from kingbus.admin.failover.source_switch import SourceFailover, next_candidate, with_addresses
+from kingbus.admin.failover.stored_source import StoredSource
+from kingbus.pb.command_pb2 import Command, ServerRecord, SourceChoice, SourceConfig
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.servers.group import candidates_of
+from kingbus.servers.server_info import (
+    POSITION,
+)
+from kingbus.source.choice.candidates import unnamed, with_advice
+from kingbus.source.choice.fitness import Flaw, Judgement, ranked
+from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
+from kingbus.state import instances, suspects
+from kingbus.state.approvals import approve_command, change_approvals
+from kingbus.state.command import CANDIDATES_VERSION
+from kingbus.state.contents import copy_of
+from kingbus.state.instances import (
+    PRIORITY_DEFAULT,
+    REPLICA,
+    SEEDING,
+    SOURCE,
+    IllegalEditError,
+    Instance,
+    instances_of,
+)
+from kingbus.state.promotion import open_promotion
+from kingbus.state.suspects import REASON_CHARS_MAX, record_of, suspicion_of
+from kingbus.texts import for_channel, plain
+
+INSTANCES: Final = "/instances"
+CANDIDATES: Final = "/binlog/syncer/candidates"
+NOTE_FILTERED: Final = "/internal/source/filtered"
+
+
+class Instances:
+    """Lists, edits and compares the recorded servers of one channel."""
+
+    TAG = "source"
+
+    def __init__(
+        self,
+        *,
+        relay: ChannelLog,
+        records: SourceRecords,
+        stored: StoredSource,
+        watch: InstanceWatch,
+        failover: SourceFailover,
+    ) -> None:
+        self.watch = watch
+        self._stored = stored
+        self._failover = failover
+        self._relay = relay
+        self._records = records
+
+    def rows(self) -> list[replies.InstanceData]:
+        """List the recorded servers, each with the current judgement of whether it could be
+        promoted.
+        """
+        entries, channel = self._records.instances(), self._stored.channel_name()
+        judged = {each.address: each for each in ranked(map(self.watch.judged, entries))}
+        approved, choice = self.watch.approved(), self._relay.state.choice or SourceChoice()
+        return [
+            _row(
+                each,
+                record_of(choice, each.identity, each.address),
+                judged[each.address],
+                channel,
+                is_approved=each.address in approved,
+                is_replicating=self.watch.is_replicating(each.address),
+            )
+            for each in entries
+        ]
+
+    @LeaderCall("GET", INSTANCES)
+    async def listed(self, request: schema.ListInstances) -> list[dict[str, Any]]:
+        if request.compare:
+            await self.watch.compare()
+        return [each.model_dump() for each in self.rows()]
+
+    @LeaderRoute(
+        "PUT",
+        INSTANCES,
+        name="edit_instance",
+        role=Role.OPERATE,
+        summary="Record an instance, or change its entry",
+        description="The leader logs in there with the source's user from then on. "
+        "Guards log in there only once an administrator has named the address.",
+        dials=("address",),
+    )
+    async def edit(self, request: schema.EditInstance) -> str:
+        changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
+        if self._records.lowest_version() < CANDIDATES_VERSION:
+            # Until all members are upgraded, an operator must make such a source writable.
+            changes.pop("awaits_opening", None)
+            if request.inherits:
+                # This stands in for the suspect mark, which older members cannot store.
+                changes["may_promote"] = False
+            if request.priority not in {None, PRIORITY_DEFAULT}:
+                raise ConflictError(
+                    "a member is too old to store priorities: upgrade every member first",
+                    hint="kingbus cluster upgrade-check",
+                )
+
+        def change(choice: SourceChoice) -> None:
+            entries = instances_of(choice, self._relay.state.source_config)
+            entry = next((each for each in entries if each.address == request.address), None)
+            if entry is None and changes.keys() == {"address", "priority"}:
+                raise _not_recorded(request.address)
+            if request.if_role and (entry is None or entry.role != request.if_role):
+                raise ConflictError(f"{request.address} no longer has the role {request.if_role}")
+            promotion = open_promotion(choice)
+            if request.role and promotion is not None and promotion.candidate == request.address:
+                raise ConflictError(f"{request.address} is being promoted")
+            try:
+                instances.edit(choice, entry or Instance(address=request.address), changes)
+            except IllegalEditError as error:
+                raise ConflictError(str(error), hint=error.hint) from error
+            if request.inherits and request.identity and self._records.keeps_suspects:
+                reason = plain(request.inherits, REASON_CHARS_MAX)
+                suspects.mark(choice, request.identity, reason, request.address)
+
+        self._check_instances_supported()
+        for each in self._records.instances():
+            if (each.address, each.role, request.role) == (request.address, SEEDING, REPLICA):
+                # A cloned server keeps its identity, but no longer has the history that differed.
+                await self._records.settle(request.identity or each.identity)
+        await self._records.amend(change)
+        return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/instances/approval",
+        name="approve_instance",
+        role=Role.ADMIN,
+        summary="Let guards log in at an address",
+        description="Whoever answers there can obtain a guard's password, unless the guard "
+        "verifies certificates.",
+    )
+    async def approve(self, request: schema.ApproveInstance) -> str:
+        if self._records.lowest_version() < CANDIDATES_VERSION:
+            raise ConflictError(
+                "a member is too old to store approvals, so every recorded address is approved",
+                hint="kingbus cluster upgrade-check",
+            )
+        return await self.change_approvals(schema.ChangeApprovals(add=[request.address]))
+
+    @LeaderCall("PUT", CHANGE_APPROVALS)
+    async def change_approvals(self, request: schema.ChangeApprovals) -> str:
+        """Edit the approved addresses. Does nothing while a member is too old to store them."""
+
+        def change(choice: SourceChoice) -> None:
+            change_approvals(
+                choice,
+                self._relay.state.source_config,
+                add=request.add,
+                drop=request.drop,
+                stores_list=request.stores_list,
+            )
+
+        if self._records.lowest_version() < CANDIDATES_VERSION:
+            return ""
+        if self._relay.state.choice is None:
+            async with self._stored.lock:
+                await self._begin_choice(change)
+        if self._relay.state.choice is not None:
+            await self._records.amend(change)
+        return ""
+
+    async def _begin_choice(self, change: Callable[[SourceChoice], None]) -> None:
+        """Store the log's first `SourceChoice`, if approvals must be recorded before replication
+        has begun.
+        """
+        state = self._relay.state
+        if state.choice is not None:
+            return
+        implied = self._records.choice(state.source_config or SourceConfig())
+        first = copy_of(implied) if implied.address else SourceChoice()
+        change(first)
+        if first.HasField("approved"):
+            # If the receiver stored a choice first, the caller amends that choice.
+            with suppress(ChoiceChangedError):
+                await self._records.choose(first)
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/rejoined",
+        role=Role.OPERATE,
+        summary="Record that a former source is a replica again",
+    )
+    async def note_rejoined(self, request: schema.NameServer) -> str:
+        identity = request.server_uuid.lower()
+        if self._records.keeps_promotions:
+            await self._records.amend(lambda choice: instances.note_rejoined(choice, identity))
+        return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/maintenance",
+        role=Role.OPERATE,
+        summary="Keep guards from promoting or changing servers for a while",
+        description="Returns the time at which that ends.",
+    )
+    async def maintain(self, request: schema.Maintenance) -> str:
+        until = int(time.time()) + request.seconds if request.seconds else 0
+
+        def change(choice: SourceChoice) -> None:
+            promotion = open_promotion(choice)
+            if until and promotion is not None and promotion.by_guard:
+                raise open_promotion_error(
+                    promotion
+                )  # Stopping a promotion halfway would leave no primary.
+            choice.maintenance_until = until
+
+        self._check_instances_supported()
+        await self._records.amend(change)
+        return schema.time_text(until) or ""
+
+    @LeaderCall("GET", CANDIDATES)
+    async def candidates(self, request: schema.CompareCandidates) -> list[dict[str, Any]]:
+        """Compare the candidates for the next source, best first; changes nothing."""
+        stored = self._stored.config()
+        if stored.mode == POSITION:
+            raise ConflictError("without GTIDs it is unknown which transactions another server has")
+        addresses = candidates_of(stored, self._relay.state.source)
+        entries = {each.address: each for each in self._records.instances()}
+        asked = with_addresses(stored, list(dict.fromkeys([*stored.addresses, *entries])))
+        found = await self._failover.compare(
+            stored if request.to else asked, self._stored.password(), request
+        )
+        # With `to`, the caller is a promotion, which wants only the history comparison.
+        if not request.to:
+            await self.watch.observe(each.address for each in found if each.is_promotable)
+            entries = {each.address: each for each in self._records.instances()}
+            found = ranked(
+                self._judge_manual_promotion(entries.get(each.address), each) for each in found
+            )
+        choice = self._records.choice(stored)
+        following = next_candidate(addresses, choice.address)
+        advised = [with_advice(each, self._stored.channel_name()) for each in found]
+        rows = await trio.to_thread.run_sync(
+            lambda: [
+                views.candidate(each, stored=stored.addresses, following=following).model_dump()
+                | {"suspect": _blocking_suspect_reason(choice, each)}
+                for each in advised
+            ]
+        )
+        return with_replicas(rows, request.replicas, self._stored.channel_name())
+
+    def _judge_manual_promotion(self, entry: Instance | None, compared: Judgement) -> Judgement:
+        """Judge a server for a manual promotion.
+
+        An operator does not need the record's `may_promote` permission. A guard's report is not
+        needed either, because the command reads the server's state itself.
+        """
+        if entry is None or entry.role == SOURCE or not compared.is_promotable:
+            return compared
+        found = self.watch.judged(entry, compared, waived={Flaw.NOT_PERMITTED, Flaw.RESTORED})
+        return replace(compared, priority=entry.priority) if found.code == Flaw.UNSEEN else found
+
+    @LeaderRoute(
+        "DELETE",
+        CANDIDATES,
+        role=Role.OPERATE,
+        summary="Stop asking a candidate or a former source",
+    )
+    async def forget_candidate(self, request: schema.ForgetCandidate) -> str:
+        """Take an address off the list of candidates. A retired server stays retired."""
+        async with self._stored.lock:
+            stored = self._stored.config()
+            chosen = self._records.choice(stored).address
+            if request.mysql_addr == chosen:
+                raise ConflictError(
+                    f"{chosen} is the source", hint="kingbus source failover --to HOST:PORT"
+                )
+            if request.mysql_addr in stored.addresses:
+                # The current source must stay first, because another address in first position
+                # would name that server as the source.
+                left = dict.fromkeys([chosen, *stored.addresses])
+                del left[request.mysql_addr]
+                await self._stored.propose(
+                    Command(source_config=with_addresses(stored, list(left)))
+                )
+            if self._records.keeps_promotions:
+                await self._records.amend(
+                    lambda choice: instances.remove(choice, request.mysql_addr)
+                )
+        return ""
+
+    @LeaderRoute(
+        "DELETE",
+        INSTANCES,
+        role=Role.OPERATE,
+        summary="Forget an instance",
+        repeat=Repeat(refused=404),
+    )
+    async def remove_instance(self, request: schema.NameInstance) -> str:
+        if all(each.address != request.address for each in self._records.instances()):
+            raise _not_recorded(request.address)
+        return await self.forget_candidate(schema.ForgetCandidate(mysql_addr=request.address))
+
+    @LeaderCall("PUT", NOTE_FILTERED)
+    async def note_filtered(self, request: schema.FilteredReplica) -> str:
+        """Record that a server must not become the source, before it receives its first filtered
+        event.
+        """
+        async with self._stored.lock:
+            config = self._relay.state.source_config or SourceConfig()
+            await filtered_replicas.add(self._records, config, request.server_uuid, request.user)
+        return ""
+
+    def _check_instances_supported(self) -> None:
+        if not self._records.keeps_instances:
+            raise UnavailableError(
+                "the relay has not pulled from a source yet, or a member is too old for this",
+                hint="kingbus cluster upgrade-check",
+            )
+
+
+def _blocking_suspect_reason(choice: SourceChoice, found: Judgement) -> str | None:
+    """Return why a candidate is suspect, if a manual promotion would refuse it for that reason."""
+    reason = suspicion_of(choice, found.server_uuid.lower())
+    return None if reason in {"", suspects.LEFT_OUT} else reason
+
+
+def _not_recorded(address: str) -> NotFoundError:
+    return NotFoundError(f"{address} is not recorded", hint="kingbus instance list")
+
+
+def _row(
+    entry: Instance,
+    record: ServerRecord,
+    found: Judgement,
+    channel: str,
+    *,
+    is_approved: bool,
+    is_replicating: bool | None,
+) -> replies.InstanceData:
+    reason, hint = found.reason, found.hint
+    if entry.role == SOURCE:
+        reason = "it is the source"
+        if entry.doubt:
+            reason += f", and {'is' if entry.suspect else 'may be'} suspect: {entry.doubt}"
+        if not is_approved:
+            reason += ", but no administrator has approved its address for guards"
+            hint = approve_command(entry.address)
+    elif not is_approved and found.code == Flaw.UNSEEN:
+        reason = "guards do not log in there, because no administrator has approved the address"
+        hint = approve_command(entry.address)
+    elif found.code == Flaw.UNSEEN:
+        reason = "no guard has checked it yet"
+        hint = "unless one runs: kingbus source guard --as USER"
+    return replies.InstanceData(
+        **asdict(entry) | {"suspect": entry.suspect or None},
+        lacks=entry.suspect,
+        suspect_number=record.suspect_number,
+        verified_at=schema.time_text(record.verified_at),
+        lax_flushing=record.lax_flushing,
+        is_approved=is_approved,
+        promotable=found.is_promotable,
+        verdict=found.verdict,
+        code=found.code,
+        reason=plain(reason, 2000),  # The reason may quote a GTID set of any length.
+        hint=for_channel(hint, channel) if len(hint) <= 2000 else "",
+        version=found.version or None,
+        seconds_behind=found.seconds_behind,
+        missing_transactions=found.missing,
+        is_replicating=is_replicating,
+    )
+
+
+def with_replicas(
+    rows: list[dict[str, Any]], replicas: list[str], channel: str
+) -> list[dict[str, Any]]:
+    """Return the compared candidates, plus an unchecked row for each replica that is not among
+    them.
+    """
+    listed = {each["mysql_addr"] for each in rows}
+    others = [
+        views.candidate(with_advice(unnamed(each), channel), stored=(), following="").model_dump()
+        for each in replicas
+        if each not in listed
+    ]
+    return sorted([*rows, *others], key=lambda each: each["verdict"] in {"unfit", "unreachable"})

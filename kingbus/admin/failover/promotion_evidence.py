@@ -1,0 +1,157 @@
+"""Keeps in memory what the leader has observed of the latest promotions, for the journal.
+
+The promotion routes only leave notes here, so they never wait for the journal. A new leader begins
+without notes, and relies on the promotion's record and on the journal entries written so far.
+"""
+
+import time
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus.admin.api import schema
+from kingbus.admin.failover.instance_watch import InstanceWatch
+from kingbus.admin.failover.reach import Reach
+from kingbus.pb.command_pb2 import Promotion
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.source.choice.reasons import reasons_for
+from kingbus.source.receiver import Receiver
+from kingbus.state.contents import copy_of
+from kingbus.state.instances import SOURCE
+from kingbus.state.promotion import BEGUN, CALLED_OFF, DONE
+
+KEPT_MAX: Final = 8
+"""How many promotions, guards' explanations and rewinds are remembered."""
+EXPLANATION_SECONDS: Final = 5.0
+"""A guard repeats its explanation while it promotes, so an explanation older than this belongs to
+another attempt.
+"""
+REWIND_SECONDS: Final = 600.0
+_UNREACHED: Final = "a majority of the members cannot reach it"
+
+
+@dataclass(slots=True, kw_only=True)
+class Evidence:
+    """What this leader knows about one promotion. Times are Unix times, and 0 if unknown."""
+
+    record: Promotion
+    noticed_at: float
+    is_witnessed: bool = False
+    """Whether this leader itself recorded the start of the promotion."""
+    loss: str = ""
+    """Why the old source counts as lost; empty in a switchover."""
+    alive_at: float = 0.0
+    """The last known sign of life of the old source, while it was writable."""
+    fenced_at: float = 0.0
+    ended_at: float = 0.0
+    guards_reasons: Sequence[str] = ()
+    leaders_reasons: Sequence[str] = ()
+    """The leader's own reasons for the candidate, used when a guard of 0.4.0 sends no reasons."""
+
+
+class PromotionEvidence:
+    """Collects the leader's observations of one channel's promotions. No method blocks."""
+
+    def __init__(self, *, relay: ChannelLog, receiver: Receiver, watch: InstanceWatch) -> None:
+        self._relay = relay
+        self._receiver = receiver
+        self._watch = watch
+        self._promotions: deque[Evidence] = deque(maxlen=KEPT_MAX)
+        self._explanations: deque[tuple[float, schema.ExplainChoice]] = deque(maxlen=KEPT_MAX)
+        self._heard = "", 0.0
+        """The source's address, and when the receiver is last known to have heard that source."""
+        self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=KEPT_MAX)
+
+    def note_rewind(self, report: schema.Rewound) -> None:
+        """Keep the report of a rewind until the journal has had time to record it."""
+        self._rewinds.append((time.time(), report))
+
+    @property
+    def rewinds(self) -> list[schema.Rewound]:
+        """The recent rewinds. An older rewind would be recorded again once its entry has left the
+        journal.
+        """
+        return [report for at, report in self._rewinds if time.time() - at < REWIND_SECONDS]
+
+    def latest(self) -> Sequence[Evidence]:
+        """Return the evidence of the latest promotions, the oldest first. Call it every second."""
+        self._note_sign_of_life()
+        choice = self._relay.state.choice
+        if choice is not None and choice.promotion.id:
+            self._evidence_for(choice.promotion)
+        return self._promotions
+
+    def note_begin(self, record: Promotion, reach: Reach | None, *, is_lost: bool) -> None:
+        """Note why a promotion has begun. `is_lost` means that the requester cannot reach the
+        source.
+        """
+        self._note_sign_of_life()
+        found = self._evidence_for(record)
+        if found.is_witnessed or record.state != BEGUN:
+            return
+        found.is_witnessed = True
+        if reach is not None and reach.state == "lost":
+            found.loss = f"it {reach.lacks}" if reach.lacks else _UNREACHED
+        elif is_lost and not found.loss:
+            found.loss = "it does not answer the operator's command"
+        if record.by_guard:
+            entries = [each for each in self._receiver.records.instances() if each.role != SOURCE]
+            judgements = map(self._watch.judged, entries)
+            found.leaders_reasons = reasons_for(record.candidate, judgements, {})
+
+    def note_step(self, record: Promotion, request: schema.AdvancePromotion) -> None:
+        """Note the time at which the old source was fenced, or at which the promotion ended.
+
+        A fence is recorded just before the server is actually made read-only.
+        """
+        self._evidence_for(record)
+        for found in self._promotions:
+            if found.record.id != request.id:
+                continue
+            # Calling off a promotion may have restored an earlier promotion's record.
+            found.record.state = request.state
+            if request.fenced is not None and len(record.fenced) == 1:
+                found.fenced_at = found.fenced_at or time.time()
+            if request.state in {DONE, CALLED_OFF}:
+                found.ended_at = found.ended_at or time.time()
+
+    def note_explanation(self, request: schema.ExplainChoice) -> None:
+        """Keep a guard's reasons, which may arrive before or after its promotion has begun."""
+        self._explanations.append((time.time(), request))
+
+    def _evidence_for(self, record: Promotion) -> Evidence:
+        """Return the evidence of a promotion, updated with its present record."""
+        now = time.time()
+        found = next((each for each in self._promotions if each.record.id == record.id), None)
+        if found is None:
+            found = Evidence(record=record, noticed_at=now, loss=_recorded_loss(record))
+            # In later states, the relay's last events already come from the new source.
+            if record.state == BEGUN:
+                found.alive_at = self._alive_at(record.replaces)
+            self._promotions.append(found)
+        found.record = copy_of(record)
+        for at, sent in self._explanations:
+            is_same = (sent.replaces, sent.candidate) == (record.replaces, record.candidate)
+            if is_same and at > found.noticed_at - EXPLANATION_SECONDS:
+                found.guards_reasons = sent.reasons
+        return found
+
+    def _note_sign_of_life(self) -> None:
+        link, choice = self._receiver.link(), self._relay.state.choice
+        if link.is_running and choice is not None:
+            self._heard = choice.address, time.time() - link.silent_seconds
+
+    def _alive_at(self, address: str) -> float:
+        if self._receiver.link().read_only:
+            return 0.0  # A read-only source stopped accepting writes at some unknown earlier time.
+        files = self._relay.state.files
+        received_at = max((each.last_received for each in files[-2:]), default=0)
+        return max(received_at, self._heard[1] if self._heard[0] == address else 0.0)
+
+
+def _recorded_loss(record: Promotion) -> str:
+    """Say why the old source was lost, as far as the record of the promotion shows."""
+    if record.HasField("unfinished"):
+        return "its own promotion could not be finished"
+    return "it no longer served as the source" if record.by_guard or record.is_cut_off else ""

@@ -1,0 +1,214 @@
+"""The leader's side of a promotion: its record in the log, and which server is the primary.
+
+Nodes never write to a database server. A command or a guard does that, and first has the leader
+record each step.
+"""
+
+import time
+from typing import Any, Final
+
+from kingbus.accounts.roles import Role
+from kingbus.admin.api import replies, schema
+from kingbus.admin.api.errors import UnavailableError, no_leader
+from kingbus.admin.common import views
+from kingbus.admin.common.operation import LeaderCall, LeaderRoute
+from kingbus.admin.failover import promotion_record
+from kingbus.admin.failover.promotion_evidence import PromotionEvidence
+from kingbus.admin.failover.reach import Reach, SourceReach
+from kingbus.errors import KingbusError
+from kingbus.node.raft_driver import RaftDriver
+from kingbus.pb.command_pb2 import Promotion, SourceChoice
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.source.choice.records import SourceRecords
+from kingbus.source.receiver import Receiver
+from kingbus.state.promotion import (
+    DONE,
+    SWITCHED,
+)
+
+PROMOTION: Final = "/binlog/syncer/promotion"
+PRIMARY: Final = "/internal/source/primary"
+REACH_SECONDS: Final = 4.0
+"""How long to wait for the members' probes: enough for one round with a frozen source."""
+OPEN_SECONDS: Final = 10
+PRIMARY_SECONDS: Final = 1.0
+UNCERTAIN: Final = "may or may not take writes"
+"""The reason that members exchange when the source's state is unknown. It is not empty, so that
+members of 0.3.0 still answer 503.
+"""
+
+
+def check_promotions_supported(records: SourceRecords) -> None:
+    """Raise UnavailableError unless the log can record a promotion."""
+    if not records.keeps_promotions:
+        raise UnavailableError(
+            "the relay has not pulled from a source yet, or a member is too old for this",
+            hint="kingbus cluster upgrade-check",
+        )
+
+
+class Promotions:
+    """Records the promotions of one channel, and says which server is its primary."""
+
+    TAG = "source"
+
+    def __init__(
+        self,
+        *,
+        node: RaftDriver,
+        relay: ChannelLog,
+        receiver: Receiver,
+        reach: SourceReach,
+        evidence: PromotionEvidence,
+    ) -> None:
+        self.evidence = evidence
+        self._node = node
+        self._relay = relay
+        self._receiver = receiver
+        self._reach = reach
+        self._doubted = (0, 0.0)
+        """The id of the promotion that a client wants to abandon, and the time of the first such
+        request.
+        """
+
+    @LeaderRoute(
+        "POST",
+        PROMOTION,
+        name="begin_promotion",
+        role=Role.OPERATE,
+        summary="Begin a promotion",
+        description="Refused if the source is no longer the one that it `replaces`, or another "
+        "candidate is being promoted. An open promotion of the same candidate is returned.",
+        reply=replies.PromotionData,
+    )
+    async def begin(self, request: schema.BeginPromotion) -> dict[str, Any]:
+        check_promotions_supported(self._receiver.records)
+        reach = None
+        if promotion_record.needs_reach(self._relay.state.choice, request):
+            reach = await self._reach.now(seconds=REACH_SECONDS)
+        is_lost = reach is not None and reach.state == "lost"
+
+        def change(choice: SourceChoice) -> None:
+            is_gone = is_lost or self._is_abandoned(choice.promotion, request)
+            config = self._relay.state.source_config
+            promotion_record.begin(choice, config, request, is_lost=is_gone, now=time.time())
+
+        stored = await self._receiver.records.amend(change)
+        self.evidence.note_begin(stored.promotion, reach, is_lost=request.is_lost)
+        return views.promotion(stored.promotion).model_dump()
+
+    def _is_abandoned(self, present: Promotion, request: schema.BeginPromotion) -> bool:
+        """Return whether the request may replace a promotion that switched the source but did not
+        finish.
+
+        A sender that cannot reach the candidate must first give others time to make the candidate
+        writable.
+        """
+        if present.state != SWITCHED or request.abandons != present.id:
+            return False
+        if self._doubted[0] != present.id:
+            self._doubted = present.id, time.monotonic()
+        return not request.is_lost or time.monotonic() - self._doubted[1] >= OPEN_SECONDS
+
+    @LeaderRoute(
+        "PUT",
+        PROMOTION,
+        name="advance_promotion",
+        role=Role.OPERATE,
+        summary="Record a step of a promotion",
+        description="A promotion that is `switched` can no longer be called off.",
+        reply=replies.PromotionData,
+    )
+    async def advance(self, request: schema.AdvancePromotion) -> dict[str, Any]:
+        check_promotions_supported(self._receiver.records)
+        stored = await self._receiver.records.amend(
+            lambda choice: promotion_record.advance(choice, request, now=time.time())
+        )
+        if request.state == DONE:
+            self._receiver.note_made_writable(stored.address)
+        self.evidence.note_step(stored.promotion, request)
+        return views.promotion(stored.promotion).model_dump()
+
+    @LeaderRoute(
+        "POST",
+        "/binlog/syncer/guard/reasons",
+        name="explain_choice",
+        role=Role.OPERATE,
+        summary="A guard's reasons for its choice of a candidate",
+        description="The journal shows them if a guard's promotion of that candidate begins.",
+        changes_nothing=True,
+    )
+    async def explain(self, request: schema.ExplainChoice) -> str:
+        self.evidence.note_explanation(request)
+        return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/rewound",
+        name="note_rewound",
+        role=Role.OPERATE,
+        summary="Note in the journal that a server was rewound",
+    )
+    async def note_rewound(self, request: schema.Rewound) -> str:
+        self.evidence.note_rewind(request)
+        return ""
+
+    @LeaderRoute(
+        "DELETE",
+        "/binlog/syncer/incident",
+        role=Role.OPERATE,
+        summary="Stop reporting the source's last INCIDENT event",
+        body_is_optional=True,
+    )
+    async def clear_incident(self, request: schema.OfChannel) -> str:
+        del request  # The request only names the channel.
+        if self._receiver.records.keeps_promotions:
+            await self._receiver.records.amend(lambda choice: choice.ClearField("incident"))
+        return ""
+
+    async def chosen(self) -> str:
+        """Return the source's address, using a quorum read that works on any member.
+
+        Raises UnavailableError if there is no leader.
+        """
+        try:
+            await self._node.wait_applied(await self._node.read_index())
+        except KingbusError as error:
+            raise no_leader() from error
+        config = self._relay.state.source_config
+        if config is None or not config.addresses:
+            return ""
+        return self._receiver.records.choice(config).address
+
+    @LeaderCall("GET", PRIMARY)
+    async def primary(self) -> dict[str, str]:
+        """Return the source's address and, if it accepts no writes, the reason. A majority confirms
+        the reply.
+        """
+        config = self._relay.state.source_config
+        if config is None or not config.addresses:
+            return {"address": "", "closed": "no source is stored"}
+        asked = self._receiver.records.choice(config).address
+        reach = await self._reach.now(seconds=PRIMARY_SECONDS)
+        await self._node.wait_applied(await self._node.read_index())
+        choice = self._receiver.records.choice(self._relay.state.source_config or config)
+        closed = (
+            _why_not_writable(choice, reach) if choice.address == asked else "has just been chosen"
+        )
+        return {"address": choice.address, "closed": closed}
+
+
+def _why_not_writable(choice: SourceChoice, reach: Reach) -> str:
+    record = choice.promotion
+    if record.state == SWITCHED:
+        return "is still being promoted"
+    if reach.state == "lost":
+        return reach.lacks or "does not answer"
+    if reach.is_unverified:
+        return "is not verified since its restart"
+    if reach.is_read_only:
+        return "is read-only"
+    is_promoted = record.state == DONE and record.candidate == choice.address
+    if choice.is_replica and not is_promoted:
+        return "is a replica"
+    return UNCERTAIN if reach.state == "unknown" or reach.is_unidentified else ""

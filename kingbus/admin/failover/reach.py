@@ -1,0 +1,415 @@
+"""Determines whether the members can reach the source, for guards, `/primary` and the choice of
+leader.
+
+While the receiver gets events or heartbeats, the source is reachable. Otherwise every voter runs a
+`probe`.
+"""
+
+import json
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final, Literal, cast, get_args
+
+import trio
+
+from kingbus.admin.failover.probe import LOGIN_SECONDS, Answer, Probe
+from kingbus.broadcast import Broadcast
+from kingbus.errors import KingbusError
+from kingbus.node.fitness import Access
+from kingbus.node.raft_driver import RaftDriver
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.servers.connection import HEARTBEAT_SECONDS
+from kingbus.source.choice.inquiry import Login
+from kingbus.source.monitor.restarts import RestartDetector, UnverifiedReason
+from kingbus.source.receiver import Receiver
+from kingbus.state.instances import stays_closed
+from kingbus.transport.transport import Transport
+
+CALL_METHOD: Final = "reach"
+SILENT_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
+LEADER_CHECK_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
+"""After the source has been silent for this long, the leader checks whether another member has a
+better connection to the source.
+"""
+START_SECONDS: Final = 0.2
+"""With semi-sync, the leader also looks for a better member if a dump takes this long to begin."""
+CALL_SECONDS: Final = 0.5
+"""Added to the timeout of a probe for the round trip between two members."""
+FRESH_SECONDS: Final = 2.0
+"""How long a result stays valid, in addition to the time that the next round of probes may take."""
+PAUSE_SECONDS: Final = 0.3
+REFUSED_PAUSE_SECONDS: Final = 60.0
+"""The pause after a refused login, because many refused logins may lock the account."""
+_REPEAT_SECONDS: Final[Mapping[Answer | None, float]] = {
+    "refuses": REFUSED_PAUSE_SECONDS,
+    "busy": 10.0,
+    "silent": 10.0,
+    "frozen": 10.0,
+}
+"""The pause between background logins to the source, depending on the last probe's answer.
+
+The pauses are long because each login that hangs uses up one of the source's connections.
+"""
+
+LOST_COMMITS: Final = "does not have all transactions that the relay has received"
+SUSPECT: Final = "has restarted read-only, and is suspect"
+_LOGGED_IN: Final = frozenset({"writable", "read-only"})
+_LOSS_REASONS: Final[Mapping[Answer, str]] = {
+    "lacking": LOST_COMMITS,
+    "unfit-stranger": "does not answer: another server is at its address",
+    "locked-out": "does not accept the relay's login since its restart",
+}
+_GONE: Final = frozenset({"none", "frozen", *_LOSS_REASONS})
+_UNVERIFIED: Final = frozenset(get_args(UnverifiedReason))
+_REFUSALS: Final = frozenset({"refuses", "locked-out"})
+_ALIVE: Final = _LOGGED_IN | {"busy", "refuses", "restarted", "stranger"}
+_FOR_OLD_LEADERS: Final[Mapping[Answer, Answer]] = {
+    "frozen": "none",
+    "lacking": "none",
+    "unfit-stranger": "none",
+    "locked-out": "refuses",
+    "silent": "busy",
+    "restarted": "busy",
+    "stranger": "busy",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reach:
+    """Whether the cluster can reach the source.
+
+    `heard` means that the receiver gets the source's events. `lost` means that neither the leader
+    nor a majority of the voters can reach the source.
+    """
+
+    state: Literal["heard", "reached", "lost", "unknown"]
+    is_read_only: bool = False
+    reached_by: tuple[str, ...] = ()
+    """The members that can reach the source although the leader cannot."""
+    lacks: str = ""
+    """Why the source counts as lost although a server answers at its address. The text completes a
+    sentence that begins with "the source".
+    """
+    is_unverified: bool = False
+    """Whether the source answers after a restart, but the receiver has not compared its history
+    yet.
+    """
+    is_unidentified: bool = False
+    """Whether a semi-sync source only refuses logins, so that it could be any server."""
+
+
+UNKNOWN: Final = Reach(state="unknown")
+
+
+def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reach:
+    """Combine the probe answers received so far, keyed by member name. Missing members are not
+    counted.
+    """
+    alive = tuple(sorted(name for name, answer in answers.items() if answer in _ALIVE))
+    is_read_only = "read-only" in answers.values()
+    gone = [name for name, answer in answers.items() if answer in _GONE]
+    silent = [name for name, answer in answers.items() if answer == "silent"]
+    # A member whose log lags may not know yet that the source's restart has been verified.
+    is_unverified = answers.get(leader) in {"restarted", "stranger", "lacking"} or (
+        "writable" not in answers.values() and not _UNVERIFIED.isdisjoint(answers.values())
+    )
+    reached = Reach(state="reached", is_read_only=is_read_only, is_unverified=is_unverified)
+    if leader not in gone + silent:
+        is_reached = leader in alive or 2 * len(alive) > voters
+        return reached if is_reached else UNKNOWN
+    is_complete = len(answers) >= voters
+    if is_complete and not alive and "frozen" in answers.values():
+        # One member's frozen session also counts for the members that have no session.
+        gone, silent = gone + silent, []
+    if 2 * len(gone) > voters:
+        return Reach(state="lost", lacks=_LOSS_REASONS.get(answers[leader], ""))
+    if 2 * len(alive) > voters or (is_complete and (alive or silent)):
+        return replace(reached, reached_by=alive)
+    return UNKNOWN
+
+
+class SourceReach:
+    """Finds out which members can reach the source of one channel.
+
+    `ask_member` has another member run a probe. It takes the member's id, the source's address and
+    a timeout in seconds.
+    """
+
+    def __init__(
+        self,
+        *,
+        node: RaftDriver,
+        relay: ChannelLog,
+        receiver: Receiver,
+        ask_member: Callable[[int, str, float], Awaitable[Answer]],
+    ) -> None:
+        self._node = node
+        self._relay = relay
+        self._receiver = receiver
+        self._restarts = RestartDetector(
+            relay=relay, records=receiver.records, inquiry=receiver.inquiry
+        )
+        self._ask_member = ask_member
+        self._wanted = trio.Event()
+        self._found = Broadcast()
+        self._last: tuple[str, float, Reach] | None = None
+        """The last result, with the address that it is about and its expiry time."""
+        self._probe: Probe | None = None
+        self._nursery: trio.Nursery | None = None
+        self._without_dump = 0, math.inf
+        """The Raft term, and the time since which this leader has had no dump from the source in
+        that term.
+        """
+
+    async def now(self, *, seconds: float) -> Reach:
+        """Return whether the source is reachable. If that is unknown, wait up to `seconds` for
+        probes.
+        """
+        with trio.move_on_after(seconds):
+            while (found := self._cached_reach()) is None:
+                self._wanted.set()
+                await self._found.wait()
+            return found
+        return UNKNOWN
+
+    def is_heard(self) -> bool:
+        """Return whether the receiver has recently received events or heartbeats from the
+        source.
+        """
+        link = self._receiver.link()
+        return link.is_running and link.silent_seconds < SILENT_SECONDS
+
+    @property
+    def is_pulled(self) -> bool:
+        """Whether the receiver is started, and this member has the cluster key that it needs to log
+        in.
+        """
+        config = self._relay.state.source_config
+        return config is not None and config.started and self._receiver.inquiry.has_key
+
+    @property
+    def has_semi_sync(self) -> bool:
+        config = self._relay.state.source_config
+        return config is not None and config.semi_sync
+
+    def is_in_doubt(self) -> bool:
+        """Return whether this leader may have lost its connection to the source. Call this at every
+        tick.
+        """
+        link, term, now = self._receiver.link(), self._node.leadership.term, trio.current_time()
+        if link.is_running or term != self._without_dump[0]:
+            self._without_dump = term, now
+        if not (link.is_running or link.unanswered) and self._has_lost_commits():
+            # No member would replicate from a source that has lost commits, and an election would
+            # delay the failover.
+            return False
+        is_late = self.has_semi_sync and now > self._without_dump[1] + START_SECONDS
+        return bool(term) and (
+            is_late or link.unanswered > 0 or link.silent_seconds >= LEADER_CHECK_SECONDS
+        )
+
+    async def access(self, seconds: float) -> Access:
+        """Measure how far this member gets with the source within `seconds`: greeting, login or
+        session.
+        """
+        if self._has_dump():
+            return Access.SESSION
+        if self._receiver.link().is_refused:
+            return Access.GREETING
+        recent = self._recent_probe(seconds)
+        probe = recent or self._begin_probe()
+        if probe is None:
+            return Access.NONE
+        with trio.move_on_after(seconds):
+            await probe.ended.wait()
+        if probe.has_session or self._has_dump():
+            return Access.SESSION
+        link, leads = self._receiver.link(), self._node.leadership.is_ready
+        is_greeted = probe.answer in _ALIVE if probe.answer else probe.progress.is_greeted
+        # The spare connection is silent, for example because a firewall has dropped its state.
+        if leads and probe.is_spare_silent:
+            return Access.GREETING if is_greeted else Access.NONE
+        if probe.answer in _LOGGED_IN:
+            return Access.LOGIN
+        if leads and not link.failures and probe.progress.is_connected and probe.answer != "none":
+            # The leader needs no new login if it has used its spare connection for a dump. That
+            # dump is either about to begin, or is waiting while the source writes a large
+            # transaction.
+            is_waiting = link.is_running and is_greeted
+            if is_waiting or link.silent_seconds < LEADER_CHECK_SECONDS:
+                return Access.LOGIN
+        return Access.GREETING if is_greeted and (leads or not recent) else Access.NONE
+
+    async def access_of(self, member_id: int, seconds: float) -> Access:
+        """Measure the access to the source, like `access`, for a member that runs an earlier
+        version.
+        """
+        if self._probe is not None and self._probe.answer == "refuses" and not self._has_dump():
+            return Access.NONE  # That member would try the refused login every time.
+        answer = await self._ask_member(member_id, self._address(), seconds)
+        return Access.LOGIN if answer in _LOGGED_IN else Access.NONE
+
+    def _has_dump(self) -> bool:
+        link = self._receiver.link()
+        return link.is_running and link.silent_seconds < LEADER_CHECK_SECONDS
+
+    def _has_lost_commits(self) -> bool:
+        choice = self._relay.state.choice
+        return choice is not None and self._restarts.has_lost(choice.server_uuid)
+
+    def _cached_reach(self) -> Reach | None:
+        if self.is_heard():
+            self._last, is_read_only = None, self._receiver.link().read_only
+            if is_read_only and stays_closed(self._relay.state.choice):
+                return Reach(state="lost", is_read_only=True, lacks=SUSPECT)
+            return Reach(state="heard", is_read_only=is_read_only)
+        if self.has_semi_sync and self._has_lost_commits():
+            return Reach(state="lost", lacks=_LOSS_REASONS["lacking"])
+        if self._last is None:
+            return None
+        address, until, found = self._last
+        self._wanted.set()
+        return found if address == self._address() and trio.current_time() < until else None
+
+    def _address(self) -> str:
+        config = self._relay.state.source_config
+        return "" if config is None else self._receiver.records.choice(config).address
+
+    def _seconds(self) -> float:
+        config = self._relay.state.source_config
+        return max(LOGIN_SECONDS, 0 if config is None else config.connect_timeout)
+
+    async def run(self) -> None:
+        """Run a round of probes on the members whenever a result is wanted. Never returns."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            try:
+                await self._run_rounds()
+            finally:
+                self._nursery = None
+
+    async def _run_rounds(self) -> None:
+        while True:
+            await self._wanted.wait()
+            address = self._address()
+            found, pause = await self._round(address)
+            until = trio.current_time() + pause + self._seconds() + FRESH_SECONDS
+            self._last, self._wanted = (address, until, found), trio.Event()
+            self._found.notify()
+            with trio.move_on_after(pause):
+                while self._last and address == self._address():  # noqa: ASYNC110 - no event
+                    await trio.sleep(PAUSE_SECONDS / 6)
+
+    async def _round(self, address: str) -> tuple[Reach, float]:
+        """Have all voters probe the source.
+
+        Returns the result as soon as it is certain, together with the pause before the next round.
+        """
+        voters = [member for member in self._node.cluster if not member.learner]
+        own_id, seconds = self._node.status().member_id, self._seconds()
+        leader = next((member.name for member in voters if member.id == own_id), "")
+        answers: dict[str, Answer] = {}
+
+        async def ask(member_id: int, name: str) -> None:
+            if member_id == own_id:
+                answers[name] = await self.probe(address)
+            else:
+                answers[name] = await self._ask_member(member_id, address, seconds + CALL_SECONDS)
+            if answers[name] == "stranger" and self._receiver.link().is_rejecting:
+                answers[name] = "unfit-stranger"
+            if reach_of(answers, leader=leader, voters=len(voters)) is not UNKNOWN:
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for member in voters:
+                nursery.start_soon(ask, member.id, member.name)
+        found = reach_of(answers, leader=leader, voters=len(voters))
+        if found.state == "reached" and "writable" not in answers.values():
+            # A source that is busy or refuses the login has not reported read_only, so use the last
+            # known value.
+            was_read_only = self._receiver.link().read_only
+            found = replace(found, is_read_only=found.is_read_only or was_read_only)
+        doubts = _UNVERIFIED.intersection(answers.values())
+        is_idle = not self.is_pulled or self._receiver.link().has_error
+        if is_idle and not self.has_semi_sync and doubts == {"restarted"}:
+            # The histories will not be compared, and applications do not depend on the relay, so
+            # the check of the GTIDs is enough.
+            found = replace(found, is_unverified=False)
+        if answers.get(leader) in _REFUSALS or _REFUSALS.issuperset(answers.values()):
+            is_unidentified = self.has_semi_sync and "writable" not in answers.values()
+            return replace(found, is_unidentified=is_unidentified), REFUSED_PAUSE_SECONDS
+        return found, PAUSE_SECONDS if answers.get(leader) in _GONE else 1.0
+
+    async def probe(self, address: str) -> Answer:
+        """Probe the source from this member. Answer `unknown` if this member knows another source
+        address.
+        """
+        probe = self._begin_probe() if address == self._address() else None
+        if probe is None:
+            return "unknown"
+        await probe.ended.wait()
+        if probe.answer in _LOGGED_IN:
+            self._receiver.note_return()
+        return probe.finding()
+
+    def _last_probe(self) -> Probe | None:
+        """Return the latest probe, or None if the source or its configuration has changed since."""
+        probe, config = self._probe, self._relay.state.source_config
+        if probe is None or (probe.login.address, probe.login.config) != (self._address(), config):
+            return None
+        return probe
+
+    def _recent_probe(self, seconds: float) -> Probe | None:
+        """Return a finished probe to reuse, if a new probe would do harm or take more than
+        `seconds`.
+        """
+        probe = self._last_probe()
+        if probe is None or not probe.ended.is_set() or self._receiver.spare.is_ready:
+            return None
+        is_far = probe.answer in _LOGGED_IN and probe.ended_at > probe.began_at + seconds
+        lasts = FRESH_SECONDS if is_far else _REPEAT_SECONDS.get(probe.answer, 0.0)
+        return probe if trio.current_time() < probe.ended_at + lasts else None
+
+    def _begin_probe(self) -> Probe | None:
+        """Return the running probe, or start one; None if this member cannot try."""
+        config, address, last = self._relay.state.source_config, self._address(), self._last_probe()
+        if config is None or self._nursery is None:
+            return None
+        if not (address and self._receiver.inquiry.has_key):
+            return None
+        if last is None or last.ended.is_set():
+            self._probe = Probe(
+                self._receiver, self._restarts, Login(config=config, address=address), last
+            )
+            self._nursery.start_soon(self._probe.run)
+        return self._probe
+
+
+class ReachCalls:
+    """Both sides of the call in which the leader has another member probe the source.
+
+    `of` returns the `SourceReach` for a channel's name.
+    """
+
+    def __init__(self, transport: Transport, of: Callable[[str], SourceReach]) -> None:
+        self._transport = transport
+        self._of = of
+
+    async def ask(self, channel: str, member_id: int, address: str, seconds: float) -> Answer:
+        body = json.dumps({"channel": channel, "address": address, "knows_frozen": True}).encode()
+        try:
+            reply = await self._transport.call(
+                member_id, CALL_METHOD, body, timeout=seconds, repeatable=True
+            )
+        except KingbusError:
+            return "unknown"
+        answer = reply.body.decode(errors="replace") if reply.status == 200 else ""
+        return cast("Answer", answer) if answer in get_args(Answer) else "unknown"
+
+    async def handle_call(self, _caller: int, body: bytes) -> bytes:
+        question = json.loads(body)
+        answer = await self._of(question["channel"]).probe(question["address"])
+        if not question.get("knows_frozen"):  # A leader of 0.3.0 knows fewer answers.
+            return _FOR_OLD_LEADERS.get(answer, answer).encode()
+        return answer.encode()

@@ -1,0 +1,487 @@
+"""Fails over to another source at an operator's request.
+
+This module owns the order of the steps, which makes the failover safe: drain the old source, pause
+the receiver so that nothing more arrives, let the new source catch up, and store the choice of the
+new source. `source.choice.decision` decides whether each step is complete.
+
+The choice is a single log entry, while the pause exists only in this process. So if this leader
+dies, the next leader replicates from the old source if that entry is not committed, and from the
+new source if it is.
+"""
+
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from kingbus.admin.api import schema
+from kingbus.admin.api.codes import ALREADY_SOURCE, OTHER_PROMOTION
+from kingbus.admin.api.errors import (
+    BadRequestError,
+    ConflictError,
+    SourceRefusedError,
+    UnavailableError,
+)
+from kingbus.admin.failover.promotion_record import open_promotion_error
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.errors import KingbusError
+from kingbus.log import get_logger
+from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.security.secrets import Secret
+from kingbus.servers.connection import HEARTBEAT_SECONDS
+from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
+from kingbus.servers.group import OUTSIDE, candidates_of
+from kingbus.servers.server_info import POSITION, SourceInfo
+from kingbus.source.choice.candidates import seconds_to_wait
+from kingbus.source.choice.codes import Code
+from kingbus.source.choice.decision import Context, Decision, OldSourceReport, possibly_errant
+from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.inquiry import ExaminationResult, Login
+from kingbus.source.choice.records import ChoiceChangedError, choice_after
+from kingbus.source.monitor.group_role import better_members, fixed_role
+from kingbus.source.receiver import Receiver
+from kingbus.state.choice import decoded, encoded
+from kingbus.state.contents import copy_of
+from kingbus.state.promotion import BEGUN, CALLING_OFF, SWITCHED
+from kingbus.texts import plain, seed_command, shell_word
+
+_log = get_logger("admin")
+
+CHECK_SECONDS_MAX: Final = 5.0
+DRAIN_SECONDS_MAX: Final = 3.0
+WAIT_SECONDS_MAX: Final = 5.0
+"""How long the receiver stays paused while the new source catches up with the relay.
+
+The timeouts of all steps together must be shorter than the time for which another member waits for
+the leader's reply.
+"""
+HALT_SECONDS_MAX: Final = 2.0
+"""How long to wait for the receiver to close its connection to the old source."""
+FIRST_EVENT_SECONDS_MAX: Final = 5.0
+"""How long the reply to a failover waits for the first events from the new source."""
+ANSWER_SECONDS_MAX: Final = 18.0
+"""The deadline for the reply, from the start of the request. After that the forwarding member gives
+up.
+"""
+ALIVE_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
+"""A source counts as lost if it sends no heartbeat for this long and accepts no login."""
+GONE_SECONDS: Final = 0.5
+"""The timeout for logging in to a source that is already silent."""
+QUIET_SECONDS: Final = 1.0
+"""An old source that is still writable must not have committed anything for this long."""
+_POLL_SECONDS: Final = 0.05
+_ACTIVE_PROMOTION_STATES: Final = frozenset({BEGUN, SWITCHED})
+_TRANSIENT_CODES: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
+
+
+class SourceFailover:
+    """Switches one channel to another source.
+
+    `propose` replicates a command and returns once this node has applied the command.
+    """
+
+    def __init__(
+        self,
+        *,
+        relay: ChannelLog,
+        receiver: Receiver,
+        propose: Callable[[Command], Awaitable[None]],
+    ) -> None:
+        self._relay = relay
+        self._receiver = receiver
+        self._propose = propose
+
+    async def compare(
+        self, stored: SourceConfig, password: str, request: schema.CompareCandidates
+    ) -> list[Judgement]:
+        """Predict the outcome of a failover to each stored candidate, or only to `request.to`."""
+        context = _context(request)
+        addresses = candidates_of(stored, self._relay.state.source)
+        logins = [
+            _login(stored, password, each, request, is_trusted=request.send_password)
+            for each in ([request.to] if request.to else addresses)
+        ]
+        if request.to and not request.accept_loss:
+            context = await self._add_other_servers(logins[0], context)
+        return await self._receiver.candidates.compare(logins, context)
+
+    async def fail_over(
+        self, stored: SourceConfig, password: str, request: schema.Failover, *, loss: str = ""
+    ) -> tuple[str, list[str]]:
+        """Switch to the source `request.to`, or by default to the candidate after the current
+        source.
+
+        Returns the new address, and notes about what the operator still has to do. The other
+        candidates remain stored, after the new source. If the new source is refused, nothing
+        changes and SourceRefusedError says why. `loss` says why the relay may lack commits of the
+        old source.
+        """
+        if stored.mode == POSITION:
+            raise ConflictError(
+                "without GTIDs it is unknown where to continue at another server",
+                hint="start again with an empty relay",
+            )
+        answer_at = trio.current_time() + ANSWER_SECONDS_MAX
+        before = self._receiver.records.choice(stored)
+        address = request.to or next_candidate(
+            candidates_of(stored, self._relay.state.source), before.address
+        )
+        if not address:
+            raise BadRequestError("no other candidate is stored", hint="name one: --to HOST:PORT")
+        # Naming a server as the source means trusting it with the source's password.
+        login = _login(stored, password, address, request, is_trusted=True)
+        context = _context(request)
+        examined = await self._examine(login, context)
+        if self._is_done(stored, examined):
+            raise ConflictError(f"the cluster already pulls from {address}", code=ALREADY_SOURCE)
+        _check_promotion(examined.known.choice, address, request)
+        _refuse_unless(examined.decision, _TRANSIENT_CODES)
+        first = await self._add_other_servers(login, context)
+        if not request.accept_loss:
+            await self._drain(login, first)
+        with self._receiver.held():
+            mark = await self._wait_for_receiver(stored)
+            last = await self._requery_old_source(login, first)
+            examined = await self._wait_until_fit(login, context if request.accept_loss else last)
+            info = examined.report.info
+            assert info is not None
+            _refuse_other_role(stored, info)
+            if self._relay.state.source_config is not mark:
+                # Another member was the leader meanwhile, and may have changed the source's
+                # settings.
+                raise ConflictError("the source's settings were changed meanwhile")
+            await self._receiver.records.settle(info.server_uuid)
+            _check_promotion(examined.known.choice, address, request)
+            # This is a compare-and-set, so it fails if the promotion has been called off since the
+            # check.
+            try:
+                await self._receiver.records.choose(_choice(examined, request))
+            except ChoiceChangedError as error:
+                raise UnavailableError(str(error), hint="repeating is safe") from error
+            config = with_addresses(
+                stored, [address, *(a for a in stored.addresses if a != address)]
+            )
+            config.started = True
+            await self._propose(Command(source_config=config))
+        _log.warning("source failover", source=address, before=before.address)
+        notes = _promotion_advice(address, info) + self._lost_transaction_notes(last.former, info)
+        is_drained = last.former is not None and last.former.info is not None
+        if loss and not is_drained and address != before.address:
+            notes.append(f"{before.address} may have confirmed commits that are lost now: {loss}")
+        if left_out := self._relay.state.left_out.subtract(decoded(before.left_out)):
+            notes.append(
+                f"{address} was restored without {plain(str(left_out), 500)}. "
+                "Replicas that have applied that "
+                "differ from it, though their GTID sets are equal: rebuild them with "
+                f"`{seed_command()} --from {shell_word(address)}`"
+            )
+        return address, notes + await self._wait_for_first_event(address, answer_at)
+
+    def _is_done(self, stored: SourceConfig, examined: ExaminationResult) -> bool:
+        """Return whether the receiver already replicates from this server, so that nothing needs
+        storing.
+        """
+        status, address = self._receiver.status(), examined.report.address
+        is_stored = stored.started and stored.addresses[0] == address == status.address
+        if not is_stored or status.status != "running":
+            return False
+        info = examined.report.info
+        return info is None or examined.known.choice.server_uuid in {"", info.server_uuid.lower()}
+
+    # -- the old source -----------------------------------------------------------------------
+
+    async def _add_other_servers(self, login: Login, context: Context) -> Context:
+        """Add to `context` the transactions that the old source and the other stored candidates
+        have.
+        """
+        chosen = self._receiver.records.choice(login.config).address
+        others: list[SourceInfo] = []
+
+        async def ask(address: str) -> None:
+            with trio.move_on_after(QUIET_SECONDS), contextlib.suppress(KingbusError):
+                others.append(await self._receiver.inquiry.info(replace(login, address=address)))
+
+        async with trio.open_nursery() as nursery:
+            for address in set(login.config.addresses) - {chosen, login.address}:
+                nursery.start_soon(ask, address)
+            former = await self._query_old_source(replace(login, address=chosen))
+            if former.info is not None:
+                nursery.cancel_scope.cancel()
+        return replace(context, former=former, others=tuple(others))
+
+    async def _query_old_source(self, login: Login) -> OldSourceReport:
+        """Ask the old source which transactions it has.
+
+        If the old source cannot be queried, the receiver's dump shows whether the source is still
+        alive.
+        """
+        receiver, link = self._receiver, self._receiver.link()
+        seconds = ALIVE_SECONDS
+        if not (link.is_running or link.failures):
+            # The receiver has not tried this source, so only this login can show whether it is
+            # alive.
+            seconds = seconds_to_wait(login.config, CHECK_SECONDS_MAX) / 2
+        refusal = ""
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.deadline = trio.current_time() + seconds
+            nursery.start_soon(self._cancel_once_silent, nursery.cancel_scope)
+            try:
+                info = await receiver.inquiry.info(login)
+            except KingbusError as error:
+                # A lost source that now refuses the login has been wiped or replaced.
+                record = receiver.records.choice(login.config).promotion
+                is_lost = record.state == BEGUN and record.is_cut_off
+                is_alive = isinstance(error, SourceBusyError) or not (
+                    is_lost or isinstance(error, SourceUnreachableError)
+                )
+                refusal = str(error) if is_alive else ""
+            else:
+                if receiver.records.choice(login.config).server_uuid in {
+                    "",
+                    info.server_uuid.lower(),
+                }:
+                    return OldSourceReport(address=login.address, info=info)
+            finally:
+                nursery.cancel_scope.cancel()
+        link = receiver.link()
+        if link.is_running and link.silent_seconds < ALIVE_SECONDS:
+            doubt = "" if link.is_quiet else refusal or f"{login.address} is still sending some"
+            return OldSourceReport(address=login.address, doubt=doubt)
+        return OldSourceReport(address=login.address, doubt=refusal)
+
+    async def _cancel_once_silent(self, scope: trio.CancelScope) -> None:
+        """Cancel `scope` once the source's dump has been silent for `ALIVE_SECONDS`.
+
+        Silence from before the request counts too, so a frozen source is waited for only once.
+        """
+        await trio.sleep(GONE_SECONDS)
+        while self._receiver.link().silent_seconds < ALIVE_SECONDS:  # noqa: ASYNC110 - no event
+            await trio.sleep(_POLL_SECONDS)
+        scope.cancel()
+
+    async def _requery_old_source(self, login: Login, context: Context) -> Context:
+        """Query the old source again if it answered before, and return the updated context."""
+        before = context.former
+        if before is None or before.info is None:
+            return context
+        now = await self._query_old_source(replace(login, address=before.address))
+        if now.info is None:
+            return context
+        is_written_to = (
+            not now.info.read_only and now.info.gtid_executed != before.info.gtid_executed
+        )
+        return replace(context, former=replace(now, is_written_to=is_written_to))
+
+    async def _drain(self, login: Login, context: Context) -> None:
+        """Wait briefly until the old source has no transactions that a failover would leave behind.
+
+        Raises SourceRefusedError or ConflictError if such transactions remain.
+        """
+        former, began = context.former, trio.current_time()
+        if former is not None and former.info is not None and not former.info.read_only:
+            await trio.sleep(QUIET_SECONDS)
+            context = await self._requery_old_source(login, context)
+        while former is not None and (former.info or former.doubt or context.others):
+            decision = (await self._examine(login, context)).decision
+            if decision.code != Code.UNDRAINED:
+                _refuse_unless(decision, _TRANSIENT_CODES)
+                return
+            if not login.config.started:
+                raise ConflictError(
+                    f"{decision.text}, but the receiver is stopped",
+                    hint=f"kingbus source start, and repeat. To go on without them: kingbus source "
+                    f"failover --to {shell_word(login.address)} --accept-loss",
+                )
+            is_hopeless = former.info is None or (
+                context.former is not None and context.former.is_written_to
+            )
+            if is_hopeless or trio.current_time() - began >= DRAIN_SECONDS_MAX:
+                raise SourceRefusedError(decision.text, hint=decision.hint)
+            await trio.sleep(_POLL_SECONDS)
+
+    def _lost_transaction_notes(
+        self, former: OldSourceReport | None, info: SourceInfo
+    ) -> list[str]:
+        """Return a note that lists the old source's transactions whose loss the operator has
+        accepted.
+        """
+        if former is None or former.info is None or (info.group is not None and info.group.role):
+            return []
+        left = sets_of(former.info).never_received(
+            self._relay.state.executed.union(info.gtid_executed)
+        )
+        return (
+            [f"{former.address} has transactions that the relay never received: {left}"]
+            if left
+            else []
+        )
+
+    # -- the new source -----------------------------------------------------------------------
+
+    async def _examine(self, login: Login, context: Context) -> ExaminationResult:
+        try:
+            with trio.fail_after(CHECK_SECONDS_MAX):
+                return await self._receiver.candidates.examine(login, context, waits=False)
+        except trio.TooSlowError:
+            raise SourceRefusedError(
+                f"{login.address} did not answer within {CHECK_SECONDS_MAX:.0f} s",
+                hint=(
+                    "A failover cannot wait longer, whatever source.connect-timeout says. If its "
+                    "logins take long, promote it once it has caught up, and: kingbus source stop, "
+                    f"kingbus source set --addr {shell_word(login.address)}, kingbus source start"
+                ),
+            ) from None
+
+    async def _wait_for_receiver(self, stored: SourceConfig) -> SourceConfig | None:
+        """Wait until all proposals of the paused receiver are applied, and return the current
+        configuration.
+
+        The unchanged configuration is proposed again as a barrier, because it enters the log after
+        all pending proposals.
+        """
+        try:
+            with trio.fail_after(HALT_SECONDS_MAX):
+                await self._receiver.halted()
+        except trio.TooSlowError:
+            raise UnavailableError(
+                f"the receiver did not stop within {HALT_SECONDS_MAX:.0f} s",
+                hint="repeating is safe",
+            ) from None
+        if stored.started:
+            await self._propose(Command(source_config=stored))
+        return self._relay.state.source_config
+
+    async def _wait_until_fit(self, login: Login, context: Context) -> ExaminationResult:
+        """Wait until the new source has every transaction of the relay, whose receiver is
+        paused.
+        """
+        give_up_at = trio.current_time() + WAIT_SECONDS_MAX
+        while True:
+            examined = await self._examine(login, context)
+            decision, info = examined.decision, examined.report.info
+            if decision.pulls:
+                return examined
+            if (
+                decision.code == Code.UNCOMPARED
+                and info is not None
+                and not possibly_errant(examined.known, info)
+            ):
+                # The server is slow to search its binary log. The receiver compares the histories
+                # before it replicates.
+                return examined
+            # Only a server that replicates directly from the old source can still receive the
+            # remaining transactions.
+            is_late = trio.current_time() >= give_up_at or (
+                decision.code == Code.UNDRAINED and examined.report.is_attached
+            )
+            _refuse_unless(decision, () if is_late else _TRANSIENT_CODES)
+            await trio.sleep(_POLL_SECONDS)
+
+    async def _wait_for_first_event(self, address: str, answer_at: float) -> list[str]:
+        """Wait until events arrive from the new source. Return a note for the operator if none
+        arrive.
+        """
+        with trio.move_on_at(min(answer_at, trio.current_time() + FIRST_EVENT_SECONDS_MAX)):
+            while self._receiver.status().status != "running":  # noqa: ASYNC110 - it has no event
+                await trio.sleep(_POLL_SECONDS / 5)
+            return []
+        error = self._receiver.status().error
+        return [f"no session with {address} has begun yet: {error or 'see kingbus source status'}"]
+
+
+def _login(
+    stored: SourceConfig,
+    password: str,
+    address: str,
+    request: schema.Accepting,
+    *,
+    is_trusted: bool,
+) -> Login:
+    try:
+        accepted = GtidSet.parse(request.accept_errant)
+    except MalformedGtidSetError as error:
+        raise BadRequestError(f"accept_errant must be a GTID set: {error}") from None
+    return Login(
+        config=stored,
+        address=address,
+        password=Secret(password),
+        accepted=accepted,
+        is_trusted=is_trusted,
+    )
+
+
+def _context(request: schema.Accepting) -> Context:
+    return Context(is_failover=True, is_operator=True, accepts_unproven=request.accept_unproven)
+
+
+def _check_promotion(choice: SourceChoice, address: str, request: schema.Failover) -> None:
+    """Raise ConflictError if the failover conflicts with an open promotion, or its own promotion
+    was called off.
+    """
+    record = choice.promotion
+    if request.promotion and (
+        record.id != request.promotion or record.state not in _ACTIVE_PROMOTION_STATES
+    ):
+        raise ConflictError("the promotion was called off", code=OTHER_PROMOTION)
+    if record.state == CALLING_OFF or (record.state == BEGUN and record.candidate != address):
+        raise open_promotion_error(record)
+
+
+def _refuse_unless(decision: Decision, codes: Iterable[Code]) -> None:
+    if not decision.pulls and decision.code not in codes:
+        raise SourceRefusedError(decision.text, hint=decision.hint)
+
+
+def _choice(examined: ExaminationResult, request: schema.Accepting) -> SourceChoice:
+    """Build the record that chooses the server which an operator named, even if it is a former
+    source.
+    """
+    named = Decision(action="change", code=Code.FAILOVER)
+    choice = choice_after(examined.known, examined.report, named)
+    choice.accepted = encoded(examined.known.accepted)
+    choice.unproven_at = examined.known.executed.count() if request.accept_unproven else 0
+    return choice
+
+
+def next_candidate(addresses: list[str], present: str) -> str:
+    """Return the candidate after the current source, or an empty string if there is no other."""
+    others = [each for each in addresses if each != present]
+    behind = addresses[addresses.index(present) + 1 :] if present in addresses else []
+    return (behind or others or [""])[0]
+
+
+def with_addresses(config: SourceConfig, addresses: list[str]) -> SourceConfig:
+    """Return a copy of the configuration with `addresses` as the candidates."""
+    copy = copy_of(config)
+    del copy.addresses[:]
+    copy.addresses.extend(addresses)
+    return copy
+
+
+def _refuse_other_role(stored: SourceConfig, info: SourceInfo) -> None:
+    """Raise ConflictError if a group member has the wrong role, so that the receiver would leave it
+    again.
+    """
+    role = fixed_role(stored)
+    better = better_members(info.group, role, stored)
+    if better:
+        raise ConflictError(
+            f"{info.address} is not a {role} of its replication group, as {better[0]} is",
+            hint="to allow that, stop the receiver and run: kingbus source set --follow any",
+        )
+
+
+def _promotion_advice(address: str, info: SourceInfo) -> list[str]:
+    """Return advice for the operator if the new source is read-only or has left its replication
+    group.
+    """
+    if info.group is not None and info.group.is_outside:
+        return [f"{address}: {OUTSIDE}. The relay follows it alone from now on"]
+    if not info.read_only or (info.group is not None and info.group.members):
+        return []
+    promote = f"kingbus source failover --to {shell_word(address)} --promote USER"
+    return [f"{address} is read-only. Promote it, unless that is in progress: {promote}"]

@@ -1,0 +1,207 @@
+"""The leader's routes that mark a database server as suspect, and that clear the mark."""
+
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from kingbus.accounts.roles import Role
+from kingbus.admin.api import replies, schema
+from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.admin.common.operation import LeaderRoute, Repeat
+from kingbus.admin.failover import filtered_replicas
+from kingbus.admin.failover.stored_source import StoredSource
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
+from kingbus.problems import Problem
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.servers.sighting import read_signs, with_binlog
+from kingbus.source.choice.fitness import leads_to, rebuild_command
+from kingbus.source.choice.inquiry import Login
+from kingbus.source.receiver import Receiver
+from kingbus.state import suspects
+from kingbus.state.filtered_replicas import filtered_as
+from kingbus.state.instances import SEEDING, SOURCE, Instance
+from kingbus.state.suspects import (
+    COMPARED,
+    REASON_CHARS_MAX,
+    Sighting,
+    Verification,
+    record_of,
+    suspicion_of,
+)
+from kingbus.texts import plain, reseeded_command, shell_word, verify_command
+
+OBSERVE_SECONDS_MAX: Final = 3.0
+
+
+class Suspects:
+    """Records observations that show whether the rows of one channel's servers may differ from the
+    source's.
+    """
+
+    TAG = "source"
+
+    def __init__(self, *, relay: ChannelLog, receiver: Receiver, stored: StoredSource) -> None:
+        self._relay = relay
+        self._inquiry = receiver.inquiry
+        self._records = receiver.records
+        self._stored = stored
+
+    def _choice(self) -> SourceChoice:
+        return self._records.choice(self._relay.state.source_config or SourceConfig())
+
+    async def observe(self, login: Login, ours: frozenset[str]) -> None:
+        """Log in with the relay's account, and record the server's start time, flush settings and
+        filters.
+
+        Failures are ignored. `ours` holds the addresses and identities of the relay and its
+        sources.
+        """
+        if not self._records.keeps_suspects:
+            return
+        with trio.move_on_after(OBSERVE_SECONDS_MAX), suppress(KingbusError):
+            with closing(await self._inquiry.connect(login)) as connection:
+                signs = await connection.read(partial(read_signs, address=login.address))
+                links = [each for each in signs.links if leads_to(each, ours)]
+                sighting = replace(signs, links=links).sighting()
+                if (wanted := self._sighting_reply(sighting)).wants_binlog:
+                    add = partial(with_binlog, sighting=sighting, since=wanted.shutdown_since)
+                    sighting = await connection.read(add)
+            await self._note(sighting)
+
+    def _sighting_reply(self, sighting: Sighting) -> replies.SightingData:
+        """Build the reply to a server report, which says what else the leader needs from the
+        server's binary log.
+        """
+        choice = self._choice()
+        record = record_of(choice, sighting.identity)
+        since = record.binlog if suspects.needs_shutdown_check(record, sighting) else None
+        is_noted = record.binlog and record.started == sighting.started
+        is_wanted = since is not None or bool(sighting.lax_flushing and not is_noted)
+        return replies.SightingData(
+            suspect=suspicion_of(choice, sighting.identity),
+            suspect_number=record.suspect_number,
+            is_stored=self._records.keeps_suspects,
+            wants_binlog=self._records.keeps_suspects and is_wanted,
+            shutdown_since=since,
+        )
+
+    async def _note(self, sighting: Sighting) -> None:
+        entries = self._records.instances()
+        if any(each.address == sighting.address and each.role == SEEDING for each in entries):
+            return  # The server is being seeded, and the copy will replace its rows.
+        if self._records.keeps_suspects:
+            await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
+
+    @LeaderRoute(
+        "PUT",
+        "/instances/sighting",
+        name="note_sighting",
+        role=Role.OPERATE,
+        summary="Record a server's start, its flushing, and the settings that leave out rows",
+        description="The leader marks the server as suspect if rows may be missing there.",
+        reply=replies.SightingData,
+    )
+    async def note_sighting(self, request: schema.ServerSighting) -> dict[str, Any]:
+        sighting = Sighting(**request.model_dump(exclude={"channel"}))
+        await self._note(sighting)
+        return self._sighting_reply(sighting).model_dump()
+
+    @LeaderRoute(
+        "PUT",
+        "/instances/verification",
+        name="record_verification",
+        role=Role.OPERATE,
+        summary="Record the result of a comparison of two servers' rows",
+        description="Returns a sentence that says what was recorded.",
+    )
+    async def note_verification(self, request: schema.RecordVerification) -> str:
+        self._check_suspects_supported()
+        fields = request.model_dump(exclude={"channel"})
+        fields["difference"] = plain(request.difference, REASON_CHARS_MAX)
+        said: list[str] = []
+        await self._records.amend(
+            lambda choice: said.append(
+                suspects.note_verification(choice, Verification(**fields), int(time.time()))
+            )
+        )
+        return said[-1]
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/reseeded",
+        role=Role.OPERATE,
+        summary="Declare that a suspect server has all rows",
+        description="The relay does not check that; `instance verify` does.",
+        repeat=Repeat(refused=404),
+    )
+    async def note_reseeded(self, request: schema.NameServer) -> str:
+        identity = request.server_uuid.lower()
+        async with self._stored.lock:
+            choice = self._choice()
+            if not (suspicion_of(choice, identity) or filtered_as(choice, identity)):
+                raise NotFoundError(
+                    f"{identity} is not on record as suspect, or as a replica with --tables",
+                    hint="kingbus instance list",
+                )
+            if self._relay.state.choice is not None and choice.address:
+                await self._records.amend(partial(suspects.clear, identity=identity))
+            else:  # Without a source, only filtered replicas are recorded.
+                config = self._relay.state.source_config or SourceConfig()
+                await filtered_replicas.remove(self._records, config, identity)
+        return ""
+
+    def _check_suspects_supported(self) -> None:
+        if not self._records.keeps_suspects:
+            raise ConflictError(
+                "the relay has not pulled from a source yet, or a member is too old to record this",
+                hint="kingbus cluster upgrade-check",
+            )
+
+
+def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
+    """Return the problem for a suspect source or candidate. Other replicas may differ on
+    purpose.
+    """
+    is_source = entry.role == SOURCE
+    is_candidate = entry.may_promote and entry.role != SEEDING and not entry.is_wiped
+    if not (entry.doubt and (is_source or is_candidate)):
+        return None
+    address, vouch = entry.address, reseeded_command(entry.identity)
+    text = f"{'the source ' if is_source else ''}{address} is suspect: {entry.suspect}"
+    sound = [e.address for e in entries if e.may_promote and e.role != SEEDING and not e.doubt]
+    is_proven = entry.suspect.startswith(COMPARED)
+    if not entry.suspect:
+        text = f"{'the source ' if is_source else ''}{address} may be suspect: {entry.doubt}"
+        action = "kingbus doctor --as USER"
+        advice = (
+            f"have that examined with a login that has REPLICATION CLIENT and REPLICATION SLAVE: "
+            f"`{action}`. The relay examines it by itself if its own account has both. MariaDB "
+            "also needs binlog_checksum=CRC32. If you know that the shutdown was orderly: "
+            f"`{vouch}`"
+        )
+    elif not sound:
+        text += "; no server is known to have all rows, so choose one of them, and only one"
+        action = vouch
+        advice = f"to choose this server, and accept its rows as they are: `{vouch}`"
+    elif is_source:
+        promote = f"kingbus source failover --to {shell_word(sound[0])} --promote USER"
+        verify = f"{verify_command(address)} --against {shell_word(sound[0])}"
+        action = promote if is_proven else verify
+        advice = (
+            f"compare it with a replica: `{verify}`. If they differ, promote the replica: "
+            f"`{promote}`. To accept the source's rows as they are: `{vouch}`"
+        )
+    else:
+        action = rebuild_command(entry) if is_proven else verify_command(address)
+        advice = (
+            f"compare its rows with the source's: `{verify_command(address)}`. If they differ, "
+            f"rebuild it: `{rebuild_command(entry)}`. To accept its rows as they are: `{vouch}`"
+        )
+    code = "source-suspect" if is_source else "instance-suspect"
+    return Problem(code=code, subject=address, text=text, action=action, advice=advice)

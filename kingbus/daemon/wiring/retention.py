@@ -1,0 +1,121 @@
+"""Builds the objects that manage the files of all channels: archive, purger and disk accounting."""
+
+from typing import TYPE_CHECKING
+
+from kingbus.admin.journal.repairs import Repairs
+from kingbus.daemon.capacity import Capacity
+from kingbus.daemon.channel_view import ChannelView
+from kingbus.daemon.disk import NodeDisk
+from kingbus.daemon.healer import Healer
+from kingbus.daemon.measures import Measures
+from kingbus.daemon.packer import SegmentPacker
+from kingbus.daemon.peer_entries import PeerEntries
+from kingbus.daemon.replay import Replay
+from kingbus.daemon.replica_memory import ReplicaMemory
+from kingbus.daemon.startup.start import OpenedNode
+from kingbus.daemon.wiring.consensus import Consensus
+from kingbus.relay.noting import SpanNoter
+from kingbus.replicas.nodes.neighbours import CALL_METHOD as REPLICAS_METHOD
+from kingbus.replicas.nodes.neighbours import DRAIN_METHOD, Neighbours
+from kingbus.retention.purger import Purger
+from kingbus.retention.replica_tracker import CALL_METHOD as RETENTION_METHOD
+from kingbus.state.retention import Policy
+from kingbus.threads import Threads
+
+if TYPE_CHECKING:
+    from kingbus.daemon.startup.archive import Archiving
+
+
+class Retention:
+    """The objects that archive, purge, pack and repair the log, and that track its readers."""
+
+    def __init__(
+        self, opened: OpenedNode, runner: Threads, consensus: Consensus, channels: ChannelView
+    ) -> None:
+        config, identity = opened.options.config, opened.prepared.identity
+        node, transport, view = consensus.node, consensus.transport, consensus.view
+        self.archiving = _archiving(opened, consensus, channels)
+        disk = NodeDisk(
+            store=opened.store,
+            database=opened.database,
+            runner=runner,
+            exceeds=config.reserve_overflow == "exceed",
+        )
+        self.purger = Purger(
+            node=node,
+            relay=opened.relays.default,
+            disk=disk,
+            transport=transport,
+            others=view.other_members,
+            channels=channels.all,
+            policy=Policy(
+                keep_seconds=config.retain.keep_for,
+                files_min=config.retain.files_min,
+                replica_seconds=config.retain.replicas_for,
+            ),
+            hosts=channels.replica_hosts,
+            departures=channels.take_departures,
+        )
+        self.packer = SegmentPacker(opened.store, view)
+        self.repairs = Repairs(node, transport)
+        self.healer = Healer(
+            opened.store,
+            PeerEntries(opened.store, transport, view),
+            wake_writer=node.recheck_room,
+            record=self.repairs.record,
+        )
+        self.replay = Replay(node=node, store=opened.store, disk=disk, packer=self.packer)
+        node.intake.must_wait = self.replay.must_wait
+        self.capacity = Capacity(node=node, room=consensus.room, disk=disk, purger=self.purger)
+        self.noter = SpanNoter(
+            opened.relays.channels,
+            database=opened.database,
+            log=opened.store,
+            may_write=lambda: not consensus.room.reason,
+        )
+        self.replica_memory = ReplicaMemory(
+            opened.directory, cluster_id=identity.cluster_id, runner=runner
+        )
+        self.measures = Measures(
+            directory=opened.directory.path,
+            reserve_bytes=config.reserve_data_size,
+            replicas_seconds=config.retain.replicas_for,
+            disk=disk,
+            purger=self.purger,
+            relays=opened.relays,
+            runner=runner,
+        )
+        self.neighbours = Neighbours(
+            transport=transport,
+            member_id=identity.member_id,
+            listeners=channels.listeners_by_number,
+            connected=view.connected_members,
+            has_fault=lambda: (
+                self.capacity.is_stuck() or opened.store.damages.persist() or node.lag.now().is_long
+            ),
+        )
+        transport.register(RETENTION_METHOD, self.purger.handle_call)
+        transport.register(REPLICAS_METHOD, self.neighbours.handle_call)
+        transport.register(DRAIN_METHOD, self.neighbours.handle_drain_call)
+
+
+def _archiving(
+    opened: OpenedNode, consensus: Consensus, channels: ChannelView
+) -> "Archiving | None":
+    section = opened.options.config.archive
+    if opened.archive is None or section is None:
+        return None
+    from kingbus.archive.reads import CALL_METHOD
+    from kingbus.daemon.startup.archive import Archiving
+
+    archiving = Archiving(
+        opened.archive,
+        section,
+        relay=opened.relays.default,
+        view=consensus.view,
+        transport=consensus.transport,
+        quiet_at=channels.default_quiet_at,
+        dumped=channels.default_dumped_files,
+    )
+    consensus.transport.register(CALL_METHOD, archiving.reads.handle_call)
+    return archiving

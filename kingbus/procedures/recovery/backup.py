@@ -1,0 +1,433 @@
+"""Finds out what a backup contains: its GTID set, or the source's position at which it was taken.
+
+`read_backup` reads a file or directory, and `parse_backup_text` parses the text. The supported
+formats are a plain GTID set, the files of XtraBackup and mariadb-backup, dumps of mysqldump and
+mariadb-dump, the `metadata` of mydumper, and the `@.json` of MySQL Shell.
+"""
+
+import bz2
+import codecs
+import gzip
+import json
+import lzma
+import os
+import re
+import stat
+import zlib
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import IO, Final, cast
+
+import zstandard
+
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.errors import KingbusError
+from kingbus.mysql.versions import version_of
+from kingbus.procedures.recovery.dump_contents import (
+    SYSTEM_SCHEMAS,
+    RowCounter,
+    has_end_mark,
+    is_dump,
+    truncation_reason,
+)
+from kingbus.recovery.plan import text_of
+from kingbus.statements.statement import Table
+from kingbus.texts import plain
+
+NAMES: Final = (
+    "mariadb_backup_binlog_info",
+    "xtrabackup_binlog_info",
+    "mariadb_backup_info",
+    "xtrabackup_info",
+    "metadata",
+    "@.json",
+)
+"""The files in a backup directory that state the backup's position, in order of preference."""
+
+HEAD_BYTES: Final = 64 << 20
+"""Bytes read from the start; a GTID set of a million intervals has about 40 MB of text."""
+TAIL_BYTES: Final = 4 << 20
+"""Bytes read from the end, where mariadb-dump and some versions of mysqldump write the GTID set."""
+
+_FILE: Final = r"[^\s'\"]+\.\d{6,20}"
+_DUMPED_SET: Final = r"(?im)^[ \t]*(?:--|/\*)?[ \t]*SET (?:@@)?GLOBAL[. ]"
+_DUMPED_PURGED: Final = re.compile(
+    # The `+`, which adds the set to the server's own, is either in a separate comment or inside the
+    # string.
+    rf"{_DUMPED_SET}GTID_PURGED[ \t]*=[^'\n]*(?:'\+'\*/[ \t]*)?'\+?([^']*)'"
+)
+_DUMPED_SLAVE_POSITION: Final = re.compile(rf"{_DUMPED_SET}gtid_slave_pos[ \t]*=[^'\n]*'([^']*)'")
+_DUMPED_BY: Final = re.compile(r"(?m)^-- MySQL dump \S+ +Distrib (\d+\.\d+\.\d+)")
+_HEADING_MAX: Final = 4096
+"""The number of leading characters searched for mysqldump's header, which may follow a warning."""
+_DUMPED_TABLE: Final = re.compile(r"(?m)^(?:CREATE|INSERT|REPLACE) ")
+_DUMPED_POSITION: Final = re.compile(
+    r"(?im)^[ \t]*(?:--[ \t]*)?CHANGE (?:MASTER|REPLICATION SOURCE)[^;\n]{0,200} TO[^;]{0,500}?"
+    rf"(?:MASTER|SOURCE)_LOG_FILE[ \t]*=[ \t]*'({_FILE})',"
+    r"\s*(?:MASTER|SOURCE)_LOG_POS[ \t]*=[ \t]*(\d{1,20})(?!\d)"
+)
+_XTRABACKUP_INFO: Final = re.compile(
+    rf"(?m)^binlog_pos[ \t]*=[ \t]*filename '({_FILE})', position '(\d{{1,20}})'"
+    r"(?:, GTID of the last change '([^']*)')?"
+)
+_BINLOG_INFO: Final = re.compile(rf"\s*({_FILE})\s+(\d{{1,20}})(?:\s+(\S[^\0]*))?\s*")
+_MYDUMPER: Final = re.compile(
+    r"(?im)^(?:\[(?:source|master)\][ \t]*$|SHOW (?:MASTER|BINARY LOG|BINLOG) STATUS:)"
+    r"(.*?)(?=^\[|^SHOW |^Finished|\Z)",
+    re.DOTALL,
+)
+_MYDUMPER_APPLIED: Final = re.compile(
+    r"(?im)^(?:\[replication[^\]\n]*\][ \t]*$|SHOW (?:SLAVE|REPLICA) STATUS:)"
+    r"(.*?)(?=^\[|^SHOW |^Finished|\Z)",
+    re.DOTALL,
+)
+_MYDUMPER_SET: Final = re.compile(
+    r"(?im)^[ \t#]*(?:executed_gtid_set[ \t]*=|GTID:)[ \t]*\"?([^\"#=]*?)\"?[ \t]*"
+    r"(?=\n[ \t]*\n|\n[^\n]*=|\Z)"
+)
+_MYDUMPER_SLAVE_POSITION: Final = re.compile(
+    r"(?im)^[ \t#]*gtid_slave_pos[ \t]*=[ \t]*['\"]?([-,\d]*)"
+)
+_MYDUMPER_FILE: Final = re.compile(
+    rf"(?im)^[ \t#]*(?:SOURCE_LOG_FILE[ \t]*=|File[ \t]*=|Log:)[ \t]*\"?({_FILE})\"?"
+)
+_MYDUMPER_POSITION: Final = re.compile(
+    r"(?im)^[ \t#]*(?:SOURCE_LOG_POS[ \t]*=|Position[ \t]*=|Pos:)[ \t]*(\d{1,20})(?!\d)"
+)
+
+_NO_SNAPSHOT_WARNING: Final = (
+    "has no primary key, and the dump does not show that it is of one moment: unless mysqldump ran "
+    "with --single-transaction or --lock-all-tables, rows written meanwhile are there twice"
+)
+MAY_HAVE_MISTAKE: Final = (
+    "the dump does not show that it is of one moment, and its file's time does not show that it "
+    "was finished before the mistake. Unless mysqldump ran with --single-transaction or "
+    "--lock-all-tables, it may have later changes"
+)
+
+_DECOMPRESSORS: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
+    b"\x1f\x8b": lambda packed: gzip.GzipFile(fileobj=packed),
+    b"\xfd7zXZ\0": lzma.LZMAFile,
+    b"BZh": bz2.BZ2File,
+}
+"""Decompressors by the first bytes of a file."""
+_ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
+"""Matches the start of a zstd frame, or of the skippable frame with which pzstd begins a file."""
+_UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_PHYSICAL_INFO_FILES: Final = NAMES[:4]
+_REPLICA_INFO_FILES: Final = ("mariadb_backup_slave_info", "xtrabackup_slave_info")
+"""The files that `--slave-info` adds to a physical backup."""
+_SCHEMA: Final = re.compile(r"[A-Za-z0-9_]+")
+"""Matches directory names that equal their schema's name. MySQL encodes all other characters."""
+
+
+class BackupError(KingbusError):
+    """A file or directory that does not show what the backup contains."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupState:
+    """The contents of a backup: a GTID set, or else everything before a binlog position of the
+    source.
+
+    `claimed` is the GTID set that a dump sets on the server that loads it, if that set may be too
+    large. `doubt` is a warning that says why the dump may differ from its set. `tables` lists a
+    dump's tables with their row counts, if they were counted. `schemas` lists the schemas of a
+    physical backup.
+    """
+
+    gtids: GtidSet | None = None
+    file: str = ""
+    position: int = 0
+    claimed: GtidSet | None = None
+    doubt: str = ""
+    may_be_ahead: bool = field(default=False, compare=False)
+    """Whether the dump may contain later changes, because it does not show that it used one
+    snapshot.
+    """
+    written_at: float = field(default=0.0, compare=False)
+    tables: Mapping[Table, int | None] | None = None
+    programs: Mapping[str, int] = field(default_factory=dict)
+    schemas: Sequence[str] = ()
+
+
+def parse_backup_text(text: str) -> BackupState | None:
+    """Parse a backup's contents from its text, or return None if the format is unknown.
+
+    Raises MalformedGtidSetError, and BackupError for a dump that is not a consistent state of its
+    source.
+    """
+    if text.lstrip().startswith("{"):
+        return _parse_mysql_shell(text)
+    if dumped := _DUMPED_PURGED.search(text):
+        return _parse_mysqldump(text, _parse_gtid_set(dumped[1]), at=dumped.start())
+    if positions := _DUMPED_SLAVE_POSITION.findall(text):
+        return BackupState(gtids=_combine_gtid_sets(positions))
+    if info := _XTRABACKUP_INFO.search(text):
+        return _state(info[3], info[1], info[2])
+    if _MYDUMPER.search(text) or _MYDUMPER_APPLIED.search(text):
+        return _parse_mydumper(text)
+    if position := _DUMPED_POSITION.search(text):
+        return _state(None, position[1], position[2])
+    if info := _BINLOG_INFO.fullmatch(text):
+        return _state(info[3], info[1], info[2])
+    try:
+        gtids = _parse_gtid_set(text)
+    except MalformedGtidSetError:
+        return None
+    return BackupState(gtids=gtids) if gtids else None
+
+
+def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
+    """Interpret a mysqldump whose GTID_PURGED is `gtids` and appears at the offset `at` in the
+    text.
+
+    Versions 5.7.36 to 5.7.40 read the set after the tables, by which time the source may have
+    written more. A binlog position is read under the dump's initial lock. If the dump has a
+    position, a set at its start was read under that lock too.
+    """
+    by = _DUMPED_BY.search(text, 0, _HEADING_MAX)
+    version = version_of(by[1]).numbers if by is not None else ()
+    if not gtids:
+        return BackupState(gtids=gtids)
+    if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
+        # These versions read the set at the start, even if they write it later. They hold a lock
+        # only with certain options.
+        return BackupState(gtids=gtids, may_be_ahead=not _DUMPED_POSITION.search(text))
+    is_late = _DUMPED_TABLE.search(text, 0, at) is not None
+    position = _DUMPED_POSITION.search(text) if version or is_late else None
+    if is_late and position is not None:
+        return BackupState(file=position[1], position=int(position[2]), claimed=gtids)
+    if is_late:
+        raise BackupError(
+            "mysqldump looked up GTID_PURGED after it had read the tables, so that it may name "
+            "transactions that the dump lacks",
+            hint="let mysqldump write the source's position, too (master-data=2); if nothing was "
+            "written during this dump, name that set: --backup-gtids SET",
+        )
+    doubt = ""
+    if by is not None and position is None:
+        doubt = (
+            f"mysqldump {by[1]} looks up GTID_PURGED without a lock, unless it "
+            "writes the source's position, too: the dump may lack the last transactions, or have "
+            "later ones"
+        )
+    return BackupState(gtids=gtids, doubt=doubt)
+
+
+def _parse_mydumper(text: str) -> BackupState | None:
+    own = section[1] if (section := _MYDUMPER.search(text)) else ""
+    applied = _MYDUMPER_APPLIED.findall(text)
+    sets = (
+        *map(_MYDUMPER_SET.search, (own, *applied)),
+        *map(_MYDUMPER_SLAVE_POSITION.search, applied),
+    )
+    file, position = _MYDUMPER_FILE.search(own), _MYDUMPER_POSITION.search(own)
+    place = (file[1], position[1]) if file and position else ("", "0")
+    return _state(str(_combine_gtid_sets(found[1] for found in sets if found)), *place)
+
+
+def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
+    """Combine a server's logged and applied GTID sets into the set that the server contains.
+
+    Either may be stale: a replica need not log what it applies, and a promoted replica no longer
+    applies anything.
+    """
+    found = GtidSet()
+    for text in texts:
+        found.update(_parse_gtid_set(text))
+    return GtidSet.parse(text_of(found))
+
+
+def _with_applied(found: BackupState | None, file: Path) -> BackupState | None:
+    """Add the GTIDs that the server of a physical backup had applied as a replica."""
+    for other in map(
+        file.with_name, _REPLICA_INFO_FILES if file.name in _PHYSICAL_INFO_FILES else ()
+    ):
+        applied = parse_backup_text(other.read_text("latin-1")) if other.is_file() else None
+        if applied is not None and applied.gtids:
+            found = found or BackupState()
+            gtids = _combine_gtid_sets(str(each) for each in (found.gtids, applied.gtids) if each)
+            return replace(found, gtids=gtids)
+    return found
+
+
+def _parse_mysql_shell(text: str) -> BackupState | None:
+    try:
+        metadata = json.loads(text)
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(metadata.get("gtidExecuted"), str):
+        return None
+    if metadata.get("gtidExecutedInconsistent"):
+        raise BackupError(
+            "according to MySQL Shell there were writes during this dump, so it is not a "
+            "consistent state of the source",
+            hint="take a new dump with consistent: true",
+        )
+    place = str(metadata.get("binlogFile") or ""), str(metadata.get("binlogPosition") or 0)
+    return _state(metadata["gtidExecuted"], *place)
+
+
+def _state(gtids: str | None, file: str, position: str) -> BackupState | None:
+    """Build a backup's state from these fields, or return None if they name neither GTIDs nor a
+    file.
+
+    A server without GTIDs writes an empty set or no set.
+    """
+    parsed = _parse_gtid_set(gtids) if gtids else GtidSet()
+    if not parsed and not file:
+        return None
+    return BackupState(gtids=parsed or None, file=file, position=int(position))
+
+
+def _parse_gtid_set(text: str) -> GtidSet:
+    """Parse a GTID set as it appears in a backup's text.
+
+    Servers break lines after commas, and `mysql --batch` writes each break as a backslash and an n.
+    """
+    return GtidSet.parse(text.replace("\\n", "").strip().strip("'\""))
+
+
+def read_backup(path: Path, *, counts: bool = False) -> BackupState:
+    """Read a backup's contents from its directory, from one of its files, or from a dump.
+
+    A dump may be compressed. With `counts`, its rows are counted. This function blocks. It raises
+    BackupError, also for a truncated backup.
+    """
+    file, counter = _file_of(path), RowCounter() if counts else None
+    try:
+        status = file.stat()
+        if not stat.S_ISREG(status.st_mode):
+            raise BackupError(f"the backup {path} is not a regular file")
+        with file.open("rb") as opened:
+            head, tail = _read_head_and_tail(opened, counter)
+        _check_not_truncated(file, head, tail or head)
+        found = _with_applied(parse_backup_text(f"{head}\n{tail}" if tail else head), file)
+        _check_done(file)
+        schemas = (
+            _schemas_beside(file) if path.is_dir() and file.name in _PHYSICAL_INFO_FILES else ()
+        )
+    except (OSError, EOFError, lzma.LZMAError, zlib.error, zstandard.ZstdError) as error:
+        reason = getattr(error, "strerror", None) or str(error)
+        raise BackupError(f"the backup {path} cannot be read: {reason}") from error
+    except MalformedGtidSetError as error:
+        raise BackupError(f"{file}: {error}") from error
+    if found is None:
+        raise BackupError(
+            f"{file} does not show which transactions the backup contains",
+            hint="name its GTID set: --backup-gtids SET",
+        )
+    tables = counter.tables if counter is not None and counter.tables else None
+    doubts = [found.doubt]
+    if is_dump(head) and not has_end_mark(head):
+        doubts.append("the dump is compact and has no end mark, so it may have been cut off")
+    if counter is not None and counter.keyless and found.may_be_ahead:
+        # Only tables without a key matter: with a key, a row event that is applied twice stops the
+        # server or changes nothing.
+        doubts.append(f"{plain(str(next(iter(counter.keyless))))} {_NO_SNAPSHOT_WARNING}")
+    if counter is not None and counter.partial:
+        first = plain(str(next(iter(counter.partial))))
+        doubts.append(f"the dump lacks rows of {len(counter.partial):,} tables, such as {first}")
+    return replace(
+        found,
+        doubt="; ".join(filter(None, doubts)),
+        written_at=status.st_mtime,
+        tables=tables,
+        programs=dict(counter.programs) if counter is not None else {},
+        schemas=schemas,
+    )
+
+
+def _check_not_truncated(file: Path, head: str, tail: str) -> None:
+    if is_dump(head) and (why := truncation_reason(head, tail)):
+        raise BackupError(f"the dump {file} was cut off: {why}", hint="use another backup")
+
+
+def _check_done(file: Path) -> None:
+    """Raise BackupError for an unfinished MySQL Shell dump.
+
+    MySQL Shell writes `@.json` and `@.sql` first, and `@.done.json` last.
+    """
+    is_shells = file.name == "@.json" and file.with_name("@.sql").exists()
+    if is_shells and not file.with_name("@.done.json").exists():
+        raise BackupError(
+            f"the dump {file.parent} was cut off: it has no @.done.json", hint="use another backup"
+        )
+
+
+def _schemas_beside(file: Path) -> tuple[str, ...]:
+    """List the schemas that have tables in the physical backup that contains `file`."""
+    folders = (entry for entry in file.parent.iterdir() if _SCHEMA.fullmatch(entry.name))
+    return tuple(
+        folder.name
+        for folder in sorted(folders)
+        if folder.name not in SYSTEM_SCHEMAS and folder.is_dir() and any(folder.glob("*.ibd*"))
+    )
+
+
+def _file_of(path: Path) -> Path:
+    if not path.is_dir():
+        return path
+    for name in NAMES:
+        if (path / name).is_file():
+            return path / name
+    raise BackupError(
+        f"the directory {path} has none of {', '.join(NAMES)}",
+        hint="name the backup's GTID set: --backup-gtids SET",
+    )
+
+
+def _read_head_and_tail(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
+    """Return the decompressed text at the start of a file and, for a longer dump, at its end."""
+    magic = opened.read(6)
+    opened.seek(0)
+    stream = _decompressed_stream(opened, magic)
+    head = _read(stream, HEAD_BYTES)
+    text = _text(head, head)
+    if not is_dump(text):
+        return text, ""
+    # UTF-16 mangles binary values, so the rows of such a dump are not counted.
+    counter = None if head.startswith(_UTF_16) else counter
+    if counter is not None:
+        for at in range(0, len(head), TAIL_BYTES):
+            counter.feed(head[at : at + TAIL_BYTES])
+    elif stream is opened:
+        size = os.fstat(opened.fileno()).st_size
+        opened.seek(max(len(head), (size - 2 * TAIL_BYTES) // 2 * 2))
+    tail, has_more = head[-TAIL_BYTES:], False
+    while piece := _read(stream, TAIL_BYTES):
+        tail, has_more = tail[-TAIL_BYTES:] + piece, True
+        if counter is not None:
+            counter.feed(piece)
+    return text, _text(tail, head) if has_more else ""
+
+
+def _decompressed_stream(opened: IO[bytes], magic: bytes) -> IO[bytes]:
+    """Wrap a file in the decompressor that its first bytes call for, if any."""
+    if _ZSTD.match(magic):
+        stream = zstandard.ZstdDecompressor().stream_reader(opened, read_across_frames=True)
+        return cast("IO[bytes]", stream)
+    for begins, unpacking in _DECOMPRESSORS.items():
+        if magic.startswith(begins):
+            return cast("IO[bytes]", unpacking(opened))
+    return opened
+
+
+def _read(stream: IO[bytes], size: int) -> bytes:
+    """Read up to `size` bytes, in several steps because a decompressor may return less at once."""
+    found = bytearray()
+    while len(found) < size and (piece := stream.read(min(size - len(found), 1 << 20))):
+        found += piece
+    return bytes(found)
+
+
+def _text(data: bytes, head: bytes) -> str:
+    """Decode the text, which is UTF-16 with a byte order mark if PowerShell's `>` wrote it."""
+    if head.startswith(_UTF_16):
+        encoding = "utf-16-le" if head.startswith(b"\xff\xfe") else "utf-16-be"
+        text = data.decode(encoding, "replace")
+    else:
+        text = data.decode("latin-1").removeprefix("ï»¿")
+    return text.removeprefix("\ufeff").replace("\r\n", "\n")

@@ -1,0 +1,345 @@
+"""Checks that a server can be recovered: it must not be in use, nor in a state that could fail.
+
+This module does no I/O. Each refusal is one sentence, with a solution as its hint. A recovery
+changes nothing before these checks have passed.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from kingbus.api_types import NewRecoveryData, RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key, split_key
+from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.recovery.left_out import is_many
+from kingbus.recovery.left_out import named as names_of
+from kingbus.recovery.plan import lacking, text_of
+from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.texts import plain
+
+RECOVERY_USER: Final = "recovery-"
+"""The prefix of the users that `POST /recoveries` creates."""
+LEAVE_OUT_USER_PREFIX: Final = "recovery-without-"
+"""The prefix of the users of recoveries that leave out transactions."""
+_TABLE_OF_GTIDS: Final = (5, 7)
+_TABLE_UP_TO_DATE: Final = (8, 0, 17)
+NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
+_NAMED_MAX: Final = 500
+
+
+def is_resumed(status: TargetStatus) -> bool:
+    """Whether an earlier recovery of this server was interrupted."""
+    replication = status.replication
+    return replication is not None and replication.user.startswith(RECOVERY_USER)
+
+
+def leaves_out(replication: ReplicaStatus) -> bool:
+    """Tell whether this replication channel belongs to a recovery that leaves out transactions."""
+    return replication.user.startswith(LEAVE_OUT_USER_PREFIX)
+
+
+def check(status: TargetStatus, *, names_backup: bool) -> None:
+    """Check everything that does not depend on the log. Raises TargetError."""
+    if status.group:
+        raise TargetError(
+            f"the server is a member of {status.group}",
+            hint="restore the backup to a standalone server",
+        )
+    if status.readers:
+        readers = ", ".join(status.readers[:3])
+        raise TargetError(
+            f"the server is in use: its binary log is read by {readers}",
+            hint="a recovery needs a restored server that nothing replicates from",
+        )
+    replication = status.replication
+    if replication is not None and not is_resumed(status):
+        is_live = not replication.is_stopped
+        dialect = Dialect.of(status.flavor, status.version)
+        raise TargetError(
+            f"the server {'is a live' if is_live else 'is still set up as a'} replica of "
+            f"{replication.address}",
+            hint=f"if this setting only comes from the backup: {dialect.stop}; {dialect.detach}",
+        )
+    if not status.has_gtids:
+        raise TargetError(
+            "the server has no GTIDs: gtid_mode is not ON",
+            hint="restart it with gtid_mode=ON and enforce_gtid_consistency=ON",
+        )
+    if not names_backup and not is_resumed(status):
+        check_contents(status)
+    if status.filters:
+        raise TargetError(
+            f"the server has replication filters: {', '.join(status.filters)[:500]}",
+            hint="restart the server without these filters",
+        )
+    if status.passes_over:
+        raise TargetError(
+            "the server goes on after errors, and counts what it did not apply as executed: "
+            f"{', '.join(status.passes_over)}",
+            hint="restart it without that setting",
+        )
+    if status.super_read_only:
+        raise TargetError(
+            "the server has super_read_only=ON", hint="SET GLOBAL super_read_only=OFF"
+        )
+    if status.events:
+        raise TargetError(
+            f"the server runs {status.events} scheduled events, which would write to it during "
+            "the recovery",
+            hint="SET GLOBAL event_scheduler=OFF",
+        )
+
+
+def check_contents(status: TargetStatus) -> None:
+    """Raise TargetError if the server may contain more than its GTID set."""
+    if not status.tables:
+        return
+    if not status.executed:
+        raise TargetError(
+            f"the server has {status.tables} tables, but no GTID set for their content",
+            hint="name the backup: --backup PATH or --backup-gtids SET",
+        )
+    if _gtid_set_needs_binlogs(status):
+        variable = "gtid_slave_pos" if status.flavor == MARIADB else "gtid_executed"
+        raise TargetError(
+            f"the server may contain more than its {variable}, if it was restored without its "
+            "binary logs",
+            hint="name the backup: --backup PATH or --backup-gtids SET",
+        )
+
+
+def _gtid_set_needs_binlogs(status: TargetStatus) -> bool:
+    """Tell whether only the server's missing binary logs could show which transactions it contains.
+
+    MySQL 5.7 saves its executed GTIDs in a table only when it rotates its binary log. A copy of its
+    files without the logs lacks the later GTIDs, and looks like a server whose set came from a
+    dump. From 8.0.17 on, InnoDB keeps the table up to date.
+
+    MariaDB stores the position that it has applied as a replica, but not its own writes. A copy of
+    a source that once was a replica therefore still shows the position at which it was promoted.
+    """
+    if status.flavor == MARIADB:
+        return bool(status.purged)
+    version = Dialect.of(status.flavor, status.version).version
+    if not _TABLE_OF_GTIDS <= version < _TABLE_UP_TO_DATE:
+        return False
+    return not lacking(status.purged, status.executed.subtract(own_writes(status)))
+
+
+def knows_its_set(status: TargetStatus) -> bool:
+    """Whether a copy of the server's files has the whole GTID set, even without binary logs."""
+    dialect = Dialect.of(status.flavor, status.version)
+    return not dialect.is_mariadb and dialect.version >= _TABLE_UP_TO_DATE
+
+
+def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup: bool) -> None:
+    """Check the server against the log's sources, which the plan lists. Raises TargetError."""
+    if plan["flavor"] != status.flavor:
+        raise TargetError(
+            f"the server is {NAMES[status.flavor]}, but the log is from {NAMES[plan['flavor']]}"
+        )
+    if status.server_uuid and status.server_uuid in plan["source_uuids"]:
+        raise TargetError(
+            f"the server has the server_uuid of a source, {status.server_uuid}, so its next "
+            "transactions would get the GTIDs of others",
+            hint="stop it, delete auto.cnf in its data directory, and start it again",
+        )
+    if status.server_id in _source_ids(plan):
+        raise TargetError(
+            f"the server has the server_id of a source, {status.server_id}, so it would ignore "
+            "that source's transactions",
+            hint="SET GLOBAL server_id to another number, and change its configuration too",
+        )
+    own = own_writes(status)
+    if own and not names_backup:
+        raise TargetError(
+            f"the server has its own transactions, which the source never had: {own}",
+            hint="if they only come from loading the backup, give it: --backup PATH",
+        )
+
+
+def check_left_out(status: TargetStatus, earlier: GtidSet | None, requested: GtidSet) -> None:
+    """Raise TargetError if an interrupted run left out transactions that this run should apply.
+
+    The server counts them as executed, so nobody would notice that they are missing. `earlier` is
+    the set that the interrupted run left out, or None if the relay no longer knows it.
+    """
+    undo = "or restore the backup again to have everything applied"
+    if earlier is None:
+        if not requested:
+            raise TargetError(
+                "an earlier run left out transactions, and the relay no longer knows which",
+                hint=f"repeat the command with the same --without, {undo}",
+            )
+        return
+    passed = earlier.subtract(lacking(status.executed, earlier)).subtract(requested)
+    if passed:
+        options = "the same --without options as then"
+        if not is_many(passed):
+            options = " ".join(f"--without {gtid}" for gtid in each_gtid(passed))
+        raise TargetError(
+            f"an earlier run left out {names_of(passed)}, but this one does not",
+            hint=f"add {options}, {undo}",
+        )
+
+
+def is_left_out(applied: Mapping[str, bool | None]) -> bool:
+    """Tell whether the unwanted transactions in the server's GTID set were certainly left out.
+
+    `applied` says for each of them whether it was applied, with None for unknown. Raises
+    TargetError if any was applied.
+    """
+    if there := [gtid for gtid, was_applied in applied.items() if was_applied]:
+        raise TargetError(
+            f"the server has applied {', '.join(there)} already, so it is too late to leave them "
+            "out",
+            hint="restore the backup again, and repeat the command with --without",
+        )
+    return None not in applied.values()
+
+
+def check_contained(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
+    """Raise TargetError if a server that has the unwanted transactions `had` has not reached `end`.
+
+    If the server has reached the end, an earlier run has probably brought it there.
+    """
+    if lacking(start, end):
+        raise TargetError(
+            f"the server already contains {names_of(had)}, so it is too late to leave them out",
+            hint="restore an older backup",
+        )
+
+
+def check_unwritten(status: TargetStatus) -> None:
+    """Raise TargetError if the server has logged its own transactions since a run was
+    interrupted.
+    """
+    if own := own_writes(status):
+        dialect = Dialect.of(status.flavor, status.version)
+        # MariaDB stores its applied position separately, so resetting the binary log does not lose
+        # it.
+        rest = (
+            []
+            if dialect.is_mariadb
+            else reset_gtid_statements(status, status.executed.subtract(own))[1:]
+        )
+        raise TargetError(
+            f"the server has written transactions of its own since the last run: {text_of(own)}",
+            hint="if these transactions only fix the error that stopped the run, on the server: "
+            f"{'; '.join([dialect.stop, dialect.forget, *rest])}; and repeat the command",
+        )
+
+
+def check_end(status: TargetStatus, end: GtidSet) -> None:
+    """Raise TargetError if an interrupted run went past this end."""
+    if further := lacking(end, status.executed.subtract(own_writes(status))):
+        raise TargetError(
+            "an earlier run brought the server past that end: it already has "
+            f"{plain(str(further), _NAMED_MAX)}",
+            hint="choose a later end, or restore the backup again",
+        )
+
+
+def uncertain_end_error(plan: RecoveryPlanData | NewRecoveryData) -> TargetError | None:
+    """Return an error if the relay may lack commits from before the end, and otherwise None."""
+    if plan["certain"]:
+        return None
+    until = plan["received_until"]
+    return TargetError(
+        f"the relay certainly has everything only up to {until}; the source may have committed "
+        "more before the end",
+        hint=f"use --until {until}, or wait until 'Received until' in `kingbus source status` "
+        "has passed the end; if the source is gone for good, `kingbus recover run --last-received` "
+        "ends at the last transaction received",
+    )
+
+
+def _source_ids(plan: RecoveryPlanData) -> Collection[int]:
+    ends = GtidSet.parse(plan["end"])
+    return {*plan["source_ids"], *(split_key(uuid)[1] for uuid in ends.uuids() if is_key(uuid))}
+
+
+def own_writes(status: TargetStatus) -> GtidSet:
+    """Return the transactions that the server wrote itself, for example while it loaded a dump."""
+    if status.flavor == MARIADB:
+        uuids = status.executed.uuids()
+        own = {uuid for uuid in uuids if is_key(uuid) and split_key(uuid)[1] == status.server_id}
+    else:
+        own = {bytes.fromhex(status.server_uuid.replace("-", ""))}
+    return status.executed.only(own)
+
+
+def check_matches_backup(
+    status: TargetStatus, backup: GtidSet, *, end: GtidSet, claimed: GtidSet | None
+) -> None:
+    """Raise TargetError if the server counts more transactions as executed than its backup
+    contains.
+
+    This happens if the dump `claimed` more, or if the server found the binary logs of an earlier
+    server and treats them as its own. A server that an earlier run has brought to `end` also has
+    more, and is accepted.
+    """
+    if is_resumed(status):
+        return
+    if claimed is not None and (outside := lacking(claimed, backup)):
+        raise TargetError(
+            "the position in the dump is not one of this log: transactions before it are not in "
+            f"the dump's GTID_PURGED, as {plain(str(outside), _NAMED_MAX)}",
+            hint="name the GTID set that the backup contains: --backup-gtids SET",
+        )
+    has = status.executed.subtract(own_writes(status))
+    more = lacking(backup, has)
+    is_at_end = not (lacking(end, has) or lacking(has, end))
+    if not more or (is_at_end and has != claimed):
+        return
+    if status.tables and not backup:
+        raise _empty_backup_error(status)
+    statements = "; ".join(reset_gtid_statements(status, backup))
+    raise TargetError(
+        "the server counts transactions as executed that are not in its backup: "
+        f"{plain(str(more), _NAMED_MAX)}",
+        hint="if an earlier run applied them, name what it has now: --backup-gtids SET. If only "
+        f"the backup was restored, on the server: {statements}; and repeat the command",
+    )
+
+
+def backup_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
+    """Return the statements that set the server's GTID set to the backup's, if the two differ.
+
+    The statements delete the server's binary log. Raises TargetError if the server has transactions
+    beyond the backup, other than those that it wrote while loading the backup.
+    """
+    if is_resumed(status):
+        return []
+    own = own_writes(status)
+    if status.tables and not backup and not status.executed.subtract(own):
+        raise _empty_backup_error(status)
+    if not (own or lacking(status.executed, backup)):
+        return []
+    if unknown := lacking(backup, status.executed.subtract(own)):
+        raise TargetError(
+            "the server has transactions that are not in the backup: "
+            f"{plain(str(unknown), _NAMED_MAX)}",
+            hint="check that it was restored from this backup",
+        )
+    return reset_gtid_statements(status, backup)
+
+
+def _empty_backup_error(status: TargetStatus) -> TargetError:
+    """Build the error for an empty backup set, which an unset variable in a script can cause."""
+    return TargetError(
+        f"the server has {status.tables} tables, but the given backup contains nothing",
+        hint="give the GTID set that the backup contains",
+    )
+
+
+def reset_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
+    """Return the statements that delete the server's binary log and give it the GTID set
+    `backup`.
+    """
+    dialect = Dialect.of(status.flavor, status.version)
+    variable = "gtid_slave_pos" if dialect.is_mariadb else "gtid_purged"
+    setting = f"SET GLOBAL {variable}={quoted(text_of(backup))}"
+    # MariaDB refuses to reset a binary log that it does not have.
+    return [dialect.forget, setting] if status.has_binlog or not dialect.is_mariadb else [setting]

@@ -1,0 +1,146 @@
+"""Builds the shell commands that copy recovered tables to the source, and warns of their side
+effects.
+"""
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from kingbus.inputs.addresses import Address
+from kingbus.inputs.table_patterns import TablePatterns, pattern_for
+from kingbus.procedures.mistakes.shapes import in_sql
+from kingbus.procedures.recovery.evidence import some
+from kingbus.procedures.recovery.selection import has, option
+from kingbus.procedures.recovery.target import Target
+from kingbus.statements.statement import Table
+from kingbus.texts import shell_word, sql_name
+
+_DUMPS_HISTORY: Final = (10, 11)
+
+
+def new_names(
+    renamed: Mapping[Table, Table], tables: Collection[Table], only: Sequence[str]
+) -> dict[Table, Table]:
+    """Select the source's later renames that the copy commands should apply to these `tables`.
+
+    A table that the operator asked for by its earlier name keeps that name, because the rename may
+    be the mistake.
+    """
+    asked = TablePatterns.of(only, ignore_case=True)
+    kept = {table for table in tables if table not in renamed or has(asked, table)}
+    return {old: new for old, new in renamed.items() if not has(asked, old) and new not in kept}
+
+
+def _rename_pairs(
+    renamed: Mapping[Table, Table], tables: Collection[Table]
+) -> list[tuple[Table, Table]]:
+    """List the name pairs of a RENAME TABLE, first moving aside any of `tables` that has a target
+    name.
+    """
+    aside = {
+        new: Table(new.schema, f"_kingbus_aside_{number}")
+        for number, new in enumerate(renamed.values())
+        if new in tables
+    }
+    return [*aside.items(), *((aside.get(old, old), new) for old, new in renamed.items())]
+
+
+def _rename_sql(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) -> str:
+    absent = sorted({new.schema for _, new in steps}.difference(schemas))
+    creates = "".join(f"CREATE DATABASE IF NOT EXISTS {sql_name(name)}; " for name in absent)
+    pairs = ", ".join(f"{in_sql(old)} TO {in_sql(new)}" for old, new in steps)
+    return f"SET sql_log_bin=0; {creates}RENAME TABLE {pairs}"
+
+
+def commands(
+    tables: Sequence[Table], restored: Target, source: Address, renamed: Mapping[Table, Table]
+) -> Iterator[str]:
+    """Yield the shell lines that copy these tables to the source, one schema at a time.
+
+    `renamed` is the result of `new_names`.
+    """
+    is_mariadb = restored.dialect.is_mariadb
+    dump, client = ("mariadb-dump", "mariadb") if is_mariadb else ("mysqldump", "mysql")
+    # The source would refuse a dump that sets GTID_PURGED, and such a dump would not reach the
+    # replicas.
+    options = "--single-transaction" if is_mariadb else "--single-transaction --set-gtid-purged=OFF"
+    if restored.versioned().intersection(tables) and restored.dialect.version >= _DUMPS_HISTORY:
+        options += " --dump-history"
+
+    def login(address: Address) -> str:
+        # For `localhost` the clients would ignore the port, and take the default server's socket.
+        place = f"--protocol=TCP --host={shell_word(address.host)} --port={address.port}"
+        return f"{place} --user={shell_word(restored.user)} -p"
+
+    def rename(steps: Sequence[tuple[Table, Table]]) -> str:
+        sql = shell_word(_rename_sql(steps, schemas), keeps_backticks=True)
+        return f"{client} {login(restored.address)} -e {sql}"
+
+    schemas, steps = restored.schemas(), _rename_pairs(renamed, restored.tables_and_sequences())
+    if steps:  # Parent tables are renamed too, because the dumped foreign keys name them.
+        yield f"{rename(steps)} &&"
+    by_schema: dict[str, list[str]] = {}
+    for table in (renamed.get(table, table) for table in tables):
+        by_schema.setdefault(table.schema, []).append(table.name)
+    for number, (schema, own) in enumerate(by_schema.items(), 1):
+        names = " ".join(map(shell_word, (schema, *own)))
+        file = shell_word("recovered-" + re.sub(r"\W", "_", schema) + ".sql")
+        create = f"CREATE DATABASE IF NOT EXISTS {sql_name(schema)}"
+        if schema in schemas:
+            create += f" COLLATE {schemas[schema]}"
+        # Load the dump only if it succeeded, because even a truncated dump begins with DROP TABLE.
+        yield f"{dump} {login(restored.address)} {options} {names} > {file} &&"
+        yield f"{client} {login(source)} -e {shell_word(create, keeps_backticks=True)} &&"
+        load = f"{client} {login(source)} {shell_word(schema)} < {file}"
+        yield f"{load} &&" if number < len(by_schema) else load
+    if steps:
+        yield rename([(new, old) for old, new in reversed(steps)])
+
+
+def cautions(
+    tables: Sequence[Table],
+    restored: Target,
+    *,
+    only: Sequence[str],
+    unapplied: Collection[str],
+    renamed: Mapping[Table, Table],
+) -> Iterator[str]:
+    """Warn of what the source would lose or get wrong if the tables were copied back.
+
+    `unapplied` are the definitions whose changes were left out, such as `trigger shop.stamp`.
+
+    `renamed` are the source's later renames that the commands do not follow.
+    """
+    if renamed:
+        steps = _rename_pairs(renamed, restored.tables_and_sequences())
+        yield (
+            f"The source has since renamed {some([f'{a} to {b}' for a, b in renamed.items()])}. "
+            "The commands use the earlier names. For today's, put those into the commands, and "
+            f"first run here: {_rename_sql(steps, restored.schemas())}"
+        )
+    if stale := [each for each in unapplied if each.startswith(("trigger ", "a foreign key "))]:
+        yield (
+            f"This server lacks the changes of {some(stale)}. Make them here first, or the source "
+            "loses them."
+        )
+    if rounded := sorted(map(str, restored.with_floats().intersection(tables))):
+        yield (
+            f"A dump rounds the FLOAT values in all rows of {some(rounded)} to 6 digits. To keep "
+            "them, make those columns DOUBLE here, and FLOAT again at the source."
+        )
+    versioned = sorted(map(str, restored.versioned().intersection(tables)))
+    if versioned and restored.dialect.version < _DUMPS_HISTORY:
+        yield f"A dump of this version lacks the history of {some(versioned)}."
+    tied = {
+        other
+        for key in restored.foreign_keys()
+        for own, other in ((key.parent, key.child), (key.child, key.parent))
+        if own in tables and other not in tables
+    }
+    if others := sorted(pattern_for(table.schema, table.name) for table in tied):
+        wider = TablePatterns.of(only).widened(others) if only else others
+        yield (
+            f"Foreign keys tie them to {some(others)}, which is not copied. Rows that a "
+            "cascade deleted there stay lost, and rows may be left without their parents. To copy "
+            f"that too, repeat the command with {option(wider)}."
+        )

@@ -1,0 +1,135 @@
+"""Decides whether a server provably contains a backup, and whether its binary log may be deleted.
+
+This module does no I/O. A GTID set alone proves nothing: a dump sets it first, even if loading the
+rest fails, and a wrong port may lead to a server with a history of its own.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.recovery.checks import knows_its_set, own_writes
+from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.recovery.plan import lacking, text_of
+from kingbus.statements.statement import Table
+from kingbus.texts import and_more, plain
+
+NAMED_MAX: Final = 3
+SET_CHARACTERS_MAX: Final = 500
+
+
+def same_tables(dumped: Collection[Table], found: Collection[Table]) -> dict[Table, Table]:
+    """Map each dumped table that the server has to its name on the server, which may be in lower
+    case.
+    """
+    names = ((table, Table(table.schema.lower(), table.name.lower())) for table in dumped)
+    return {
+        table: table if table in found else lower
+        for table, lower in names
+        if table in found or lower in found
+    }
+
+
+def check_tables(dumped: Collection[Table], there: Collection[Table], backup: GtidSet) -> None:
+    """Raise TargetError unless all tables of the dump are `there`."""
+    if missing := [str(table) for table in dumped if table not in there]:
+        raise _backup_mismatch_error(f"it lacks {some(missing)}", backup)
+
+
+def check_rows(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
+    """Raise TargetError unless the server has as many rows as the dump."""
+    if dumped != found:
+        raise _backup_mismatch_error(
+            f"{plain(str(table))} has {found:,} rows there, and {dumped:,} in the dump", backup
+        )
+
+
+def check_programs(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
+    """Raise TargetError if the server has fewer triggers, routines or views than the dump."""
+    if found < dumped:
+        raise _backup_mismatch_error(f"it has {found:,} of the dump's {dumped:,} {kind}", backup)
+
+
+def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet) -> None:
+    """Raise TargetError unless the server has all schemas of a physical backup."""
+    there = {schema.lower() for schema in found}
+    if missing := [schema for schema in kept if schema.lower() not in there]:
+        raise _backup_mismatch_error(f"it lacks the schemas {some(missing)}", backup)
+
+
+def _backup_mismatch_error(why: str, backup: GtidSet) -> TargetError:
+    return TargetError(
+        f"the server does not hold this backup: {why}",
+        hint="check the address, or restore the backup again. If it differs on purpose, name only "
+        f"the set: --backup-gtids '{text_of(backup)}'",
+    )
+
+
+def gtids_lost_by_reset(status: TargetStatus) -> GtidSet:
+    """Return the transactions that a reset would delete from the server's binary log or GTID
+    set.
+    """
+    return status.executed.subtract(status.purged).union(own_writes(status))
+
+
+def is_older(status: TargetStatus, backup: GtidSet) -> bool:
+    """Whether the server's set is that of an earlier state of the source."""
+    has = status.executed.subtract(own_writes(status))
+    return bool(has and lacking(has, backup))
+
+
+def may_reset(
+    status: TargetStatus, backup: GtidSet, *, holds_dump: bool, is_untouched: bool
+) -> bool:
+    """Tell whether the server's binary log contains nothing but the loading of the backup.
+
+    `holds_dump` means that the server has exactly the dump's tables, with the same row counts.
+    `is_untouched` means that the server's own transactions changed only system tables.
+    """
+    logged, own = gtids_lost_by_reset(status), own_writes(status)
+    has_set = bool(backup) and not lacking(status.executed.subtract(own), backup)
+    if has_set:
+        return holds_dump or is_untouched
+    if is_older(status, backup) and knows_its_set(status):
+        return False
+    # A server with the source's transactions in its binary log is a lagging replica, and must not
+    # be reset.
+    return not logged or (own.contains(logged) and (holds_dump or is_untouched))
+
+
+def check_discarded(status: TargetStatus, discarded: GtidSet | None) -> str:
+    """Raise TargetError unless the operator has named the GTIDs that a reset deletes. Return a
+    warning.
+    """
+    logged = gtids_lost_by_reset(status) or status.executed
+    named = text_of(logged)
+    if discarded is None or text_of(discarded) != named:
+        raise TargetError(
+            "the server's binary log and GTID set would be reset, but nothing shows that it holds "
+            f"just this backup. It has {status.tables:,} tables and the transactions "
+            f"{plain(named, SET_CHARACTERS_MAX)}",
+            hint="check the address. If these transactions only come from restoring the backup: "
+            f"--discard-gtids '{named}'",
+        )
+    return (
+        f"nothing shows that the server held just the backup: it had the transactions "
+        f"{plain(named, SET_CHARACTERS_MAX)}"
+    )
+
+
+def cascaded_tables(
+    changes: Mapping[str, Sequence[str]], keys: Collection[tuple[str, Table, Table]]
+) -> list[str]:
+    """List the tables that the left-out transactions may have changed through foreign keys.
+
+    Such changes have no row events. `keys` has the kind of change, the parent and the child of each
+    foreign key that sets values.
+    """
+    return sorted(
+        {str(child) for kind, parent, child in keys if str(parent) in changes.get(kind, ())}
+    )
+
+
+def some(names: Sequence[str]) -> str:
+    """Format the first few names for a message, followed by the number of remaining names."""
+    return ", ".join(map(plain, names[:NAMED_MAX])) + and_more(len(names) - NAMED_MAX)

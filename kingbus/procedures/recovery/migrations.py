@@ -1,0 +1,200 @@
+"""Finds the schema and data migrations that a recovery applies to tables whose changes it leaves
+out.
+
+A node does not know table definitions. They are read from the restored server, which also has those
+of tables that are older than the log.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from kingbus.api_types import RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.procedures.mistakes.columns.former_types import (
+    as_specified,
+    is_wider_integer,
+    keeps_members,
+    value_loss_reason,
+)
+from kingbus.procedures.mistakes.data_migrations import DataMigration, DataMigrations
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.log.found import Found, is_among
+from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
+from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.migrations import read_timeline
+from kingbus.procedures.mistakes.selection import Selection
+from kingbus.procedures.mistakes.summary import Summary
+from kingbus.procedures.recovery.kept_nulls import KeptNulls
+from kingbus.procedures.recovery.planning import given_up_in
+from kingbus.procedures.recovery.target import Target
+from kingbus.recovery.dependence import STATEMENT
+from kingbus.recovery.plan import lacking
+from kingbus.rows.definitions import Definition
+from kingbus.rows.table_maps import decode_table_map
+from kingbus.statements.alterations import alteration_of
+from kingbus.statements.course import SchemaHistory
+from kingbus.statements.history import TableHistory
+from kingbus.statements.statement import INSERT, Table, read_statement
+from kingbus.texts import plain
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Migrations:
+    earlier: Sequence[LoggedDdl] = ()
+    """The server's CREATE TABLE statements and the DDL from there to the mistake; empty if the
+    server is past the mistake.
+    """
+    doubts: Sequence[tuple[str, str]] = ()
+    """A GTID and a text for each column that is narrowed or converted after the mistake."""
+    nulls: Sequence[tuple[str, str]] = ()
+    """A GTID and a text for each column that is made NOT NULL but would contain NULL without the
+    mistake.
+    """
+    of_data: Sequence[DataMigration] = ()
+
+
+def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
+    """Return the relay's transactions up to the plan's end, including those to leave out."""
+    received = history.received().subtract(given_up_in(plan))
+    return received.subtract(lacking(GtidSet.parse(plan["end"]), received))
+
+
+def read_migrations(
+    history: History,
+    target: Target | None,
+    plan: RecoveryPlanData,
+    left_out: GtidSet,
+    wanted: Callable[[Table], bool],
+) -> Migrations:
+    """Find the migrations that the plan applies to the tables of left-out transactions.
+
+    The server must be at the start of the plan. Without a server, only data migrations are found.
+    Raises KingbusError.
+    """
+    if not (changes := plan.get("left_out_tables", {})):
+        return Migrations()
+    names = {name for some in changes.values() for name in some}
+    own = history.select(Selection(gtids=left_out), Summary(), GtidSet())
+    everything = up_to_end(history, plan)
+    applied = everything.subtract(left_out)
+    ignores_case, is_mariadb = bool(target and target.ignores_case()), plan["flavor"] == MARIADB
+    timeline = read_timeline(history, own, names, applied, ignores_case=ignores_case)
+    harmed = {name for kind in changes.keys() - {INSERT, STATEMENT} for name in changes[kind]}
+    courses = _schema_histories(timeline, harmed)
+
+    ahead = lacking(GtidSet.parse(plan["from"]), everything)
+    schemas = {name.partition(".")[0] for name in names}
+    logged = history.logged_ddl(history.ddl_among(ahead.subtract(left_out)), schemas)
+    folded = {name.casefold() for name in names}
+    named = {table for ddl in logged for table in ddl.statement.tables}
+    tables = {table for table in named if str(table).casefold() in folded and wanted(table)}
+    followed = tables.union(*(course.names for course in courses))
+    defined = (
+        list(_definitions(target, followed, Timeline(logged, ignores_case=ignores_case)))
+        if target
+        else []
+    )
+    known = Timeline([*defined, *logged], ignores_case=ignores_case)
+
+    def course_of(hit: Found, table: Table) -> SchemaHistory:
+        return known.course(table, known.point_of(hit, len(defined)))
+
+    def columns_of(hit: Found, table: Table, table_map: bytes) -> Sequence[str]:
+        course = timeline.course(table, timeline.point_of(hit))
+        columns = decode_table_map(memoryview(table_map), is_mariadb=is_mariadb).columns
+        former = [each.name for each in columns if each.is_named]
+        # The server's definition fits an older row only if the server has applied no DDL since that
+        # row.
+        is_unaltered = all(is_among(timeline.ddl[it.point].found, ahead) for it in course.steps)
+        specs = course.former or (course_of(hit, table).former if is_unaltered else None)
+        return [
+            (course.column(it) or "").lower() for it in former or [it.name for it in specs or ()]
+        ]
+
+    finder = DataMigrations(history, timeline, own[0], applied, columns_of, is_mariadb=is_mariadb)
+    of_data = [
+        migration
+        for course in courses
+        if course.table and wanted(course.table)
+        for migration in finder.find(course, own[0])
+    ]
+    if not (target and tables):
+        return Migrations(of_data=of_data)
+    blank = Definition(name="", type="", mysql_version=() if is_mariadb else target.dialect.version)
+    start, is_ahead = known.point_of(own[0], len(defined)), ahead.contains(left_out)
+    by_gtid = {hit["gtid"]: hit for hit in own}
+    nulls = KeptNulls(lambda gtid, table: course_of(by_gtid[gtid], table), is_mariadb=is_mariadb)
+    if is_ahead and any(_forbids_null(ddl, tables) for ddl in known.ddl[start:]):
+        history.read(own, nulls)
+    return Migrations(
+        earlier=known.ddl[:start] if is_ahead else (),
+        of_data=of_data,
+        nulls=[
+            (
+                step.label,
+                (
+                    f"column {plain(name)} of {plain(str(table))} was made NOT NULL by "
+                    f"{step.label}, but has a NULL without the mistake"
+                ),
+            )
+            for (table, name), step in sorted(nulls.found.items(), key=lambda it: it[1].point)
+            if wanted(table)
+        ],
+        doubts=[
+            (ddl.gtid, f"{plain(doubt)} by {ddl.gtid}, so the rows of the mistake may not fit")
+            for point, ddl in enumerate(known.ddl[start:], start)
+            for table in tables.intersection(ddl.statement.tables)
+            for doubt in _lossy_column_changes(known.tables, table, point, blank)
+        ],
+    )
+
+
+def _schema_histories(timeline: Timeline, names: set[str]) -> list[SchemaHistory]:
+    """Return the schema histories of the tables that have had these names since the mistake."""
+    courses: dict[Table, SchemaHistory] = {}
+    tables = [Table(*name.split(".", 1)) for name in sorted(names)]
+    for point in range(timeline.start, timeline.tables.now + 1):
+        for table in list(tables):
+            if timeline.tables.name_at(table, point, point):
+                tables.remove(table)
+                if (course := timeline.course(table, point)).table:
+                    courses.setdefault(course.table, course)
+    return list(courses.values())
+
+
+def _forbids_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
+    changes = (
+        () if tables.isdisjoint(ddl.statement.tables) else alteration_of(ddl.statement).columns
+    )
+    return any(each.old and each.spec and each.spec.is_nullable is False for each in changes)
+
+
+def _definitions(target: Target, tables: set[Table], ahead: Timeline) -> Iterator[LoggedDdl]:
+    """Yield the server's CREATE TABLE for these tables by any name, as if it were logged first."""
+    for table in target.tables() & {name for each in tables for name in ahead.tables.names(each)}:
+        # Skip MEMORY tables, because opening such a table would log a transaction.
+        if target.shape(table):
+            statement = read_statement(target.definition(table), table.schema)
+            if not statement.is_unreadable:
+                yield LoggedDdl({"gtid": ""}, b"", statement, None)
+
+
+def _lossy_column_changes(
+    known: TableHistory, table: Table, point: int, blank: Definition
+) -> Iterator[str]:
+    """Yield a description of each column whose values the DDL statement at `point` may change."""
+    course = known.follow(table, point, point + 1)
+    after = known.follow(course.table, point + 1, point + 1).known if course.table else {}
+    for old in course.known.values():
+        new = after.get((course.column(old.name) or "").lower())
+        if new is None or new == old or new.is_generated:
+            continue
+        unnamed = replace(blank, charset=old.charset or new.charset or "utf8mb4")
+        types = as_specified(old, unnamed), as_specified(new, unnamed)
+        # A negative value either stops replication or is found when the rows are looked up.
+        reason = "" if is_wider_integer(*types) else value_loss_reason(*types)
+        if not (reason or keeps_members(old.members, new.members)):
+            reason = "had its members removed, renamed or reordered"
+        if reason:
+            yield f"column {old.name} of {table} {reason}"

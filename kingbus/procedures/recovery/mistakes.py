@@ -1,0 +1,280 @@
+"""Checks that a recovered server has the rows, and their parent rows, from before the mistake."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from functools import cache
+from itertools import chain
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.mistakes.history import History, patterns_for
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.found import Found
+from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.lookups import Lookup
+from kingbus.procedures.mistakes.migrations import read_timeline
+from kingbus.procedures.mistakes.row_files import backfill_rows, write_rows
+from kingbus.procedures.mistakes.selection import Selection
+from kingbus.procedures.mistakes.shapes import TableStructure, in_sql
+from kingbus.procedures.mistakes.summary import Summary
+from kingbus.procedures.recovery.evidence import some
+from kingbus.procedures.recovery.migrations import Migrations
+from kingbus.procedures.recovery.samples import TRANSACTIONS_MAX
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.touched_rows import TouchedRows
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import InexactError
+from kingbus.rows.exact_rows import ExactTable
+from kingbus.statements.statement import DELETE, Statement, Table
+from kingbus.texts import plain
+
+_RUNS_MAX: Final = 100
+"""The most GTID ranges that fit into one search."""
+
+
+def first_of(history: History, gtids: GtidSet) -> list[Found]:
+    """Find the first transactions of a GTID set in the log, oldest first."""
+    asked = GtidSet()
+    for _, run in zip(range(_RUNS_MAX), gtids.runs(), strict=False):
+        asked.add(*run)
+    return history.among(asked, limit=TRANSACTIONS_MAX)[0]
+
+
+class MistakeCheck:
+    """Checks that the `wanted` tables of a recovered server do not contain the mistake.
+
+    The methods yield warnings, and raise KingbusError and sqlite3.Error.
+    """
+
+    def __init__(
+        self,
+        history: History,
+        target: Target,
+        wanted: Callable[[Table], bool],
+        *,
+        has_backup: bool,
+        precedes: Callable[[Found], bool],
+    ) -> None:
+        """Set up the check. `precedes` tells whether the backup is known to be older than a
+        transaction.
+        """
+        self.backfill_file: str | None = None
+        """The file with the keys of the rows that later data migrations have missed."""
+        self._precedes = precedes
+        self.rows: Counter[Table] = Counter()
+        """The number of rows looked up in each table."""
+        self._history = history
+        self._target = target
+        self._wanted = wanted
+        self._has_backup = has_backup
+
+    def check_following(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
+        """Warn if the server has the transaction after the end, which its backup may have had."""
+        found = first_of(self._history, gtid) if self._has_backup else []
+        tables = _TableResolver(
+            self._target, found, Timeline(), lambda table: compares_rows and self._wanted(table)
+        )
+        with closing(TouchedRows(tables.decoder_of)) as touched:
+            self._history.read(found, touched)
+            yield from self._removal_warnings(touched)
+            for shape in touched.shapes.values():
+                yield from self._row_warnings(touched, shape, set(), found[0])
+
+    def of_left_out(
+        self, gtids: GtidSet, applied: GtidSet, migrations: Migrations
+    ) -> Iterator[str]:
+        """Warn where the server's data still shows the transactions that were left out.
+
+        `applied` are all other transactions up to the end.
+        """
+        history, target, summary = self._history, self._target, Summary()
+        found = history.select(Selection(gtids=gtids), summary, GtidSet())
+        timeline = read_timeline(
+            history,
+            found,
+            summary.tables,
+            applied,
+            ignores_case=target.ignores_case(),
+            known=migrations.earlier,
+        )
+        if timeline.unseen:
+            yield f"the tables of the mistake could not be followed: {timeline.unseen}"
+        tables = _TableResolver(target, found, timeline, self._wanted)
+        present = set(filter(self._wanted, target.tables()))
+        with closing(TouchedRows(tables.decoder_of)) as touched:
+            history.read(found, touched)
+            yield from self._removal_warnings(touched)
+            for shape in touched.shapes.values():
+                yield from self._row_warnings(touched, shape, present, found[0])
+            if any(each.table in touched.shapes for each in migrations.of_data):
+                rows = (
+                    backfill_rows(shape, migrations.of_data, touched.former_rows(shape.table))
+                    for shape in touched.shapes.values()
+                )
+                self.backfill_file = write_rows("backfill", chain.from_iterable(rows))
+        for table in filter(self._wanted, touched.unread):
+            yield (
+                f"the rows of {plain(str(table))} that the mistake touched could not be compared: "
+                f"{touched.unread[table]}"
+            )
+        if children := sorted({str(key.child) for key in touched.repointed}):
+            yield (
+                f"what is left out changed keys to which {some(children)} refers. Rows that were "
+                "written there afterwards may now belong to another parent"
+            )
+        for child in {key.child for key in touched.orphaned if key.on_delete} & present:
+            if _was_replaced(timeline, child):
+                yield (
+                    f"{plain(str(child))} was replaced by a copy after the mistake, so it lacks "
+                    "any rows that the mistake deleted there by a cascade"
+                )
+        for parent, child in self._parents_of_unlogged(touched, present).items():
+            former = timeline.former(parent, timeline.start) or parent
+            names = patterns_for(timeline.course(former, timeline.start).names)
+            if hit := next(
+                history.after(found[0], applied, page=1, table=names, kind=DELETE), None
+            ):
+                yield (
+                    f"{hit['gtid']} deleted from {plain(str(parent))}, and may have taken along "
+                    f"rows of {plain(str(child))} that the mistake removed without logging them"
+                )
+
+    def _removal_warnings(self, touched: TouchedRows) -> Iterator[str]:
+        for gtid, statement in touched.removals if self._has_backup else ():
+            if gone := _emptied_or_dropped(self._target, statement, self._wanted):
+                yield (
+                    f"{some(gone)} is empty or absent as if {gtid} had been applied. The backup "
+                    "may have been taken across it, like a dump that took no snapshot"
+                )
+
+    def _row_warnings(
+        self, touched: TouchedRows, shape: TableStructure, related: set[Table], first: Found
+    ) -> Iterator[str]:
+        """Look up a table's touched rows, and yield the first difference.
+
+        Only foreign keys between `related` tables are checked.
+        """
+        lookup = Lookup(self._target.query_with_long_timeout, shape)
+        keys = [
+            key for key in (*shape.parents, *shape.children) if {key.child, key.parent} <= related
+        ]
+        results = touched.results(shape.table) if self._has_backup else iter(())
+        are_there = (not any(lookup.differing(rows)) for rows in results)
+        if next(are_there, False) and all(are_there):
+            yield (
+                f"{plain(str(shape.table))} has the rows that the mistake wrote, and the log does "
+                "not show whether it had them before. The backup may have had the mistake"
+            )
+        for rows in touched.batches(shape.table):
+            self.rows[shape.table] += len(rows)
+            if row := next(lookup.differing(rows), None):
+                yield (
+                    f"rows of {plain(str(shape.table))} are not as before the mistake, such as the "
+                    f"row {lookup.name_of(row)}. The backup had the mistake, or later "
+                    "transactions or their cascades have changed or deleted these rows"
+                )
+                return
+            for key in keys:
+                for value in lookup.without_parent(rows, key):
+                    yield (
+                        f"without the mistake, rows of {plain(str(key.child))} lack their parent "
+                        f"in {plain(str(key.parent))}, such as those that refer to {value}"
+                    )
+                    return
+        if self._has_backup and touched.only_lost_copies(shape.table) and not self._precedes(first):
+            count = f"SELECT COUNT(*) FROM {in_sql(shape.table)}"  # noqa: S608
+            yield (
+                f"{plain(str(shape.table))} has no key, so its rows do not show whether the backup "
+                "already lacked the equal rows that the mistake deleted. Check the result of "
+                f"{count}, or name the backup with --backup"
+            )
+
+    def _parents_of_unlogged(self, touched: TouchedRows, present: set[Table]) -> dict[Table, Table]:
+        """Map each table whose deletes cascade to rows that cannot be looked up to such a child
+        table.
+
+        These are rows that the mistake removed by a cascade, a TRUNCATE or a DROP, and so without
+        row events.
+        """
+        children = {key.child for key in touched.orphaned if key.on_delete} - touched.shapes.keys()
+        for _, statement in touched.removals:
+            children.update(filter(statement.may_name, present))
+        keys = [
+            key
+            for key in self._target.foreign_keys()
+            if key.on_delete and key not in touched.orphaned
+        ]
+        found: dict[Table, Table] = {}
+        below = {child: child for child in children & present}
+        while below := {
+            key.parent: below[key.child]
+            for key in keys
+            if key.child in below and key.parent not in found
+        }:
+            found |= below
+        return found
+
+
+class _TableResolver:
+    """Finds the server's table for rows that these transactions have logged."""
+
+    def __init__(
+        self,
+        target: Target,
+        found: Sequence[Found],
+        timeline: Timeline,
+        wanted: Callable[[Table], bool],
+    ) -> None:
+        self._timeline = timeline
+        self._wanted = wanted
+        self._shape_of = cache(target.shape)
+        self._present = cache(target.tables)
+        self._columns: dict[Table, Sequence[Definition]] = {}
+        self._decoders = Decoders(self._columns, timeline, is_mariadb=target.dialect.is_mariadb)
+        self._found = {hit["gtid"]: hit for hit in found}
+
+    def decoder_of(
+        self, gtid: str, logged: Table, table_map: bytes
+    ) -> tuple[TableStructure, ExactTable] | None:
+        """Return the server's definition of a logged table, and a decoder for its rows.
+
+        Return None for a table that is not to be compared. Raises InexactError.
+        """
+        point = self._timeline.point_of(self._found[gtid], self._timeline.start)
+        table = self._timeline.present(logged, point)
+        if table is None or not self._wanted(table):
+            return None
+        if (shape := self._shape_of(table)) is None:
+            if table in self._present():
+                raise InexactError("the log does not show all changes of such a table")
+            return None
+        self._columns[table] = shape.columns
+        return shape, self._decoders.of(table, table_map, point)
+
+
+def _was_replaced(timeline: Timeline, table: Table) -> bool:
+    """Tell whether the table replaced another table after the mistake, as in an online schema
+    change.
+    """
+    start = timeline.start
+    if former := timeline.former(table, start):
+        course = timeline.course(former, start)
+        if course.shadows or former == table:
+            return bool(course.shadows)
+    return timeline.tables.name_at(table, start, start) is not None
+
+
+def _emptied_or_dropped(
+    target: Target, statement: Statement, wanted: Callable[[Table], bool]
+) -> list[str]:
+    """List the tables of a TRUNCATE or DROP that are empty or absent on the server, as if it had
+    run.
+    """
+    named, present = list(filter(wanted, statement.tables)), target.tables_and_sequences()
+    if statement.verb == "TRUNCATE":
+        present.difference_update(
+            target.empty_among([each for each in present if any(map(each.meets, named))])
+        )
+    gone = [str(table) for table in named if not any(map(table.meets, present))]
+    return [] if "EXISTS" in statement.options and len(gone) < len(named) else gone

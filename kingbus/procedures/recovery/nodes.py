@@ -1,0 +1,59 @@
+"""Chooses the relay node from which the restored server replicates, and when to switch nodes.
+
+The decision uses the server's replica status and a monotonic time in seconds.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.servers.replica_status import ReplicaStatus
+
+UNREACHED_SECONDS_MAX: Final = 15.0
+"""How long a server tries to reach a node before it is sent to the next one."""
+
+
+class Nodes:
+    """The relay's nodes; `addresses` are in the order in which they are tried."""
+
+    def __init__(self, addresses: Sequence[Address], *, now: float) -> None:
+        self._addresses = addresses
+        self._at = 0
+        self._failed = 0
+        self._denied = 0
+        self._reached_at = now
+        self._was_reached = False
+
+    @property
+    def present(self) -> Address:
+        return self._addresses[self._at]
+
+    def switch_if_unreachable(self, replication: ReplicaStatus, *, now: float) -> str:
+        """Switch to the next node if the current node is unreachable, and return the reason, or "".
+
+        A node that hangs accepts connections but sends nothing, so the server reports no error.
+        Raises TargetError if the server never reached any node, or if all nodes refuse its login.
+        """
+        if replication.receives == "Yes":
+            self._was_reached, self._denied = True, 0
+        if replication.receives != "Connecting":
+            self._reached_at = now
+            return ""
+        if now - self._reached_at < UNREACHED_SECONDS_MAX:
+            return ""
+        why = str(replication.receive_error) or f"{self.present} does not answer"
+        self._failed += 1
+        if self._failed >= len(self._addresses) and not self._was_reached:
+            raise TargetError(
+                f"the server cannot reach any member: {why}",
+                hint="give an address that it can reach: --listener HOST:PORT",
+            )
+        self._denied += replication.is_login_refused
+        if self._denied >= len(self._addresses):
+            raise TargetError(
+                f"the relay no longer knows {replication.user}: the recovery was removed",
+                hint="repeat the command to start another one",
+            )
+        self._at, self._reached_at = (self._at + 1) % len(self._addresses), now
+        return why

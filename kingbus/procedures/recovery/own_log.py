@@ -1,0 +1,107 @@
+"""Reads a MySQL server's own binary log to see what its executed transactions really changed.
+
+A transaction that a recovery left out appears there as an empty transaction; see `steps`.
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from kingbus.binlog.checksum import CRC_BYTES, RESIDUE
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.crc import crc32
+from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
+from kingbus.rows.row_counts import TableRows
+from kingbus.servers.client import Client
+from kingbus.servers.errors import ServerError
+from kingbus.statements.statement import QUERIES, Statement, Table, statement_of
+
+_BEGINS: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))
+_OF_FILES: Final = HEARTBEAT_TYPES | {
+    EventType.ROTATE,
+    EventType.FORMAT_DESCRIPTION,
+    EventType.PREVIOUS_GTIDS,
+    EventType.STOP,
+}
+
+
+def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None:
+    """Tell whether the server really applied a transaction, or logged it as an empty transaction.
+
+    Return None if the binary log is disabled or purged. `gtid` must be part of `executed`. If it
+    has several GTIDs, one applied transaction is enough.
+    """
+    found = None
+    try:
+        for event in server.own_events(executed.subtract(gtid)):
+            if event[EVENT_TYPE_AT] in _BEGINS:
+                found = False
+            elif event[EVENT_TYPE_AT] not in _OF_FILES and not _is_boundary(event):
+                return True
+    except ServerError:
+        return None
+    return found
+
+
+def leave_tables_alone(
+    server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table] = ()
+) -> bool:
+    """Tell whether the binary log proves that these transactions changed no application data.
+
+    They may have changed system tables, as a new password does, or emptied the MEMORY tables
+    `in_memory`.
+    """
+    left = gtids.count()
+    try:
+        for event in server.own_events(executed.subtract(gtids)):
+            kind = event[EVENT_TYPE_AT]
+            left -= kind in _BEGINS
+            schemas = [TableRows(event).schema] if kind == EventType.TABLE_MAP else []
+            if kind in QUERIES:
+                statement = _statement(event)
+                if statement.has_unknown_tables:
+                    return False
+                if not _empties(statement, in_memory):
+                    schemas = [table.schema for table in statement.tables]
+            if kind == EventType.TRANSACTION_PAYLOAD or not set(schemas) <= set(SYSTEM_SCHEMAS):
+                return False
+    except (ServerError, MalformedEventError):
+        return False
+    return not left
+
+
+def only_empty(
+    server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table]
+) -> bool:
+    """Tell whether the binary log proves that these transactions only emptied the tables
+    `in_memory`.
+    """
+    left = gtids.count()
+    try:
+        for event in server.own_events(executed.subtract(gtids)):
+            kind = event[EVENT_TYPE_AT]
+            if kind in _BEGINS or kind in _OF_FILES or _is_boundary(event):
+                continue
+            if kind not in QUERIES or not _empties(_statement(event), in_memory):
+                return False
+            left -= 1
+    except (ServerError, MalformedEventError):
+        return False
+    return not left
+
+
+def _statement(event: bytes) -> Statement:
+    return statement_of(event[:-CRC_BYTES] if crc32(event) == RESIDUE else event)
+
+
+def _empties(statement: Statement, tables: Collection[Table]) -> bool:
+    is_emptying = statement.verb in {"TRUNCATE", "DELETE"} and len(statement.tables) == 1
+    return is_emptying and statement.tables[0] in tables
+
+
+def _is_boundary(event: bytes) -> bool:
+    """Whether the event is only the statement BEGIN or COMMIT; a checksum may follow."""
+    texts = b"\0BEGIN", b"\0COMMIT"
+    return event.endswith(texts) or event[:-CRC_BYTES].endswith(texts)

@@ -1,0 +1,190 @@
+"""Requests the plans of a recovery from the relay, and finds what its server leaves out."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, cast
+
+from kingbus.admin.api.client import AdminClient
+from kingbus.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.recovery import (
+    checks,
+)
+from kingbus.procedures.recovery.backup import BackupState
+from kingbus.procedures.recovery.scope import Scope, checked_scope
+from kingbus.procedures.recovery.start import check_holes, holes_in
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target_status import TargetStatus
+from kingbus.recovery.left_out import for_request, packed, split_unless_many
+from kingbus.recovery.left_out import named as names_of
+from kingbus.recovery.plan import lacking, text_of
+from kingbus.state.identity import identity_of
+
+PLAN_SECONDS_MAX: Final = 600.0
+"""How long to wait for a plan. To find the end, the node may have to read a large archive file."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveryOptions:
+    """The options of `kingbus recover run`.
+
+    `end` has the API's field `before`, `after` or `until`, and `left_out` has the transactions not
+    to apply. `backup` describes the server's contents, if the operator named a backup. `addresses`
+    are where the server reaches the relay, by default the members' listeners. `last_received`
+    accepts that the source may have committed more before the end than the relay received. The
+    server's binary log may be deleted if it has exactly the GTIDs `discarded`.
+    """
+
+    end: BeginRecovery
+    left_out: GtidSet
+    only: Sequence[str] = ()
+    """The patterns of the tables to recover. If there are none, all tables are recovered."""
+    backup: BackupState | None = None
+    discarded: GtidSet | None = None
+    accepts_dependent: bool = False
+    channel: str = ""
+    addresses: Sequence[Address] = ()
+    last_received: bool = False
+
+
+class Planner:
+    """Requests recovery plans from the relay for one run. All methods block."""
+
+    def __init__(self, api: AdminClient, target: Target, options: RecoveryOptions) -> None:
+        self._api = api
+        self._target = target
+        self._options = options
+        self.only = options.only
+        """The patterns of `--only`, plus the tables that the run adds because of renames or foreign
+        keys.
+        """
+        self.earlier: GtidSet | None = None
+        """The GTIDs that an interrupted run left out, or None if they are unknown."""
+        self.is_left_out = True
+        """False if it is unknown whether the transactions to omit were applied on the server."""
+        self.left_out = options.left_out
+        """All transactions to leave out, including those that earlier runs left out on this
+        server.
+        """
+
+    def plan(self, fields: PlanRecovery) -> RecoveryPlanData:
+        body: PlanRecovery = {**end_fields(self._options.end), "search": False, **fields}
+        # Pack the set, because after an interrupted run it may have a gap for every transaction of
+        # a job.
+        if backup := body.get("backup_gtids"):
+            body["backup_gtids"] = packed(backup)
+        if self.only:
+            body.setdefault("only", list(self.only))
+        return self._api.post_recovery_plan(
+            body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
+        )
+
+    def plan_from(self, status: TargetStatus, start: GtidSet) -> RecoveryPlanData:
+        """Request the plan for a server that contains `start`, even if an earlier run was
+        interrupted.
+        """
+        requested = self._options.left_out
+        missing = lacking(start, requested)
+        had = requested.subtract(missing)
+        self.is_left_out = checks.is_left_out(
+            {names_of(gtids): self._was_applied(status, gtids) for gtids in split_unless_many(had)}
+        )
+        body: PlanRecovery = {"backup_gtids": text_of(start), "without": for_request(missing)}
+        plan = self.plan(body)
+        noted = recorded_left_out(status, plan)
+        if not (self.is_left_out or checks.is_resumed(status) or noted.contains(had)):
+            checks.check_contained(start, had, GtidSet.parse(plan["end"]))
+        for gtid in split_unless_many(noted.subtract(lacking(start, noted)).subtract(requested)):
+            # The server may have been restored again since, from a backup that contains the
+            # transaction.
+            applied = self._target.was_applied(gtid, status.executed)
+            if applied is False or (applied is None and self._options.backup is None):
+                had.update(gtid)
+                self.is_left_out &= applied is False
+        self.left_out = requested.union(had)
+        if not self.left_out or not plan["complete"]:
+            return plan
+        more: PlanRecovery = {"left_out": for_request(had)} if had else {}
+        return self.plan({**body, **more, "search": True})
+
+    def scope(self, status: TargetStatus, plan: RecoveryPlanData) -> Scope | None:
+        return checked_scope(
+            self.only,
+            plan,
+            self.plan,
+            left_out=self.left_out,
+            target=self._target,
+            server_uuid=uuid_of(status),
+            channel=self._options.channel,
+        )
+
+    def _was_applied(self, status: TargetStatus, gtid: GtidSet) -> bool | None:
+        """Tell whether the server really applied a GTID that it counts as executed; None if
+        unknown.
+        """
+        if self.earlier is not None and not (gtid := gtid.subtract(self.earlier)):
+            return False
+        found = self._target.was_applied(gtid, status.executed)
+        return True if found is None and self.earlier is not None else found
+
+
+def check_start(
+    api: AdminClient,
+    target: Target,
+    status: TargetStatus,
+    start: GtidSet,
+    channel: str,
+    *,
+    is_named: bool = False,
+) -> None:
+    """Raise TargetError if gaps in the server's GTID set make its starting point uncertain."""
+    # After an interrupted run, the gaps are transactions that were left out or are being applied.
+    if not checks.is_resumed(status):
+        plan_after = partial(_plan_after, api, start, channel)
+        check_holes(target, status, start, History(api, channel), plan_after, is_named=is_named)
+
+
+def holes_of(api: AdminClient, start: GtidSet, channel: str) -> GtidSet:
+    """Return the transactions that a backup's GTID set lacks before its newest transaction."""
+    return holes_in(start, History(api, channel), partial(_plan_after, api, start, channel))[0]
+
+
+def _plan_after(api: AdminClient, start: GtidSet, channel: str, gtid: str) -> RecoveryPlanData:
+    body: PlanRecovery = {"backup_gtids": packed(text_of(start)), "after": gtid, "search": False}
+    return api.post_recovery_plan(body, channel=channel, seconds=PLAN_SECONDS_MAX)
+
+
+def end_fields(end: BeginRecovery) -> PlanRecovery:
+    """Return the fields of a request to begin a recovery that also apply to a request for a
+    plan.
+    """
+    return cast("PlanRecovery", {key: value for key, value in end.items() if key != "empties"})
+
+
+def backup_fields(backup: BackupState) -> PlanRecovery:
+    """Convert a backup's GTID set or position to the fields of a request for a plan."""
+    if backup.gtids is not None:
+        return {"backup_gtids": str(backup.gtids)}
+    return {"backup_file": backup.file, "backup_position": backup.position}
+
+
+def uuid_of(status: TargetStatus) -> str:
+    """Return the identity under which the relay records this server."""
+    return identity_of(status.server_uuid, status.server_id)
+
+
+def recorded_left_out(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
+    """Return the GTIDs that the relay has recorded as left out on this server."""
+    return GtidSet.parse(plan.get("left_out_at", {}).get(uuid_of(status), ""))
+
+
+def given_up_in(plan: RecoveryPlanData) -> GtidSet:
+    """Return the GTIDs before the end that the plan omits because the next source never applied
+    them.
+
+    The set is empty in plans from nodes of earlier versions.
+    """
+    return GtidSet.parse(plan.get("given_up", ""))

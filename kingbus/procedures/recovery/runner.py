@@ -1,0 +1,447 @@
+"""Performs a recovery: requests a plan and users from the relay, and performs the `steps`."""
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kingbus.admin.api.client import AdminApiError, AdminClient
+from kingbus.api_types import BeginRecovery, LeftOut, RecoveryPlanData
+from kingbus.backoff import Backoff
+from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.inputs.addresses import Address
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.progress import Progress
+from kingbus.procedures.recovery import (
+    checks,
+    evidence,
+    renames,
+    rights,
+    selection,
+    steps,
+    warnings,
+)
+from kingbus.procedures.recovery.nodes import Nodes
+from kingbus.procedures.recovery.planning import (
+    PLAN_SECONDS_MAX,
+    Planner,
+    RecoveryOptions,
+    backup_fields,
+    check_start,
+    given_up_in,
+    recorded_left_out,
+    uuid_of,
+)
+from kingbus.procedures.recovery.scope import Scope
+from kingbus.procedures.recovery.steps import Stage, Step
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target_status import TargetError, TargetLostError, TargetStatus
+from kingbus.procedures.recovery.verification import Verification
+from kingbus.recovery.left_out import for_request, from_request, is_many, packed
+from kingbus.recovery.plan import lacking, text_of
+from kingbus.search.question import transactions
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.statements.statement import Table
+from kingbus.texts import plain
+
+POLL_SECONDS: Final = 0.5
+STALL_REPORT_SECONDS: Final = 60.0
+"""How long a server may apply nothing before that is reported as a large transaction or a
+problem.
+"""
+STARTS_MAX: Final = 5
+"""How often replication is started again if it stops immediately."""
+
+
+class Recovery:
+    """One run of `kingbus recover run`. All methods block.
+
+    `report` receives messages, and `shown` receives the progress.
+    """
+
+    def __init__(
+        self,
+        api: AdminClient,
+        target: Target,
+        options: RecoveryOptions,
+        *,
+        report: Callable[[str], None],
+        shown: Callable[[Progress], None],
+    ) -> None:
+        self._api = api
+        self._target = target
+        self._options = options
+        self.planner = Planner(api, target, options)
+        history = History(api, options.channel)
+        self.verification = Verification(history, target, options, self.planner, report)
+        self._report = report
+        self._shown = shown
+        self._settings: Mapping[str, int] = {}
+        """The global variables that the recovery changes on the server, with their temporary
+        values.
+        """
+        self._tls = False
+        """Whether the nodes require TLS."""
+        self._in_memory: Sequence[Table] = ()
+        self._users: set[str] = set()
+        """The users created on the relay, which are deleted at the end."""
+        self.recovered: list[str] = []
+        self.behind: list[str] = []
+        """With `only`, `recovered` lists the server's recovered tables, and `behind` its other
+        tables.
+        """
+        self.wanted: list[Table] = []
+        """The recovered tables that the operator asked for, without those that were added
+        automatically.
+        """
+        self.renamed: dict[Table, Table] = {}
+        """Today's names of the recovered tables that the source has renamed after the end."""
+        self.cautions: list[str] = []
+        """Warnings that the tables in `wanted` may not be the tables that the operator means."""
+        self.unapplied: Sequence[str] = ()
+        """The views, stored programs and foreign keys whose changes were left out."""
+
+    def run(self) -> RecoveryPlanData:
+        """Perform the recovery, and return its plan.
+
+        Raises KingbusError. Nothing is changed until all checks have passed. If the run is
+        interrupted after that, the same command continues where it stopped.
+        """
+        self._target.claim()
+        has_tags = any(tag for _, tag, _, _ in self._options.left_out.runs())
+        self._target.require(rights.ALWAYS + (rights.LEAVE_OUT_TAGGED if has_tags else ()))
+        status, named = self._target.status(), self._options.backup
+        checks.check(status, names_backup=named is not None)
+        if checks.is_resumed(status):
+            status = self._stop_interrupted_run(status)
+        own = checks.own_writes(status)
+        backup = start = status.executed.subtract(own)
+        adopting = list[str]()
+        if named is not None:
+            backup_plan = self.planner.plan(backup_fields(named))
+            backup, end = GtidSet.parse(backup_plan["from"]), GtidSet.parse(backup_plan["end"])
+            checks.check_against(status, backup_plan, names_backup=True)
+            checks.check_matches_backup(status, backup, end=end, claimed=named.claimed)
+            self.verification.warn(*warnings.backup_warnings(named, backup_plan))
+            adopting = checks.backup_gtid_statements(status, backup)
+            if not checks.is_resumed(status) and not lacking(backup, start):
+                self.verification.check_contains_backup(
+                    status, named, backup, resets=bool(adopting)
+                )
+            start = backup if adopting else start
+        elif self._target.has_only_emptied(own, status):
+            adopting = checks.reset_gtid_statements(status, start)
+        plan = self.planner.plan_from(status, start)
+        checks.check_against(status, plan, names_backup=named is not None or bool(adopting))
+        channel = self._options.channel
+        check_start(self._api, self._target, status, start, channel, is_named=named is not None)
+        if not plan["complete"]:
+            raise TargetError(
+                "the server lacks transactions that are in neither log nor archive: "
+                f"{plan['missing'][:500]}",
+                hint="restore a later backup",
+            )
+        error = checks.uncertain_end_error(plan)
+        if error is not None and not self._options.last_received:
+            raise error
+        scope = self.planner.scope(status, plan)
+        if scope is not None and scope.added:
+            self._report(selection.added_tables_message(scope.added))
+            self.planner.only = [*self.planner.only, *scope.added]
+            plan = self.planner.plan_from(status, start)
+        if not self._options.accepts_dependent:
+            warnings.check_dependents(plan)
+        self.verification.check_migrations(plan, scope)
+        if lacking(start, GtidSet.parse(plan["end"])):
+            self._addresses(plan["addresses"])
+        self.verification.compare_start(status, plan, scope, start=start, backup=backup)
+        self._announce(plan)
+        self._note_scope(status, scope)
+        self._note_left_out(status, plan)
+        self._in_memory = status.in_memory
+        if self.verification.open_emptied_tables(status, scope, start):
+            adopting = checks.reset_gtid_statements(status, start)
+        self._target.perform(adopting)
+        if status.replication is not None:
+            self._users.add(status.replication.user)
+        self._settings = steps.changed_settings(self._target.dialect, status.settings)
+        self._report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
+        for stage in self._stages(plan, start):
+            self._follow(stage, plan)
+            self._target.perform(steps.skip_statements(self._target.dialect, stage))
+            if stage.passed and (replication := self._target.replication()) is not None:
+                # The relay allows only a few recovery users at a time.
+                self._remove(self._users - {replication.user})
+        self._finish(status, GtidSet.parse(plan["end"]))
+        self.verification.check_result(plan, scope, start)
+        self._list_tables(scope)
+        return plan
+
+    def _announce(self, plan: RecoveryPlanData) -> None:
+        if "until" in self._options.end:
+            self._report(f"the last transaction up to then was committed at {plan['time']}")
+        if given_up := given_up_in(plan):
+            names = plain(str(given_up), evidence.SET_CHARACTERS_MAX)
+            self._report(f"{names} is left out: the source that followed never applied it")
+        self.verification.warn(*warnings.end_warnings(plan), *warnings.of_left_out(plan))
+
+    def _list_tables(self, scope: Scope | None) -> None:
+        if scope is not None:
+            self.unapplied = scope.unapplied
+            texts = (text for text in self.planner.only if text not in scope.added)
+            asked = TablePatterns.of(texts, scope.patterns.ignore_case)
+            tables = sorted(self._target.tables_and_sequences(), key=str)
+            for table in tables:
+                names = self.recovered if selection.has(scope.patterns, table) else self.behind
+                names.append(str(table))
+            recovered = [table for table in tables if selection.has(scope.patterns, table)]
+            self.wanted = renames.wanted(asked, scope.survey, recovered)
+            self.renamed = renames.at_source(scope.survey, recovered)
+            self.cautions = renames.cautions(asked, scope.survey, self.wanted)
+
+    def _stop_interrupted_run(self, status: TargetStatus) -> TargetStatus:
+        """Stop the replication of an interrupted run, and return the server's status afterwards.
+
+        The server may still be replicating towards a later end than the one requested now. Raises
+        TargetError if this run cannot continue the earlier run.
+        """
+        assert status.replication is not None, "a run was interrupted"
+        checks.check_unwritten(status)
+        if error := status.replication.apply_error:
+            self.verification.warnings.append(
+                "the data has whatever was changed by hand after an earlier run had stopped at "
+                f"this: {error}"
+            )
+        plan = self.planner.plan({"backup_gtids": ""})
+        # The server's backup may have contained the transactions that the plan omits.
+        end = GtidSet.parse(plan["end"]).union(given_up_in(plan))
+        checks.check_end(status, end)
+        known = {found["user"]: found for found in self._api.get_recoveries()}
+        recovery = known.get(status.replication.user)
+        if recovery is not None or not checks.leaves_out(status.replication):
+            self.planner.earlier = from_request(recovery["without"] if recovery is not None else [])
+        checks.check_left_out(status, self.planner.earlier, self._options.left_out)
+        self._target.perform([self._target.dialect.stop])
+        status = self._target.status()
+        checks.check_end(status, end)
+        return status
+
+    # -- the relay --------------------------------------------------------------------------
+
+    def _note_scope(self, status: TargetStatus, scope: Scope | None) -> None:
+        """Record at the relay that the server gets only some tables, which its GTID set will not
+        show.
+        """
+        if scope is not None:
+            self.verification.warn(*scope.warnings)
+            body: LeftOut = {
+                "server_uuid": uuid_of(status),
+                "gtid_set": "",
+                "only": list(self.planner.only),
+                "since": text_of(scope.since),
+            }
+            self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
+
+    def _note_left_out(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
+        """Record the left-out transactions at the relay, so they stay out if this server becomes
+        the source.
+        """
+        if recorded_left_out(status, plan) == self.planner.left_out:
+            return
+        body: LeftOut = {
+            "server_uuid": uuid_of(status),
+            "gtid_set": packed(str(self.planner.left_out)),
+        }
+        try:
+            self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
+        except AdminApiError as error:
+            self._report(
+                f"the relay cannot note what is left out: {error}. If this server becomes the "
+                "source, later recoveries need the same --without"
+            )
+
+    def _stages(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[Stage]:
+        """Yield the stages of replication up to the end, creating each stage's user only when
+        needed.
+        """
+        end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
+        if not lacking(start, end):
+            return
+        without = for_request(self._options.left_out)
+        # Stopping before each left-out transaction works with members of any version, but each stop
+        # takes a second.
+        empties = is_mariadb and is_many(self._options.left_out)
+        for stop in plan["stops"] if is_mariadb and not empties else ():
+            passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
+            if lacking(start, before):
+                body: BeginRecovery = {"before": next(each_gtid(passed)), "without": without}
+                yield self._stage(body, before, given_up_in(plan), passed=passed)
+            else:
+                # The left-out transaction is the server's next, so there is nothing to replicate
+                # first.
+                yield Stage(end=before, passed=passed)
+        left_out = GtidSet() if is_mariadb else self._options.left_out
+        body = {**self._options.end, "without": without}
+        if empties:
+            body["empties"] = True
+        yield self._stage(body, end, given_up_in(plan), left_out=left_out)
+
+    def _stage(
+        self,
+        body: BeginRecovery,
+        end: GtidSet,
+        given_up: GtidSet,
+        *,
+        left_out: GtidSet | None = None,
+        passed: GtidSet | None = None,
+    ) -> Stage:
+        if self.planner.only:
+            body = {**body, "only": list(self.planner.only)}
+        recovery = self._api.post_recoveries(
+            body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
+        )
+        self._users.add(recovery["user"])
+        seen = GtidSet.parse(recovery["end"]["gtid_set"]).subtract(given_up)
+        if lacking(seen, end) or lacking(end, seen):
+            raise TargetError(
+                "the end has changed, because the source has written more meanwhile",
+                hint="repeat the command",
+            )
+        return Stage(
+            user=recovery["user"],
+            password=recovery["password"],
+            addresses=self._addresses(recovery["addresses"]),
+            end=end,
+            file=recovery["end"]["file"],
+            position=recovery["end"]["position"],
+            left_out=left_out or GtidSet(),
+            passed=passed or GtidSet(),
+            tls=self._tls,
+            is_filtered=bool(self.planner.only),
+            in_memory=self._in_memory,
+        )
+
+    def _addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
+        """Return the addresses at which the server reaches the relay. Raises TargetError if there
+        are none.
+        """
+        found = self._options.addresses or [Address.parse(text) for text in listeners]
+        if not found:
+            raise TargetError(
+                "no member listens for replicas", hint="run kingbus server start on one of them"
+            )
+        return found
+
+    # -- the server -------------------------------------------------------------------------
+
+    def _follow(self, stage: Stage, plan: RecoveryPlanData) -> None:
+        """Wait until the server has reached the end of the stage."""
+        nodes, standstill = Nodes(stage.addresses, now=time.monotonic()), _StallDetector()
+        starts = 0
+        while True:
+            try:
+                replication, executed = self._target.poll()
+                step = steps.next_step(stage, replication, executed)
+                if step is Step.REACHED:
+                    return
+                if replication is not None and replication.user == stage.user:
+                    self._shown(_progress(plan, replication, executed, self._options.left_out))
+                    if seconds := standstill.seconds(executed):
+                        why = replication.receive_error or replication.state
+                        self._report(
+                            f"nothing was applied for {seconds} s; the server's status: {why}"
+                        )
+                    if steps.wants_tls(stage, replication):
+                        self._tls, stage = True, replace(stage, tls=True)
+                        step = Step.ATTACH
+                    elif why := nodes.switch_if_unreachable(replication, now=time.monotonic()):
+                        self._report(f"{why}; trying {nodes.present}")
+                        step = Step.ATTACH
+                starts = 0 if step is Step.WAIT else starts + (step is Step.START)
+                if starts > STARTS_MAX:
+                    assert replication is not None, "it was started"
+                    raise TargetError(f"the server does not replicate: {replication.receive_error}")
+                self._perform(step, stage, nodes.present, executed, replication)
+            except TargetLostError as error:
+                self._target.wait_for_return(self._report, error)
+            time.sleep(POLL_SECONDS)
+
+    def _perform(
+        self,
+        step: Step,
+        stage: Stage,
+        node: Address,
+        executed: GtidSet,
+        replication: ReplicaStatus | None,
+    ) -> None:
+        dialect = self._target.dialect
+        if step is Step.START:
+            self._target.perform([dialect.start])
+        elif step is Step.ATTACH:
+            is_set_up = replication is not None
+            self._target.perform(
+                steps.attach_statements(
+                    dialect,
+                    stage,
+                    node,
+                    executed=executed,
+                    is_set_up=is_set_up,
+                    settings=self._settings,
+                )
+            )
+
+    def _finish(self, status: TargetStatus, end: GtidSet) -> None:
+        """Detach the server, and compare its GTID set with the end."""
+        if self._target.replication() is not None:
+            own = {name: status.settings[name] for name in self._settings}
+            self._target.perform(steps.detach_statements(self._target.dialect, own))
+        executed = self._target.executed()
+        if lacking(executed, end) or lacking(end, executed):
+            raise TargetError(
+                f"the server has {plain(str(executed), 500)}, which is not the end you chose",
+                hint="restore it again, and prevent writes to it meanwhile",
+            )
+        self._remove(self._users)
+
+    def _remove(self, users: set[str]) -> None:
+        try:
+            for recovery in self._api.get_recoveries() if users else ():
+                if recovery["user"] in users:
+                    self._api.delete_recoveries({"name": recovery["name"]})
+        except AdminApiError as error:
+            self._report(f"the relay will remove the user of this recovery later: {error}")
+
+
+class _StallDetector:
+    """Detects that a server applies nothing, and repeats the report at doubling intervals."""
+
+    def __init__(self) -> None:
+        self._executed: GtidSet | None = None
+        self._since = 0.0
+        self._after = Backoff(STALL_REPORT_SECONDS, float("inf"))
+
+    def seconds(self, executed: GtidSet) -> int:
+        """Return for how many seconds the server has applied nothing if a report is due, and
+        otherwise 0.
+        """
+        now = time.monotonic()
+        if executed != self._executed:
+            self._executed, self._since = executed, now
+            self._after.reset()
+        if now - self._since < self._after.delay:
+            return 0
+        self._after.next()
+        return round(now - self._since)
+
+
+def _progress(
+    plan: RecoveryPlanData, replication: ReplicaStatus, executed: GtidSet, left_out: GtidSet
+) -> Progress:
+    left = lacking(executed, GtidSet.parse(plan["end"])).subtract(left_out).count()
+    return Progress(
+        transactions=plan["transactions"],
+        transactions_applied=max(0, plan["transactions"] - left),
+        size=plan["bytes"],
+        size_applied=steps.bytes_applied(plan["files"], *replication.executed_until),
+    )

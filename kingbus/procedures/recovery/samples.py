@@ -1,0 +1,226 @@
+"""Compares a sample of a server's rows with the log, to check that its data matches its GTID set.
+
+A row that differs proves little, because a source may write without logging. Only a row that
+matches the log at a different position shows that the GTID set is wrong.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import dropwhile, groupby
+from typing import Final
+
+from kingbus.api_types import RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.log.found import Found
+from kingbus.procedures.mistakes.lookups import Lookup, TouchedRow
+from kingbus.procedures.mistakes.shapes import TableStructure
+from kingbus.procedures.recovery.logged_rows import (
+    LoggedRow,
+    LoggedRows,
+    is_certain,
+    lookup_values,
+    with_comparable_key,
+)
+from kingbus.procedures.recovery.target import Target
+from kingbus.recovery.plan import lacking, one_transaction
+from kingbus.rows.exact_rows import Image
+from kingbus.search.question import FOUND_MAX, transactions
+from kingbus.statements.statement import Table
+from kingbus.texts import counted, plain
+
+TRANSACTIONS_MAX: Final = 500
+BYTES_MAX: Final = 1 << 20
+"""How much of the log is read on each side of the GTID set."""
+SCANNED_ROWS_MAX: Final = 50_000
+"""The largest table, in rows, that is compared even though it has no unique key."""
+_EXAMINED_MAX: Final = 50
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sample:
+    """The result of a comparison: the numbers of compared `rows` and `tables`, and of rows that
+    `differ`.
+    """
+
+    rows: int = 0
+    tables: int = 0
+    earlier: int = 0
+    """The number of compared rows that come from transactions before the GTID set."""
+    differ: int = 0
+    example: str = ""
+    is_elsewhere: bool = False
+    """Whether the server lacks the last change before the set, or has a change from after the
+    set.
+    """
+    first_unapplied: Found | None = None
+    """The first transaction after the set that a row with a unique key proves to be unapplied."""
+
+    def __str__(self) -> str:
+        return f"{counted(self.rows, 'row')} of {counted(self.tables, 'table')}"
+
+    @property
+    def difference(self) -> str:
+        return f"{self.differ:,} of {self.rows:,} compared rows differ from the log: {self.example}"
+
+
+def _last_of(history: History, gtids: GtidSet) -> tuple[list[Found], bool]:
+    """Find the newest of these transactions in log order, and tell whether any lie in a gap of the
+    log.
+    """
+    ends = GtidSet()
+    for uuid, tag, first, last in gtids.runs():
+        ends.add(uuid, tag, max(first, last - TRANSACTIONS_MAX + 1), last)
+    if ends.count() >= FOUND_MAX:
+        return [], False
+    found, has_gap = history.among(ends, limit=FOUND_MAX)
+    return found[-TRANSACTIONS_MAX:], has_gap
+
+
+def _logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
+    """Create a reader that samples the rows of the `wanted` tables that can be compared."""
+
+    def shape_of(table: Table) -> TableStructure | None:
+        found = target.shape(table) if wanted(table) else None
+        shape = None if found is None else with_comparable_key(found)
+        is_cheap = shape and (shape.key_index or target.has_at_most(table, SCANNED_ROWS_MAX))
+        return shape if is_cheap else None
+
+    return LoggedRows(shape_of, is_mariadb=target.dialect.is_mariadb)
+
+
+def _is_decisive(target: Target, row: LoggedRow) -> bool:
+    """Tell whether the row's state is evidence for the position of the whole server.
+
+    Non-transactional tables are not: a backup copies MyISAM tables at a different moment than the
+    rest, and CLONE does not copy them at all.
+    """
+    return row.shape.table not in target.without_transactions
+
+
+def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: GtidSet) -> GtidSet:
+    """Return the GTIDs in `holes` whose changes the server provably lacks.
+
+    Apart from `holes`, the server is at `upto`. The proof is a row that the transaction changed,
+    and that the server has in its earlier state, to which the row never returned.
+    """
+    found, has_gap = _last_of(history, upto)
+    found = list(dropwhile(lambda hit: not holes.contains(one_transaction(hit["gtid"])), found))
+    if has_gap or len(_newest_within_limit(found)) < len(found):
+        return GtidSet()
+    logged = _logged_rows(target, lambda _: True)
+    logged.is_later = True
+    history.read(found, logged)
+    shown = GtidSet()
+    for row in filter(logged.is_followed, filter(is_certain, logged)):
+        changes = transactions(",".join(row.changed_by))
+        if row.shape.key_index and _is_decisive(target, row) and holes.contains(changes):
+            if shown.contains(changes) or _matches_other_position(target, row):
+                continue
+            if all(_server_has_images(target, [(row, row.image)])):
+                shown.update(changes)
+    return shown
+
+
+def compare(
+    history: History,
+    target: Target,
+    plan: RecoveryPlanData,
+    at: GtidSet,
+    wanted: Callable[[Table], bool],
+) -> Sample:
+    """Compare the `wanted` tables of a server with the log at the GTID set `at`. Changes
+    nothing.
+    """
+    logged = _logged_rows(target, wanted)
+    for left_out in plan.get("left_out_at", {}).values():
+        logged.unsure.update(each_gtid(GtidSet.parse(left_out)))
+    end = GtidSet.parse(plan["end"])
+    received = history.received().subtract(GtidSet.parse(plan.get("given_up", "")))
+    ahead = lacking(at, received)
+    earlier, has_gap = _last_of(history, received.subtract(ahead))
+    history.read([] if has_gap else _newest_within_limit(earlier), logged)
+    later, has_gap = history.among(ahead, limit=TRANSACTIONS_MAX)
+    # A complete plan has no gap up to its end, so those transactions can still be used.
+    if has_gap:
+        later = [hit for hit in later if not lacking(end, one_transaction(hit["gtid"]))]
+    logged.is_later, logged.unsure = True, set()
+    history.read(_oldest_within_limit(later), logged)
+    return _evaluate_sample(target, logged, end, later)
+
+
+def _newest_within_limit(found: Sequence[Found]) -> Sequence[Found]:
+    size = 0
+    for at in reversed(range(len(found))):
+        size += found[at]["size"]
+        if size > BYTES_MAX:
+            return found[at + 1 :]
+    return found
+
+
+def _oldest_within_limit(found: Sequence[Found]) -> list[Found]:
+    """Limit these transactions to their first BYTES_MAX bytes, which are enough for a sample."""
+    parts: list[Found] = []
+    room = BYTES_MAX
+    for hit in found:
+        if room > 0:
+            parts.append({**hit, "size": min(hit["size"], room)})
+            room -= hit["size"]
+    return parts
+
+
+def _evaluate_sample(
+    target: Target, logged: LoggedRows, end: GtidSet, later: Sequence[Found]
+) -> Sample:
+    rows = list(filter(is_certain, logged))
+    answers = _server_has_images(target, [(row, row.image) for row in rows])
+    wrong = [row for row, is_right in zip(rows, answers, strict=True) if not is_right]
+    keyed = (row for row in logged if row.shape.key_index and _is_decisive(target, row))
+    newest = max((row for row in keyed if row.order), key=lambda row: row.order, default=None)
+    telling = [
+        row
+        for row in wrong
+        if _is_decisive(target, row)
+        and (row is newest or (row.is_later and not lacking(end, one_transaction(row.gtid))))
+    ]
+    moved = next(
+        (row for row in telling[-_EXAMINED_MAX:] if _matches_other_position(target, row)), None
+    )
+    unapplied = {row.gtid for row in rows if row.is_later and row.shape.key_index}
+    return Sample(
+        first_unapplied=None
+        if wrong
+        else next((it for it in later if it["gtid"] in unapplied), None),
+        rows=len({(row.shape.table, row.key) for row in rows}),
+        tables=len({row.shape.table for row in rows}),
+        earlier=sum(not row.is_later for row in rows),
+        differ=len({(row.shape.table, row.key) for row in wrong}),
+        example=_describe_difference(moved or wrong[0], is_moved=moved is not None)
+        if wrong
+        else "",
+        is_elsewhere=moved is not None,
+    )
+
+
+def _server_has_images(target: Target, images: Sequence[tuple[LoggedRow, Image]]) -> Iterator[bool]:
+    """Tell for each row whether the server has this image of it, or no row for an empty image."""
+    for shape, group in groupby(images, lambda each: each[0].shape):
+        lookup = Lookup(
+            target.query_with_long_timeout, shape if shape.key_index else replace(shape, key=())
+        )
+        rows = [(TouchedRow(lookup_values(row, image), [], 1), bool(image)) for row, image in group]
+        missing = {id(row) for row in lookup.differing(row for row, _ in rows)}
+        yield from (exists != (id(row) in missing) for row, exists in rows)
+
+
+def _matches_other_position(target: Target, row: LoggedRow) -> bool:
+    return any(_server_has_images(target, [(row, image) for image in row.others]))
+
+
+def _describe_difference(row: LoggedRow, *, is_moved: bool) -> str:
+    if is_moved:
+        how = "already has the change of" if row.is_later else "lacks the change of"
+        how = f"{how} {row.gtid}"
+    else:
+        how = f"is not as {row.gtid} {'found' if row.is_later else 'left'} it"
+    return f"the row {plain(', '.join(row.key), 100)} of {plain(str(row.shape.table))} {how}"

@@ -1,0 +1,154 @@
+"""Determines the tables of a recovery, by gathering from relay and server what `selection`
+needs.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from kingbus.api_types import OnlyData, PlanRecovery, RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.procedures.recovery import renames, selection
+from kingbus.procedures.recovery.checks import own_writes
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.recovery.plan import text_of
+from kingbus.texts import shell_word
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scope:
+    """The table filter of a recovery: after the GTID set `since`, the server gets only
+    `patterns`.
+    """
+
+    patterns: TablePatterns
+    since: GtidSet
+    survey: OnlyData
+    added: Sequence[str] = ()
+    """The patterns that the operator did not ask for, but that renames or foreign keys require."""
+    unapplied: Sequence[str] = ()
+    """The views, stored programs and foreign keys whose changes are left out."""
+    warnings: list[str] = field(default_factory=list)
+
+
+def checked_scope(
+    only: Sequence[str],
+    plan: RecoveryPlanData,
+    plan_with: Callable[[PlanRecovery], RecoveryPlanData],
+    *,
+    left_out: GtidSet,
+    target: Target | None,
+    server_uuid: str,
+    channel: str,
+    leaving_out: str = selection.ADD_WITHOUT,
+    may_add: bool = True,
+) -> Scope | None:
+    """Work out which tables a recovery applies; None for all tables.
+
+    Changes nothing. Raises TargetError if they cannot be recovered.
+    """
+    start = GtidSet.parse(plan["from"])
+    reseeded = f"kingbus source reseeded {server_uuid}"
+    reseeded += f" --channel {shell_word(channel)}" if channel else ""
+    record = plan.get("filtered_at", {}).get(server_uuid)
+    added = selection.added_earlier(record, only, start) if may_add else []
+    since = selection.filtered_since(record, [*only, *added], start, reseeded=reseeded)
+    if not only:
+        return None
+
+    def surveyed() -> OnlyData:
+        # Survey from where the first run began, so that a repeated run ends with the same warnings.
+        fields: PlanRecovery = {"backup_gtids": text_of(since), "only": [*only, *added]}
+        return selection.survey_of(plan_with({**fields, "search": True}))
+
+    survey = selection.survey_of(plan) if since == start and plan.get("only") else surveyed()
+    patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
+    tables = target.tables_and_sequences() if target is not None else None
+    keys = target.foreign_keys() if target is not None else []
+    # Some checks suit only the first run, because an earlier run may have dropped or skipped
+    # tables.
+    is_first = since == start
+    # An added table may have renames and foreign keys of its own, so repeat until none is added.
+    while (
+        is_first
+        and may_add
+        and (
+            new := renames.needed(patterns, survey, tables)
+            or selection.needed(patterns, keys, tables or ())
+            or selection.later_parents(patterns, survey, tables or ())
+        )
+    ):
+        added = [*added, *new]
+        survey = surveyed()
+        patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
+    if target is not None and tables is not None:
+        if is_first:
+            later = renames.given_later(survey) if may_add else []
+            selection.check_patterns(patterns, survey, tables, later)
+            renames.check_schemas(added, survey, target.schemas())
+        selection.check_keys(patterns, keys, selection.needed(patterns, keys, tables))
+    again = "" if is_first else selection.restore_again_hint(reseeded)
+    renames.check(patterns, survey, left_out, again=again)
+    selection.check_transactions(survey, start, left_out, only=only, leaving_out=leaving_out)
+    warnings = list(selection.warnings(survey, start, left_out))
+    if survey.get("checksum_tables"):
+        triggered = target.indirect() if target is not None else set()
+        warnings += selection.check_checksum_tables(survey, tables or (), triggered)
+    if survey.get("other_names") is None:
+        warnings.append(
+            "this version of the relay drops a table that is renamed out of --only: list all of "
+            "its names, or upgrade every member"
+        )
+    if is_first and tables is not None:
+        warnings += selection.of_unmatched_exclusions(patterns, tables)
+    if target is None:
+        warnings.append("without --target, the patterns and the foreign keys are not checked")
+    return Scope(
+        patterns=patterns,
+        since=since,
+        survey=survey,
+        added=added,
+        unapplied=list(survey["definitions"]),
+        warnings=warnings,
+    )
+
+
+def check_for_attaching(
+    only: Sequence[str],
+    plan_with: Callable[[PlanRecovery], RecoveryPlanData],
+    *,
+    target: Target,
+    status: TargetStatus,
+    server_uuid: str,
+    channel: str,
+) -> list[str]:
+    """Run the checks of `checked_scope` for a server that is attached by hand, and return the
+    warnings.
+
+    No backup is named, because the server will request whatever its own GTID set lacks.
+    """
+    start = status.executed.subtract(own_writes(status))
+    if status.tables and not start:
+        raise TargetError(
+            "the server has tables, but no GTID set for their content",
+            hint="set it to that of the backup, or use kingbus recover run with --backup",
+        )
+    plan = plan_with({"backup_gtids": text_of(start), "only": list(only)})
+    if not plan["complete"]:
+        raise TargetError(
+            "the server lacks transactions that are in neither log nor archive",
+            hint="restore a later backup",
+        )
+    scope = checked_scope(
+        only,
+        plan,
+        plan_with,
+        left_out=GtidSet(),
+        target=target,
+        server_uuid=server_uuid,
+        channel=channel,
+        leaving_out="use kingbus recover run with --without",
+        may_add=False,
+    )
+    return scope.warnings if scope else []

@@ -1,0 +1,357 @@
+"""Decides whether the tables of `--only` can be recovered separately. This module does no I/O.
+
+The server's GTID set becomes complete no matter what the filter drops, so the set proves nothing
+here.
+"""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from kingbus.api_types import FilteredServerData, OnlyData, RecoveryPlanData, UnfilterableData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.filtering.refusals import reason_for, refusal_in
+from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns, pattern_for
+from kingbus.procedures.mistakes.shapes import in_sql
+from kingbus.procedures.recovery.evidence import NAMED_MAX, some
+from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction
+from kingbus.servers.foreign_keys import HIDDEN, ForeignKey
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.statements.statement import Table
+from kingbus.texts import and_more, plain, shell_word, sql_name
+
+RECOVER_ALL_HINT: Final = "restore a backup of all tables, and recover it without --only"
+_ABSENT: Final = frozenset((1049, 1146))
+"""The errors for an unknown schema and an unknown table."""
+ADD_WITHOUT: Final = "add --without"
+"""The words in a hint that tell the operator how to leave out a transaction."""
+
+
+def option(only: Sequence[str]) -> str:
+    """Format the `--only` option for these patterns as it is typed in a shell."""
+    text = ",".join(only)
+    return f"--only {shell_word(text, keeps_backticks=True)}"
+
+
+def survey_of(plan: RecoveryPlanData) -> OnlyData:
+    """Return the plan's survey for `--only`. Raises TargetError if the node does not support
+    `--only`.
+    """
+    found = plan.get("only")
+    if found is None:
+        raise TargetError("the relay does not know --only", hint="upgrade every member first")
+    return found
+
+
+def added_earlier(
+    record: FilteredServerData | None, only: Sequence[str], start: GtidSet
+) -> list[str]:
+    """Return the additional patterns that an earlier run has recovered together with `only`."""
+    if record is None or not only or not set(only) <= set(record["only"]):
+        return []
+    has_applied = lacking(GtidSet.parse(record["since"]), start)
+    others = [text for text in record["only"] if text not in only]
+    # A run never adds an exclusion itself, so a missing exclusion means that the operator now asks
+    # for more tables.
+    is_wider = any(text.startswith("!") for text in others)
+    return others if has_applied and not is_wider else []
+
+
+def added_tables_message(added: Sequence[str]) -> str:
+    return f"renames or foreign keys tie the tables to {some(added)}, so these are recovered too"
+
+
+def filtered_since(
+    record: FilteredServerData | None, only: Sequence[str], start: GtidSet, *, reseeded: str
+) -> GtidSet:
+    """Return the GTID set after which the server gets only the tables of `only`.
+
+    Raises TargetError if an earlier run used a different filter. `reseeded` is the command that
+    removes the relay's record of that run.
+    """
+    if record is None:
+        return start
+    since = GtidSet.parse(record["since"])
+    if only and record["only"]:
+        # The earlier run applied nothing, or the server was restored again.
+        if not lacking(since, start):
+            return start
+        if set(only) == set(record["only"]):
+            return since
+    again = restore_again_hint(reseeded)
+    raise TargetError(
+        f"the server has got only {plain(','.join(record['only']), 500) or 'some tables'}, "
+        "although it counts the changes of all others as executed",
+        hint=f"go on with {option(record['only'])}, or {again}" if record["only"] else again,
+    )
+
+
+def restore_again_hint(reseeded: str) -> str:
+    return f"restore the backup again; once that is done: {reseeded}"
+
+
+def check_transactions(
+    survey: OnlyData,
+    start: GtidSet,
+    left_out: GtidSet,
+    *,
+    only: Sequence[str] = (),
+    leaving_out: str = ADD_WITHOUT,
+) -> None:
+    """Raise TargetError if the filter for these tables would stop on the way."""
+    ahead = [
+        transaction
+        for transaction in survey["unfilterable"]
+        if lacking(start, gtid := one_transaction(transaction["gtid"]))
+        and (transaction["is_lasting"] or not left_out.contains(gtid))
+    ]
+    # The survey stopped at this limit.
+    if not ahead and len(survey["unfilterable"]) > LEFT_OUT_MAX:
+        raise TargetError(
+            f"more than {LEFT_OUT_MAX} transactions cannot be filtered, so it is unknown whether "
+            "later ones can",
+            hint=RECOVER_ALL_HINT,
+        )
+    if not ahead:
+        return
+    first = next((transaction for transaction in ahead if transaction["is_lasting"]), ahead[0])
+    may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= LEFT_OUT_MAX
+    # Suggest one reason's transactions at a time, so that none is left out for a reason not shown.
+    skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
+    otherwise = RECOVER_ALL_HINT
+    if parents := sorted(survey.get("parents", ())):
+        wider = TablePatterns.of(only, survey["ignores_case"]).widened(parents) if only else parents
+        otherwise = f"restore a backup that has {some(parents)}, and use {option(wider)}"
+    raise _unfilterable_error(
+        first["gtid"], first["reason"], skipped, otherwise=otherwise, leaving_out=leaving_out
+    )
+
+
+def _by_reason(transactions: Sequence[UnfilterableData]) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for transaction in transactions:
+        found.setdefault(transaction["reason"], []).append(transaction["gtid"])
+    return found
+
+
+def _unfilterable_error(
+    gtid: str,
+    reason: str,
+    skipped: Sequence[str],
+    *,
+    otherwise: str,
+    leaving_out: str = ADD_WITHOUT,
+) -> TargetError:
+    hint = otherwise
+    if names := ",".join(skipped):
+        hint = f"look at it: kingbus binlog find --gtid {names}. "
+        hint += f"If your tables can do without it, {leaving_out} {names}. Otherwise {otherwise}"
+    more = and_more(len(skipped) - 1)
+    why = reason_for("--only", reason)
+    return TargetError(f"transaction {gtid}{more} cannot be filtered by --only: {why}", hint=hint)
+
+
+def check_replication(replication: ReplicaStatus, *, is_filtered: bool) -> None:
+    """Raise TargetError if replication has stopped because of the table filter or a missing
+    table.
+    """
+    if refusal := refusal_in(replication.receive_error.text):
+        skipped = [refusal.transaction] if refusal.may_skip else []
+        otherwise = f"on a new server, {RECOVER_ALL_HINT}"
+        raise _unfilterable_error(refusal.transaction, refusal.reason, skipped, otherwise=otherwise)
+    if replication.apply_error.number in _ABSENT:
+        name = "restore it again and name just those in" if is_filtered else "name them:"
+        raise TargetError(
+            f"the server cannot apply a transaction: {replication.apply_error}",
+            hint=f"if the backup has only some tables, {name} --only 'DB.TABLE,DB.*'. Otherwise, "
+            "on the server, SET sql_log_bin=0 and fix the cause in that session; then repeat the "
+            "command",
+        )
+
+
+def check_patterns(
+    patterns: TablePatterns,
+    survey: OnlyData,
+    tables: Collection[Table],
+    later: Collection[Table] = (),
+) -> None:
+    """Raise TargetError for a pattern that would recover nothing.
+
+    `later` lists the names that tables get after the end of the recovery.
+    """
+    for table in tables:
+        error = patterns.case_error(table.schema, table.name)
+        # The wrong letter case is in an exclusion.
+        if error and patterns.pattern_of(table.schema, table.name):
+            raise TargetError(reason_for("--only", error))
+    absent = patterns.unmatched((table.schema, table.name) for table in (*tables, *later))
+    if unknown := [pattern for pattern in absent if pattern in survey["unseen"]]:
+        raise TargetError(
+            f"--only {some(unknown)} matches no table on the server, and none is created before "
+            "the end",
+            hint="check the spelling, and that the backup was restored; the server has "
+            f"{some(sorted(map(str, tables))) or 'no tables'}",
+        )
+
+
+def needed(
+    patterns: TablePatterns, keys: Collection[ForeignKey], tables: Collection[Table]
+) -> list[str]:
+    """Return patterns for the server's `tables` that must be recovered along with the listed
+    tables.
+
+    These are all tables connected to the listed tables by foreign keys. If the server lacks one of
+    them, foreign keys must be dropped anyway, so only the tables whose changes cascade to the
+    listed tables are needed. An excluded table is never added, and counts as missing from the
+    server.
+    """
+    tables = {table for table in tables if not patterns.cannot_add(table.schema, table.name)}
+    upwards = [(key.child, key.parent) for key in keys]
+    found = _reachable_tables(patterns, [*upwards, *((parent, child) for child, parent in upwards)])
+    if not found.issubset(tables):
+        cascades = [(key.child, key.parent) for key in keys if key.may_change_rows]
+        found = _reachable_tables(patterns, cascades).intersection(tables)
+    if len(found) + len(patterns.texts) > PATTERNS_MAX:
+        return []
+    return sorted(pattern_for(table.schema, table.name) for table in found)
+
+
+def later_parents(
+    patterns: TablePatterns, survey: OnlyData, tables: Collection[Table]
+) -> list[str]:
+    """Return patterns for the tables to which the listed tables gain foreign keys during the
+    recovery.
+
+    A table is included only if the server has it, or has the schema in which it will be created.
+    """
+    names, found = [(table.schema, table.name) for table in tables], []
+    for text, is_created in sorted(survey.get("parents", {}).items()):
+        parent = TablePatterns.of([text], patterns.ignore_case)
+        if is_excluded(patterns, text):
+            continue
+        has_schema = any(parent.has_any_of(schema) for schema, _ in names)
+        if not parent.unmatched(names) or (is_created and has_schema):
+            found.append(text)
+    return found if len(found) + len(patterns.texts) <= PATTERNS_MAX else []
+
+
+def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Table]]) -> set[Table]:
+    """Return the unlisted tables that can be reached from the listed tables along these edges."""
+    outward = [(here, there) for here, there in steps if not has(patterns, there)]
+    found = {there for here, there in outward if has(patterns, here)}
+    while more := {there for here, there in outward if here in found} - found:
+        found |= more
+    return found
+
+
+def check_keys(
+    patterns: TablePatterns, keys: Collection[ForeignKey], more: Sequence[str] = ()
+) -> None:
+    """Raise TargetError if a foreign key connects a listed table with an unlisted table.
+
+    `more` is the result of `needed`, which the hint suggests adding.
+    """
+    crossing = [key for key in keys if has(patterns, key.child) != has(patterns, key.parent)]
+    if blind := [key for key in crossing if key.may_change_rows and has(patterns, key.child)]:
+        if hidden := [str(key.child) for key in blind if key.on_delete == HIDDEN]:
+            raise TargetError(
+                f"this account cannot see whether foreign keys of {some(hidden)} cascade",
+                hint="use an account with all privileges",
+            )
+        parents = sorted({pattern_for(key.parent.schema, key.parent.name) for key in blind})
+        everything = patterns.widened(sorted({*parents, *more}))
+        raise TargetError(
+            f"changes of {some(parents)} cascade to "
+            f"{some(sorted({str(key.child) for key in blind}))}, and the log does not have the "
+            "rows that a cascade changes",
+            hint=f"with a backup that has both, use {option(everything)}",
+        )
+    if crossing:
+        drops = "; ".join(
+            f"ALTER TABLE {in_sql(key.child)} DROP FOREIGN KEY {sql_name(key.name)}"
+            for key in crossing
+        )
+        hint = f"on the server: SET sql_log_bin=0; {drops}; and repeat the command"
+        if adds := "; ".join(
+            _add_foreign_key_sql(key) for key in crossing if has(patterns, key.child)
+        ):
+            hint += (
+                ". Before you copy the tables back, or the source loses the keys too: "
+                f"SET sql_log_bin=0, foreign_key_checks=0; {adds}"
+            )
+        raise TargetError(
+            "foreign keys would be checked against tables that are not recovered: "
+            f"{some([f'{key.child} to {key.parent}' for key in crossing])}",
+            hint=hint,
+        )
+
+
+def _add_foreign_key_sql(key: ForeignKey) -> str:
+    """Build the ALTER TABLE that adds this foreign key, which must have no action that changes
+    rows.
+    """
+    own, other = (", ".join(map(sql_name, names)) for names in (key.columns, key.referenced))
+    return (
+        f"ALTER TABLE {in_sql(key.child)} ADD CONSTRAINT {sql_name(key.name)} "
+        f"FOREIGN KEY ({own}) REFERENCES {in_sql(key.parent)} ({other})"
+    )
+
+
+def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[str]:
+    """Yield warnings about how the listed tables and their schemas may differ from the source's."""
+    if changed := [f"{what} ({gtid})" for what, gtid in survey["definitions"].items()]:
+        rest = ". For all of them: kingbus recover plan --json" if len(changed) > NAMED_MAX else ""
+        yield (
+            f"--only leaves out the statements that create, change or drop {some(changed)}{rest}"
+        )
+    skipped = [
+        transaction
+        for transaction in survey["unfilterable"]
+        if left_out.contains(gtid := one_transaction(transaction["gtid"]))
+        or not lacking(start, gtid)
+    ]
+    for reason, gtids in _by_reason(skipped).items():
+        yield (
+            f"{some(gtids)} could not be filtered and is left out, with whatever it did to "
+            f"these tables: {reason_for('--only', reason)}"
+        )
+
+
+def check_checksum_tables(
+    survey: OnlyData, tables: Collection[Table], triggered: Collection[Table]
+) -> Iterator[str]:
+    """Raise TargetError if pt-table-checksum's table has a trigger, which may write any table.
+
+    The tool logs statements, so the log lacks what the trigger did. Yields a warning if the table
+    is not among the server's `tables`.
+    """
+    for name, gtid in survey["checksum_tables"].items():
+        if name in map(str, triggered):
+            reason = f"it is logged as a statement, and fires a trigger on {plain(name)}"
+            raise _unfilterable_error(gtid, reason, (), otherwise=RECOVER_ALL_HINT)
+        if name not in map(str, tables):
+            yield (
+                f"pt-table-checksum's statements such as {gtid} are left out. Check at the source "
+                f"with SHOW TRIGGERS that no trigger on {plain(name)} writes to these tables"
+            )
+
+
+def of_unmatched_exclusions(patterns: TablePatterns, tables: Collection[Table]) -> Iterator[str]:
+    """Warn of exclusions that match none of the server's tables, since they may be misspelled."""
+    names = [(table.schema, table.name) for table in tables]
+    if unmatched := patterns.unmatched_exclusions(names):
+        yield (
+            f"--only {some(unmatched)} excludes no table that the server has: check the spelling, "
+            "unless the backup lacks that table"
+        )
+
+
+def is_excluded(patterns: TablePatterns, name: str) -> bool:
+    """Return whether the list excludes a table, so that adding its name would have no effect."""
+    ((schema, table),) = TablePatterns.of([name]).names
+    return patterns.cannot_add(schema, table or "")
+
+
+def has(patterns: TablePatterns, table: Table) -> bool:
+    """Tell whether the patterns select this table for recovery."""
+    return patterns.matches(table.schema, table.name)

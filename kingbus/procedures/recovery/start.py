@@ -1,0 +1,106 @@
+"""Checks where a restored server stands in the log, before anything is applied."""
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+from kingbus.api_types import RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MYSQL
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.recovery.checks import knows_its_set, reset_gtid_statements
+from kingbus.procedures.recovery.evidence import SET_CHARACTERS_MAX
+from kingbus.procedures.recovery.samples import Sample, shown_unapplied
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.recovery.plan import flavor_of, lacking, one_transaction, text_of
+from kingbus.servers.dialect import quoted
+from kingbus.texts import plain
+
+_SERVERS_AT_ONCE: Final = 80
+"""The number of server UUIDs whose last GTIDs fit into one search."""
+
+
+def holes_in(
+    start: GtidSet, history: History, plan_after: Callable[[str], RecoveryPlanData]
+) -> tuple[GtidSet, str]:
+    """Return the transactions that a GTID set lacks before its newest transaction, and that GTID.
+
+    "Newest" refers to the order of the log, because Group Replication members number their
+    transactions in blocks.
+    """
+    holes, newest, upto = GtidSet(), "", GtidSet()
+    if flavor_of(start) != MYSQL or len(list(islice(start.runs(), 2))) < 2:
+        return holes, newest
+    lasts = list({(uuid, tag): last for uuid, tag, _, last in start.runs()}.items())
+    for at in range(0, len(lasts), _SERVERS_AT_ONCE):
+        ends = GtidSet()
+        for (uuid, tag), last in lasts[at : at + _SERVERS_AT_ONCE]:
+            ends.add(uuid, tag, last, last)
+        found, _ = history.among(ends, limit=_SERVERS_AT_ONCE)
+        if found and not upto.contains(one_transaction(found[-1]["gtid"])):
+            newest = found[-1]["gtid"]
+            upto = GtidSet.parse(plan_after(newest)["end"])
+    return lacking(start, upto), newest
+
+
+def check_holes(
+    target: Target,
+    status: TargetStatus,
+    start: GtidSet,
+    history: History,
+    plan_after: Callable[[str], RecoveryPlanData],
+    *,
+    is_named: bool,
+) -> None:
+    """Raise TargetError unless the server's rows prove that the gaps in its GTID set are unapplied.
+
+    InnoDB stores only the GTIDs of transactions that it took part in. Without the binary logs, the
+    other transactions look like gaps that a parallel replica has not applied yet. A set that the
+    operator names proves nothing, because it may have been read from this same server.
+    """
+    holes, newest = holes_in(start, history, plan_after)
+    if not holes:
+        return
+    unknown = holes.subtract(shown_unapplied(history, target, holes, start.union(holes)))
+    if not unknown:
+        return
+    statements = reset_gtid_statements(status, start.union(unknown))
+    if knows_its_set(status) and status.executed.contains(start):
+        statements = [f"SET GLOBAL gtid_purged={quoted(f'+{unknown}')}"]
+
+    def repeat(closed: GtidSet) -> str:
+        option = f" with --backup-gtids '{start.union(closed)}'" if is_named else ""
+        return f"repeat the command{option}"
+
+    raise TargetError(
+        f"the {'backup' if is_named else 'server'}'s GTID set has holes, and nothing shows whether "
+        f"their changes are in its data: {plain(str(unknown), SET_CHARACTERS_MAX)}",
+        hint="a copy of a source's files without its binary logs has them; then, on the server: "
+        f"{'; '.join(statements)}; and {repeat(unknown)}. Only if it is of a replica that had not "
+        "applied them yet: run the statements that `kingbus recover plan "
+        f"--backup-gtids '{start}' --after {newest}` prints, and {repeat(holes)}",
+    )
+
+
+def check_sample(sample: Sample, status: TargetStatus, start: GtidSet, backup: GtidSet) -> None:
+    """Raise TargetError if the sampled rows belong to another position than `start`.
+
+    `backup` is the GTID set of the named backup, or `start` if no backup was named.
+    """
+    if not sample.is_elsewhere:
+        return
+    hint = (
+        "name the backup that it holds: --backup PATH or --backup-gtids SET. If that is this one, "
+        "it is not of one moment, like a dump that took no snapshot: restore another backup"
+    )
+    if lacking(backup, start):
+        statements = "; ".join(reset_gtid_statements(status, backup))
+        hint = (
+            f"if the backup was loaded again, on the server: {statements}; and repeat the command"
+        )
+    raise TargetError(
+        f"the server's rows are not those of {plain(text_of(start), SET_CHARACTERS_MAX)}. "
+        f"{sample.difference}",
+        hint=hint,
+    )

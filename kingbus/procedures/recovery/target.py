@@ -1,0 +1,488 @@
+"""Queries and controls the restored server, over a connection that is reopened when it is lost.
+
+This module makes no decisions. Its results have the same form for MySQL and MariaDB.
+"""
+
+import time
+from collections.abc import Callable, Iterable
+from typing import Any, Final, TypeVar
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MYSQL, Position
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, in_sql
+from kingbus.procedures.recovery import rights
+from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
+from kingbus.procedures.recovery.own_log import leave_tables_alone, only_empty, was_applied
+from kingbus.procedures.recovery.target_status import TargetError, TargetLostError, TargetStatus
+from kingbus.rows.errors import InexactError
+from kingbus.rows.sessions import LAX_MODE, SESSION
+from kingbus.security.secrets import Secret
+from kingbus.servers.client import Client, Row
+from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
+from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
+from kingbus.servers.privileges import Needs
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.statements.statement import DELETE, UPDATE, Table
+
+LOGIN_SECONDS_MAX: Final = 30.0
+ANSWER_SECONDS_MAX: Final = 600.0
+"""The timeout of a statement. It is long because STOP REPLICA waits for the current transaction."""
+COUNT_SECONDS_MAX: Final = 6 * 3600.0
+POLL_SECONDS_MAX: Final = 30.0
+"""How long to wait for a progress query before the server counts as hung or unreachable."""
+LOCK: Final = "kingbus recover run"
+"""The name of the GET_LOCK lock that keeps other recoveries away until the connection closes."""
+LOCK_SECONDS_MAX: Final = 5
+"""How long to wait for the lock, so that the server can notice that an earlier command was
+killed.
+"""
+AWAY_SECONDS_MAX: Final = 600.0
+"""How long to wait for a lost server to return. Crash recovery after a restart may take minutes."""
+
+_NO_FILTERS: Final = frozenset(
+    ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
+)
+_SETTING: Final = frozenset(("CASCADE", "SET NULL"))
+_STRICT: Final = frozenset(("", "OFF", "STRICT"))
+"""The values of the skip-errors and exec-mode variables with which every error stops a replica."""
+_SYSTEM: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
+
+_OWN_TABLES: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM})"
+_T = TypeVar("_T")
+
+
+class Target:
+    """The server that is being recovered. All methods block, and only one thread may call them."""
+
+    def __init__(
+        self, address: Address, *, user: str, password: Secret, policy: LoginPolicy = ANY_SERVER
+    ) -> None:
+        self.address = address
+        self._client = Client(
+            str(address),
+            user=user,
+            password=password,
+            policy=policy,
+            login_seconds=LOGIN_SECONDS_MAX,
+            seconds=ANSWER_SECONDS_MAX,
+            after_login=self._relock_after_login,
+        )
+        self._read_seconds = ANSWER_SECONDS_MAX
+        self._is_claimed = False
+        self._catalogue: Catalogue | None = None
+        self.without_transactions: set[Table] = set()
+        """The server's MyISAM and Aria tables. The first call of `shape` fills this set."""
+        self.user = user
+        self.dialect = Dialect(flavor=MYSQL, version=(0,))
+        """The server's dialect of replication statements. `status` sets it."""
+
+    def close(self) -> None:
+        self._client.close()
+
+    def claim(self) -> None:
+        """Keep other recoveries away until this connection ends. Raises TargetError."""
+        owner = self._lock()
+        if owner:
+            raise TargetError(
+                f"another `kingbus recover run` works on {self.address}",
+                hint=f"wait for it; if it no longer runs, on the server: KILL {owner}",
+            )
+        self._is_claimed = True
+
+    def poll(self) -> tuple[ReplicaStatus | None, GtidSet]:
+        """Read the server's replica status, and then its executed GTID set.
+
+        Raises TargetLostError if the server does not answer within POLL_SECONDS_MAX.
+        """
+        self._read_seconds = POLL_SECONDS_MAX
+        try:
+            return self.replication(), self.executed()
+        finally:
+            self._read_seconds = ANSWER_SECONDS_MAX
+
+    def was_applied(self, gtid: GtidSet, executed: GtidSet) -> bool | None:
+        """Tell whether the server really applied a GTID that it counts as executed; None if
+        unknown.
+        """
+        if self.dialect.is_mariadb:
+            return None
+        return was_applied(self._client, gtid, executed)
+
+    def leave_tables_alone(self, gtids: GtidSet, executed: GtidSet) -> bool:
+        """Tell whether the server's binary log proves that these GTIDs changed no application
+        data.
+        """
+        if not gtids or self.dialect.is_mariadb:
+            return not gtids
+        return leave_tables_alone(self._client, gtids, executed, self._of_engines("'MEMORY'"))
+
+    def has_only_emptied(self, gtids: GtidSet, status: TargetStatus) -> bool:
+        """Tell whether the server's binary log proves that these GTIDs only emptied its MEMORY
+        tables.
+        """
+        if not (gtids and status.in_memory) or self.dialect.is_mariadb:
+            return False
+        return only_empty(self._client, gtids, status.executed, status.in_memory)
+
+    def require(self, needs: Needs) -> None:
+        """Raise TargetError if the user lacks a privilege."""
+        _with_target_errors(lambda: self._client.require(needs, error=TargetError))
+
+    def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
+        """Reconnect after the server was lost, and report the reason if the first attempt fails.
+
+        Raises TargetLostError if the server does not return.
+        """
+        give_up_at = time.monotonic() + AWAY_SECONDS_MAX
+        is_reported = False
+        while True:
+            try:
+                self.ask("SELECT 1")
+            except TargetLostError:
+                if time.monotonic() > give_up_at:
+                    raise
+                if not is_reported:
+                    report(f"{lost}; waiting for it")
+                    is_reported = True
+                time.sleep(1)
+            else:
+                return
+
+    # -- statements -------------------------------------------------------------------------
+
+    def ask(self, statement: str) -> list[Row]:
+        """Run a statement, and return its rows as dictionaries. Raises TargetError and
+        TargetLostError.
+        """
+        return _with_target_errors(lambda: self._client.ask(statement, seconds=self._read_seconds))
+
+    def query_with_long_timeout(self, query: str) -> list[tuple[Any, ...]]:
+        """Run a query with a timeout long enough for a table scan, and return its rows as
+        tuples.
+        """
+        return _with_target_errors(lambda: self._client.rows(query, seconds=COUNT_SECONDS_MAX))
+
+    def perform(self, statements: Iterable[str]) -> None:
+        """Execute the statements in order, on one connection."""
+        for statement in statements:
+            self.ask(statement)
+
+    def _lock(self) -> int:
+        """Take the recovery lock and return 0, or return the ID of the connection that holds the
+        lock.
+        """
+        while True:
+            got = f"GET_LOCK('{LOCK}', {LOCK_SECONDS_MAX})"
+            held, owner = self.ask(f"SELECT {got}, IS_USED_LOCK('{LOCK}')")[0].values()
+            if held == 1 or owner:
+                return 0 if held == 1 else int(owner)
+
+    def _relock_after_login(self) -> None:
+        if self._is_claimed and self._lock():
+            self.close()
+            raise TargetLostError(f"{self.address} has not closed the previous connection yet")
+
+    def _value(self, expression: str, unknown: str = "") -> str:
+        """Return the value of an SQL expression as text, or `unknown` if the server does not
+        support it.
+        """
+        try:
+            rows = self.ask(f"SELECT {expression} AS value")
+        except _RefusedError as error:
+            if error.is_unsupported:
+                return unknown
+            raise
+        value = rows[0]["value"]
+        return "" if value is None else str(value)
+
+    def _rows(self, statement: str) -> list[dict[str, Any]]:
+        """Run a statement and return its rows, or no rows if the server does not support the
+        statement.
+        """
+        try:
+            return self.ask(statement)
+        except _RefusedError as error:
+            if error.is_unsupported:
+                return []
+            raise
+
+    def _is_on(self, variable: str) -> bool:
+        return self._value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
+
+    # -- state -------------------------------------------------------------------------------
+
+    def status(self) -> TargetStatus:
+        """Read everything that determines whether the server can be recovered."""
+        self.require(rights.INSPECT)
+        version = self._value("VERSION()")
+        self.dialect = Dialect.of_server(version)
+        flavor, is_mariadb = self.dialect.flavor, self.dialect.is_mariadb
+        return TargetStatus(
+            flavor=flavor,
+            version=version,
+            server_id=int(self._value("@@GLOBAL.server_id", "0") or 0),
+            server_uuid=self._value("@@GLOBAL.server_uuid").lower(),
+            has_gtids=is_mariadb or self._value("@@GLOBAL.gtid_mode", "OFF").upper() == "ON",
+            has_binlog=self._is_on("log_bin"),
+            super_read_only=self._is_on("super_read_only"),
+            executed=self.executed(),
+            purged=self._purged_gtids(),
+            tables=self._count(f"information_schema.{_OWN_TABLES}"),
+            readers=[
+                f"{row['User']}@{row['Host']}"
+                for row in self.ask("SHOW PROCESSLIST")
+                if str(row["Command"]).startswith("Binlog Dump")
+            ],
+            group=self._group(),
+            events=self._is_on("event_scheduler")
+            and self._count("information_schema.events WHERE status = 'ENABLED'"),
+            settings={
+                name: int(self._value(f"@@GLOBAL.{name}", "0"))
+                for name in (self.dialect.workers, self.dialect.net_timeout)
+            },
+            filters=self._filters(),
+            passes_over=self._error_skipping_settings(),
+            replication=self.replication(),
+            in_memory=self._of_engines("'MEMORY'"),
+            uncloned=self._of_engines("'MyISAM', 'CSV', 'ARCHIVE'"),
+            is_clone=self._is_clone(),
+        )
+
+    def ignores_case(self) -> bool:
+        return self._value("@@lower_case_table_names") != "0"
+
+    def tables(self) -> set[Table]:
+        """List the server's tables, without system tables, views and sequences."""
+        return self._tables("'VIEW', 'SEQUENCE'")
+
+    def tables_and_sequences(self) -> set[Table]:
+        """List the server's tables and sequences, which are the objects that a table filter can
+        name.
+        """
+        return self._tables("'VIEW'")
+
+    def _tables(self, without: str) -> set[Table]:
+        return self._named(f"{_OWN_TABLES} AND table_type NOT IN ({without})")
+
+    def _of_engines(self, engines: str, types: str = "<> 'VIEW'") -> list[Table]:
+        found = self._named(f"{_OWN_TABLES} AND engine IN ({engines}) AND table_type {types}")
+        return sorted(found, key=str)
+
+    def versioned(self) -> set[Table]:
+        """List the system-versioned tables of a MariaDB server."""
+        return self._named("tables WHERE table_type = 'SYSTEM VERSIONED'")
+
+    def with_floats(self) -> set[Table]:
+        return self._named("columns WHERE data_type = 'float'")
+
+    def _named(self, rows: str) -> set[Table]:
+        query = f"SELECT table_schema AS s, table_name AS t FROM information_schema.{rows}"  # noqa: S608
+        return {Table(row["s"], row["t"]) for row in self.ask(query)}
+
+    def schemas(self) -> dict[str, str]:
+        """Map each of the server's schemas to its default collation."""
+        rows = self.ask(
+            "SELECT schema_name AS s, default_collation_name AS c FROM information_schema.schemata"
+        )
+        return {str(row["s"]): str(row["c"]) for row in rows}
+
+    def _is_clone(self) -> bool:
+        """Tell whether the server's data came from CLONE.
+
+        Only the clone plugin records that, and only if it replaced the data of a running server.
+        """
+        has_plugin = self._count("information_schema.plugins WHERE plugin_name = 'clone'")
+        return bool(has_plugin and self._rows("SELECT 1 FROM performance_schema.clone_status"))
+
+    def empty_among(self, tables: Iterable[Table]) -> list[Table]:
+        """List the `tables` that have no rows.
+
+        This opens the tables. When a server first opens a MEMORY table, it logs a transaction that
+        empties the table.
+        """
+        query = "SELECT 1 FROM {} LIMIT 1"
+        return [table for table in tables if not self.ask(query.format(in_sql(table)))]
+
+    def shape(self, table: Table) -> TableStructure | None:
+        """Read a table's definition.
+
+        Return None unless the table is an ordinary table whose changes are all logged under its own
+        name. Foreign keys are cached until `clear_definition_cache` is called.
+        """
+        if table.schema in SYSTEM_SCHEMAS:
+            return None
+
+        def look() -> TableStructure | None:
+            client = self._client
+            if self._catalogue is None:
+                client.perform((*SESSION, LAX_MODE))
+                is_mariadb = self.dialect.is_mariadb
+                self._catalogue = Catalogue(client.rows, client.grants(), is_mariadb=is_mariadb)
+                engines = "'Aria'" if self._of_engines("'MRG_MyISAM'") else "'Aria', 'MyISAM'"
+                self.without_transactions = set(self._of_engines(engines, "= 'BASE TABLE'"))
+            if table in self.without_transactions:
+                return self._catalogue.read_any_table(table)
+            return self._catalogue.shape(table)
+
+        try:
+            return _with_target_errors(look)
+        except (RefusedError, InexactError):
+            return None
+
+    def clear_definition_cache(self) -> None:
+        self._catalogue = None
+
+    def definition(self, table: Table) -> str:
+        """Return a table's CREATE TABLE statement. Call `shape` first, which sets up the
+        session.
+        """
+        return _text(self.ask(f"SHOW CREATE TABLE {in_sql(table)}")[0]["Create Table"])
+
+    def has_at_most(self, table: Table, rows: int) -> bool:
+        """Tell whether a table has at most `rows` rows, reading no more than `rows` + 1."""
+        return self._count(f"(SELECT 1 FROM {in_sql(table)} LIMIT {rows + 1}) AS t") <= rows  # noqa: S608
+
+    def count_rows(self, table: Table) -> int:
+        """Count a table's rows, which takes as long as a scan of one of its indexes."""
+        return int(self.query_with_long_timeout(f"SELECT COUNT(*) FROM {in_sql(table)}")[0][0])  # noqa: S608
+
+    def count_programs(self, kind: str) -> int:
+        """Count the server's `triggers`, `routines` or `views` outside the system schemas."""
+        column = {"triggers": "trigger", "routines": "routine", "views": "table"}[kind]
+        return self._count(f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM})")
+
+    def foreign_keys(self) -> list[ForeignKey]:
+        """List the foreign keys of all tables."""
+        return keys_of(map(dict.values, self.ask(KEYS)), map(dict.values, self.ask(RULES)))
+
+    def setting_keys(self) -> list[tuple[str, Table, Table]]:
+        """List the foreign key actions that set values, each as the kind of change, parent and
+        child.
+        """
+        return [
+            (kind, key.parent, key.child)
+            for key in self.foreign_keys()
+            for kind, sets in (
+                (UPDATE, key.on_update in _SETTING),
+                (DELETE, key.on_delete == "SET NULL"),
+            )
+            if sets
+        ]
+
+    def indirect(self) -> set[Table]:
+        """List the views and the tables with triggers, through which a statement can change other
+        tables.
+        """
+        return self._named(
+            "views UNION SELECT event_object_schema, event_object_table"
+            " FROM information_schema.triggers"
+        )
+
+    def prepared(self) -> list[str]:
+        """List the IDs of the prepared XA transactions, in the form that XA COMMIT takes."""
+        if self.dialect.is_mariadb:
+            return [_text(row["data"]) for row in self._rows("XA RECOVER FORMAT='SQL'")]
+        found = []
+        for row in self._rows("XA RECOVER CONVERT XID"):
+            digits, first = _text(row["data"]).removeprefix("0x"), 2 * int(row["gtrid_length"])
+            found.append(f"X'{digits[:first]}',X'{digits[first:]}',{row['formatID']}")
+        return found
+
+    def _filters(self) -> list[str]:
+        """List the global replication filters. A channel's own filters appear in its replica
+        status.
+        """
+        if self.dialect.is_mariadb:
+            rows = self.ask("SHOW GLOBAL VARIABLES LIKE 'replicate\\_%'")
+            return [
+                f"{row['Variable_name']}={row['Value']}"
+                for row in rows
+                if row["Value"] and str(row["Variable_name"]) not in _NO_FILTERS
+            ]
+        return [
+            f"{row['name']}={row['rule']}"
+            for row in self._rows(
+                "SELECT filter_name AS name, filter_rule AS rule"
+                " FROM performance_schema.replication_applier_global_filters"
+            )
+            if row["rule"]
+        ]
+
+    def _error_skipping_settings(self) -> list[str]:
+        """List the settings that make replication continue after an error, each as `name=value`."""
+        # The prefix is `replica` or `slave`, depending on the version.
+        word, _, _ = self.dialect.workers.partition("_")
+        names = (f"{word}_skip_errors", f"{word}_exec_mode")
+        values = {name: self._value(f"@@GLOBAL.{name}") for name in names}
+        return [f"{name}={value}" for name, value in values.items() if value.upper() not in _STRICT]
+
+    def _count(self, rows: str) -> int:
+        return int(self._value(f"(SELECT COUNT(*) FROM {rows})", "0"))  # noqa: S608
+
+    def _group(self) -> str:
+        members = self._rows(
+            "SELECT member_state AS state FROM performance_schema.replication_group_members"
+            " WHERE member_state IN ('ONLINE', 'RECOVERING')"
+        )
+        if members:
+            return "Group Replication"
+        status = {
+            str(row["Variable_name"]): str(row["Value"])
+            for row in self.ask("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_size'")
+        }
+        size = status.get("wsrep_cluster_size", "0")
+        is_member = self._is_on("wsrep_on") and size.isdigit() and int(size) > 0
+        return "a Galera cluster" if is_member else ""
+
+    def executed(self) -> GtidSet:
+        """Read `gtid_executed`, or for MariaDB the later of the applied and the logged position.
+
+        A copy of a MariaDB source has only the logged position.
+        """
+        if not self.dialect.is_mariadb:
+            return GtidSet.parse(self._value("@@GLOBAL.gtid_executed"))
+        found = Position.parse(",".join(self._positions()))
+        return GtidSet.parse(str(found))
+
+    def _positions(self) -> tuple[str, str]:
+        """Read MariaDB's applied position and its logged position."""
+        return self._value("@@GLOBAL.gtid_slave_pos"), self._value("@@GLOBAL.gtid_binlog_pos")
+
+    def _purged_gtids(self) -> GtidSet:
+        """Read the executed GTIDs that the server's binary logs lack; see `TargetStatus.purged`."""
+        if not self.dialect.is_mariadb:
+            return GtidSet.parse(self._value("@@GLOBAL.gtid_purged"))
+        applied, logged = (Position.parse(text).last for text in self._positions())
+        rest = {domain: end for domain, end in applied.items() if domain not in logged}
+        return GtidSet.parse(str(Position(rest)))
+
+    def replication(self) -> ReplicaStatus | None:
+        """Read the server's replica status, or return None if it is not set up as a replica."""
+        channels = _with_target_errors(
+            lambda: self._client.replica_status(seconds=self._read_seconds)
+        )
+        # Prefer a named channel: a recovery never creates one, so it must cause a refusal.
+        return min(channels, key=lambda channel: not channel.name, default=None)
+
+
+class _RefusedError(TargetError):
+    def __init__(self, error: ServerRefusedError) -> None:
+        super().__init__(str(error))
+        self.is_unsupported = error.is_unsupported
+
+
+def _with_target_errors(run: Callable[[], _T]) -> _T:
+    try:
+        return run()
+    except ServerLostError as error:
+        raise TargetLostError(str(error)) from error
+    except ServerRefusedError as error:
+        raise _RefusedError(error) from error
+
+
+def _text(value: str | bytes) -> str:
+    return value.decode(errors="replace") if isinstance(value, bytes) else value

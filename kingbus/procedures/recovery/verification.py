@@ -1,0 +1,285 @@
+"""Compares the server of a recovery with its backup and the log, and collects the warnings."""
+
+import sqlite3
+from collections.abc import Callable
+from dataclasses import replace
+
+from kingbus.api_types import RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.log.found import Found, is_after
+from kingbus.procedures.recovery import (
+    checks,
+    evidence,
+    mistakes,
+    samples,
+    selection,
+    warnings,
+)
+from kingbus.procedures.recovery.backup import BackupState
+from kingbus.procedures.recovery.migrations import Migrations, read_migrations, up_to_end
+from kingbus.procedures.recovery.planning import Planner, RecoveryOptions
+from kingbus.procedures.recovery.samples import Sample
+from kingbus.procedures.recovery.scope import Scope
+from kingbus.procedures.recovery.start import check_sample
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.recovery.dependence import STATEMENT
+from kingbus.recovery.plan import lacking
+from kingbus.search.question import transactions
+from kingbus.statements.statement import ALL_TABLES, Table
+
+
+def wanted_by(scope: Scope | None) -> Callable[[Table], bool]:
+    return lambda table: scope is None or selection.has(scope.patterns, table)
+
+
+class Verification:
+    """Checks the server's data before and after one recovery run, and collects the warnings.
+
+    All methods block. `report` receives the messages.
+    """
+
+    def __init__(
+        self,
+        history: History,
+        target: Target,
+        options: RecoveryOptions,
+        planner: Planner,
+        report: Callable[[str], None],
+    ) -> None:
+        self._history = history
+        self._target = target
+        self._options = options
+        self._planner = planner
+        self._report = report
+        self._migrations = Migrations()
+        self.is_compared = False
+        """Whether the server's rows were counted and compared with its dump."""
+        self.at_start = self.at_end = self.of_mistake = Sample()
+        """The results of comparing rows with the log at the start, at the end, and for the
+        mistake.
+        """
+        self.backfill_file: str | None = None
+        """The file with the keys of the rows that later data migrations have missed."""
+        self.warnings: list[str] = []
+        """The warnings about how the server's data may differ from the source's data at the chosen
+        end.
+        """
+
+    def warn(self, *texts: str) -> None:
+        """Warn now, while the operator can still stop the command, and again at the end."""
+        for text in texts:
+            self.warnings.append(text)
+            self._report(text)
+
+    def check_contains_backup(
+        self, status: TargetStatus, named: BackupState, backup: GtidSet, *, resets: bool
+    ) -> None:
+        """Raise TargetError unless the server contains the backup, as far as that can be
+        checked.
+        """
+        target, holds_dump = self._target, False
+        tables = target.tables() if named.tables or named.schemas else set()
+        evidence.check_schemas(named.schemas, {table.schema for table in tables}, backup)
+        if named.tables:
+            names = evidence.same_tables(named.tables, tables)
+            evidence.check_tables(named.tables, names, backup)
+            for table, rows in named.tables.items():
+                if rows is not None:
+                    evidence.check_rows(table, rows, target.count_rows(names[table]), backup)
+            for kind, count in named.programs.items():
+                evidence.check_programs(kind, count, target.count_programs(kind), backup)
+            self.is_compared, holds_dump = True, len(names) == len(tables)
+        if not resets:
+            return
+        own = checks.own_writes(status)
+        is_untouched = not holds_dump and target.leave_tables_alone(own, status.executed)
+        if not evidence.may_reset(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
+            self.warn(evidence.check_discarded(status, self._options.discarded))
+        elif evidence.is_older(status, backup) and not holds_dump:
+            self.warn(warnings.older_backup_warning(status.executed.subtract(own)))
+
+    def check_migrations(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+        """Raise TargetError if a later migration may skip or damage the rows that the mistake
+        removed.
+        """
+        self._migrations = read_migrations(
+            self._history, self._target, plan, self._planner.left_out, wanted_by(scope)
+        )
+        for found, hint in (
+            (
+                self._migrations.doubts,
+                "to apply it: --accept-dependent. To end there instead: --before {}",
+            ),
+            (
+                self._migrations.nulls,
+                (
+                    "end at --before {}. To go on from there, replace the NULLs on the server "
+                    "after SET sql_log_bin=0, and repeat this with that end as --backup-gtids"
+                ),
+            ),
+        ):
+            for gtid, doubt in found:
+                if not self._options.accepts_dependent:
+                    raise TargetError(doubt, hint=hint.format(gtid))
+                self.warn(doubt)
+        for migration in self._migrations.of_data:
+            if migration.is_dependent and not self._options.accepts_dependent:
+                raise TargetError(
+                    migration.text,
+                    hint="--accept-dependent goes on, and saves the keys of the rows that need the "
+                    f"backfill again. To end there instead: --before {migration.gtid}",
+                )
+            self.warn(migration.warning)
+
+    def compare_start(
+        self,
+        status: TargetStatus,
+        plan: RecoveryPlanData,
+        scope: Scope | None,
+        *,
+        start: GtidSet,
+        backup: GtidSet,
+    ) -> None:
+        if not start:
+            return
+        sample = self.at_start = self._sample(plan, scope, start)
+        is_resumed = checks.is_resumed(status)
+        # After an interruption, the operator may have repaired rows by hand, following a hint.
+        if not (is_resumed or plan.get("left_out_in_backup")):
+            check_sample(sample, status, start, backup)
+        if sample.differ:
+            self.warn(f"before anything was applied, {sample.difference}")
+        elif lacking(backup, start) and not (is_resumed or sample.earlier):
+            self.warn(
+                "the server counts more as executed than its backup has, and no row shows "
+                "whether an earlier run applied that, or the backup was loaded again since"
+            )
+
+    def open_emptied_tables(
+        self, status: TargetStatus, scope: Scope | None, start: GtidSet
+    ) -> bool:
+        """Warn of tables whose rows a physical backup lacks, and tell whether opening them logged a
+        GTID.
+
+        The MEMORY tables are opened now, because otherwise replication would open them and the
+        server would log a transaction of its own during the recovery.
+        """
+        in_memory, uncloned = self._target.empty_among(status.in_memory), list[Table]()
+        # CLONE exists only from MySQL 8.0.17 on, which is the version that this tests for.
+        if checks.knows_its_set(status):
+            uncloned = self._target.empty_among(status.uncloned)
+        # Only a physical backup by another tool than CLONE lists its schemas.
+        is_other = self._options.backup is not None and bool(self._options.backup.schemas)
+        may_be_clone = status.is_clone or (len(uncloned) == len(status.uncloned) and not is_other)
+        for empty, why in (
+            (in_memory, "a MEMORY table is empty when a server starts"),
+            (
+                uncloned if may_be_clone else [],
+                "CLONE copies only the rows of InnoDB tables, and may have made this server",
+            ),
+        ):
+            if start and not self.is_compared:
+                listed = [
+                    each for each in empty if not scope or selection.has(scope.patterns, each)
+                ]
+                self.warn(*warnings.emptied_table_warnings(listed, why))
+        if not status.in_memory:
+            return False
+        return bool(checks.own_writes(replace(status, executed=self._target.executed())))
+
+    def check_result(self, plan: RecoveryPlanData, scope: Scope | None, start: GtidSet) -> None:
+        """Check the server once it has reached the end."""
+        self._check_afterwards(plan)
+        if lacking(start, GtidSet.parse(plan["end"])):
+            self._compare_end(plan, scope)
+        self._check_mistake(plan, scope)
+        if start and not self.at_start.rows:
+            self.warnings.append(warnings.UNCOMPARED)
+        if not self._planner.is_left_out:
+            self.warnings.append(warnings.unknown_outcome_warning(self._planner.left_out))
+
+    def _check_afterwards(self, plan: RecoveryPlanData) -> None:
+        """Add the warnings that only the server can show."""
+        try:
+            if changes := plan.get("left_out_tables"):
+                children = evidence.cascaded_tables(changes, self._target.setting_keys())
+                self.warnings += warnings.foreign_key_warnings(children)
+                indirect = self._target.indirect() if STATEMENT in changes else set()
+                self.warnings += warnings.indirect_write_warnings(
+                    changes.get(STATEMENT, ()), indirect
+                )
+            self.warnings += warnings.prepared_xa_warnings(self._target.prepared())
+        except TargetError as error:
+            self.warnings.append(f"the check for prepared XA transactions failed: {error}")
+
+    def _check_mistake(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+        """Look up the rows of the transactions that the server must not have applied."""
+        backup, following = self._options.backup, self._options.end.get("before") or ""
+        self._target.clear_definition_cache()
+        left_out = self._planner.left_out
+        check = mistakes.MistakeCheck(
+            self._history,
+            self._target,
+            wanted_by(scope),
+            has_backup=bool(plan["from"]),
+            precedes=self._backup_precedes,
+        )
+        if left_out or (following and plan["from"]):
+            self._report("looking up the rows that the mistake touched")
+        try:
+            # If transactions were left out, the server's rows differ from the source's on purpose.
+            self.warnings += check.check_following(
+                transactions(following), compares_rows=not left_out
+            )
+            if left_out:
+                applied = up_to_end(self._history, plan).subtract(left_out)
+                self.warnings += check.of_left_out(left_out, applied, self._migrations)
+                self.backfill_file = check.backfill_file
+            self.of_mistake = Sample(rows=check.rows.total(), tables=len(check.rows))
+            if backup is not None and backup.may_be_ahead:
+                first = mistakes.first_of(self._history, left_out.union(transactions(following)))
+                self.warnings += warnings.no_snapshot_warnings(
+                    backup, (first[0] if first else plan)["time"]
+                )
+        except (KingbusError, OSError, sqlite3.Error) as error:
+            self.warnings.append(f"the mistake could not be compared with the server: {error}")
+
+    def _backup_precedes(self, transaction: Found) -> bool:
+        """Tell whether the backup's own file, or its rows, show that it lacks a transaction."""
+        backup, unapplied = self._options.backup, self.at_start.first_unapplied
+        has_file = backup is not None and bool(backup.written_at)
+        return has_file or (unapplied is not None and not is_after(unapplied, transaction))
+
+    def _sample(self, plan: RecoveryPlanData, scope: Scope | None, at: GtidSet) -> Sample:
+        """Compare a sample of the server's rows with the log at `at`.
+
+        Tables of left-out transactions are skipped, since they differ from the source's on purpose.
+        """
+        has_left_out = lacking(at, self._planner.left_out) != self._planner.left_out
+        changes = plan.get("left_out_tables", {}).values() if has_left_out else ()
+        spared = {name.casefold() for names in changes for name in names}
+
+        def is_wanted(table: Table) -> bool:
+            names = (table, Table(table.schema, ALL_TABLES), Table(ALL_TABLES, ALL_TABLES))
+            is_listed = scope is None or selection.has(scope.patterns, table)
+            return is_listed and spared.isdisjoint(str(name).casefold() for name in names)
+
+        self._target.clear_definition_cache()
+        try:
+            return samples.compare(self._history, self._target, plan, at, is_wanted)
+        except KingbusError as error:
+            self.warn(f"the server's rows could not be compared with the log: {error}")
+            return Sample()
+
+    def _compare_end(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+        """Warn if the server's rows differ from the rows that the log shows at the end.
+
+        The first changes after the end are usually the mistake, which the backup may have
+        contained.
+        """
+        self.at_end = self._sample(plan, scope, GtidSet.parse(plan["end"]))
+        if self.at_end.differ:
+            self.warnings.append(f"at the end, {self.at_end.difference}")

@@ -1,0 +1,220 @@
+"""Builds the warnings about the data of a recovered server. This module does no I/O.
+
+If there is any warning, a recovery does not claim that the server's data is exactly that of the
+chosen end. Plans from nodes of earlier versions lack some fields.
+"""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from kingbus.api_types import RecoveryPlanData, SyncerStatusData
+from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.inputs.units import parse_time
+from kingbus.procedures.recovery.backup import MAY_HAVE_MISTAKE, BackupState
+from kingbus.procedures.recovery.evidence import SET_CHARACTERS_MAX, some
+from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.recovery.dependence import ANY
+from kingbus.recovery.left_out import is_many, named
+from kingbus.recovery.plan import text_of
+from kingbus.search.question import transactions
+from kingbus.statements.statement import DDL, Table
+from kingbus.texts import plain
+
+BEHIND_SECONDS: Final = 5
+"""The lag up to which the receiver is assumed to have every commit from before the command was
+typed.
+"""
+CLOCKS_SECONDS: Final = 60
+"""How far the source's clock may be ahead of the clock that set the backup file's time."""
+UNCOMPARED: Final = (
+    "no row could be compared with the log at the start, so nothing shows that the server held "
+    "the backup of that moment, and not another day's"
+)
+
+
+def receiver_warning(status: SyncerStatusData) -> str:
+    """Return why the relay may lack the source's newest transactions, or "" if it is up to date."""
+    if status["status"] != "running":
+        why = f"the receiver's status is {status['status']}"
+    elif (behind := status.get("seconds_behind_source") or 0) > BEHIND_SECONDS:
+        why = f"the receiver is {behind} s behind"
+    else:
+        return ""
+    return f"what the relay has not received is missing, and {why}"
+
+
+def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[str]:
+    """Yield warnings about the position that a backup states.
+
+    Raises TargetError for a position that cannot be the source's.
+    """
+    if backup is None:
+        return
+    if backup.doubt:
+        yield backup.doubt
+    if backup.gtids is not None:
+        return
+    place, began = f"{plain(backup.file)}:{backup.position}", plan.get("backup_file_time")
+    hint = "name the GTID set that the backup contains: --backup-gtids SET"
+    if began and backup.written_at and parse_time(began) > backup.written_at + CLOCKS_SECONDS:
+        raise TargetError(
+            f"the backup's position {place} is not one of the source, whose file of that name "
+            f"began after the backup was written, at {began}",
+            hint=hint,
+        )
+    yield (
+        f"the backup names only the position {place}. It was taken for "
+        f"'{plain(plan['from'], SET_CHARACTERS_MAX)}', by the source's file of that name"
+        f"{f', which began at {began}' if began else ''}. That holds only for a backup of the "
+        f"source itself; for one of a replica, {hint}"
+    )
+
+
+def no_snapshot_warnings(backup: BackupState, mistaken_after: str | None) -> Iterator[str]:
+    """Warn if a dump that may not be from one snapshot may have been finished after the mistake.
+
+    `mistaken_after` is a time at or before the first transaction that the server must not have.
+    """
+    is_before = mistaken_after and backup.written_at + CLOCKS_SECONDS < parse_time(mistaken_after)
+    if backup.may_be_ahead and not is_before:
+        yield MAY_HAVE_MISTAKE
+
+
+def end_warnings(plan: RecoveryPlanData) -> Iterator[str]:
+    if not plan["certain"]:
+        yield f"what the source committed after {plan['received_until']} may be missing"
+    if plan.get("doubt"):
+        yield plan["doubt"]
+    if earlier := plan.get("left_out_earlier"):
+        if len(earlier) > SET_CHARACTERS_MAX:
+            earlier = "the set `left_out_earlier` of kingbus recover plan --json"
+        yield (
+            f"the data has the changes of {earlier}, which were left out when another server "
+            f"became the source. To have it without them, restore again and add --without {earlier}"
+        )
+    if had := plan.get("left_out_in_backup"):
+        yield (
+            f"the backup may have the changes of {plain(had, SET_CHARACTERS_MAX)}, which were left "
+            "out when another server "
+            "became the source. To have the data without them, use a backup from before them"
+        )
+
+
+def dependents_of(plan: RecoveryPlanData) -> GtidSet:
+    """Return the later transactions that depend on the left-out transactions."""
+    if "dependent_gtid_set" in plan:
+        return GtidSet.parse(plan["dependent_gtid_set"])
+    return transactions(
+        ",".join(transaction["gtid"] for stop in plan["stops"] for transaction in stop["later"])
+    )
+
+
+def check_dependents(plan: RecoveryPlanData) -> None:
+    """Raise TargetError if later transactions depend on the left-out transactions."""
+    found = dependents_of(plan)
+    if not found:
+        return
+    hint = "see them all: kingbus recover plan --list-dependent. To apply them: --accept-dependent"
+    chain = GtidSet.parse(plan["chain_gtid_set"]) if "chain_gtid_set" in plan else found
+    if chain and not is_many(chain):
+        more = chain.subtract(found).count()
+        also = f", and {more:,} more depending on them" if more else ""
+        hint += f". To leave them out too{also}: --without {chain}"
+    listed = [*(each for stop in plan["stops"] for each in stop["later"]), *plan.get("later", ())]
+    ddl = [each for each in listed if each["kind"] == DDL and not each.get("is_doubtful")]
+    which = _first(found)
+    if ddl and DDL not in plan.get("left_out_tables", {}):
+        which += f". {ddl[0]['gtid']} is DDL on {some(ddl[0]['tables'])}"
+        hint += ". After an online schema change, use kingbus recover undo instead"
+    raise TargetError(
+        f"{_dependent_count_text(found)} on what is left out, and would bring its changes back "
+        "or go wrong "
+        f"without it: {which}",
+        hint=hint,
+    )
+
+
+def of_left_out(plan: RecoveryPlanData) -> Iterator[str]:
+    if doubtful := GtidSet.parse(plan.get("doubtful_gtid_set", "")):
+        yield (
+            f"later transactions met other rows at the source than here, so their result may be "
+            f"wrong: {_first(doubtful)}. See kingbus recover plan --list-dependent"
+        )
+    if found := dependents_of(plan):
+        yield (
+            "the data is not as if what was left out had never happened: "
+            f"{_dependent_count_text(found)} on it, "
+            f"and may have brought its changes back or put values into wrong columns: "
+            f"{_first(found)}"
+        )
+
+
+def unknown_outcome_warning(left_out: GtidSet) -> str:
+    """Warn that the server already counted transactions as executed that it should leave out."""
+    shown = next(each_gtid(left_out)) if is_many(left_out) else named(left_out)
+    return (
+        f"the server had {named(left_out)} before, and nothing shows whether it was left out or "
+        f"applied. See what it changed: kingbus binlog find --gtid '{shown}'"
+    )
+
+
+def foreign_key_warnings(children: Sequence[str]) -> Iterator[str]:
+    if children:
+        yield (
+            f"foreign keys set values in {some(children)}, which the log does not show. Later "
+            "changes of those rows may have brought back what is left out"
+        )
+
+
+def indirect_write_warnings(named: Sequence[str], indirect: Collection[Table]) -> Iterator[str]:
+    """Warn if left-out statements involve a trigger, a view or a stored program.
+
+    `named` lists the tables that those statements name, and `indirect` is the result of
+    `Target.indirect`.
+    """
+    if {name.casefold() for name in named} & {str(table).casefold() for table in (ANY, *indirect)}:
+        yield (
+            "what is left out concerns a trigger, a view or a stored program. The log does not "
+            "show which tables that changes, so later transactions may depend on it unnoticed"
+        )
+
+
+def gtid_gap_warnings(holes: GtidSet) -> Iterator[str]:
+    if holes:
+        yield (
+            "the backup's GTID set has holes, which this plan applies: "
+            f"{plain(str(holes), SET_CHARACTERS_MAX)}. That is right for a replica that had not "
+            "applied them yet, and wrong for a copy of a source's files without its binary logs"
+        )
+
+
+def older_backup_warning(executed: GtidSet) -> str:
+    return (
+        f"the server counted only {plain(text_of(executed), SET_CHARACTERS_MAX)} as executed. If "
+        "it was restored from an older backup than the one named, what came between is missing"
+    )
+
+
+def emptied_table_warnings(tables: Sequence[Table], why: str) -> Iterator[str]:
+    if tables:
+        names = some([str(table) for table in tables])
+        yield f"any rows that {names} had at the backup are missing: {why}"
+
+
+def prepared_xa_warnings(xids: Sequence[str]) -> Iterator[str]:
+    for xid in xids:
+        yield (
+            "an XA transaction was prepared at the end. It keeps its locks, and its changes are "
+            f"not visible. Before applications use the server: XA COMMIT {xid} or XA ROLLBACK {xid}"
+        )
+
+
+def _dependent_count_text(gtids: GtidSet) -> str:
+    count = gtids.count()
+    return "1 later transaction depends" if count == 1 else f"{count:,} later transactions depend"
+
+
+def _first(gtids: GtidSet) -> str:
+    """Format the first GTID of a set in full, followed by the number of other GTIDs."""
+    first, more = next(iter(each_gtid(gtids))), gtids.count() - 1
+    return f"{first} and {more:,} more" if more else first

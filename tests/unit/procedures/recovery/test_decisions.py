@@ -1,0 +1,494 @@
+"""Which servers may be recovered, and what comes next at any point of a recovery."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.cli.common.errors import UsageError
+from kingbus.cli.recover.options import left_out_by
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.recovery import checks, evidence, steps
+from kingbus.procedures.recovery.nodes import Nodes
+from kingbus.procedures.recovery.steps import Stage, Step
+from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from tests.support.cli.restored_servers import OWN, RESTORED, SOURCE
+
+NODE = Address(host="10.0.0.1", port=3390)
+OTHER = Address(host="10.0.0.2", port=3390)
+MARIADB_10 = Dialect.of("mariadb", "10.11.6-MariaDB")
+RESTORED_MARIADB = TargetStatus(
+    flavor="mariadb", version="11.8.3-MariaDB", server_id=7, executed=GtidSet.parse("0-1-6")
+)
+PLAN: Mapping[str, Any] = {
+    "flavor": "mysql",
+    "end": f"{SOURCE}:1-9",
+    "source_uuids": [SOURCE],
+    "source_ids": [1],
+}
+
+
+@pytest.mark.parametrize(
+    ("found", "why"),
+    [
+        ({"group": "Group Replication"}, "is a member of Group Replication"),
+        (
+            {"readers": ["repl@10.0.0.9:4711"]},
+            r"in use: its binary log is read by repl@10\.0\.0\.9",
+        ),
+        (
+            {"replication": ReplicaStatus(address="db1:3306", user="repl", receives="Yes")},
+            "is a live replica of db1:3306",
+        ),
+        (
+            {"replication": ReplicaStatus(address="db1:3306", user="repl")},
+            "is still set up as a replica of db1:3306",
+        ),
+        ({"has_gtids": False}, "has no GTIDs"),
+        ({"executed": GtidSet()}, "has 3 tables, but no GTID set for their content"),
+        (
+            {"passes_over": ["replica_skip_errors=1062"]},
+            "after errors, .*: replica_skip_errors=1062",
+        ),
+        ({"super_read_only": True}, "has super_read_only=ON"),
+        ({"events": 2}, "runs 2 scheduled events"),
+    ],
+)
+def test_a_server_that_must_not_be_touched_is_refused(found: dict[str, Any], why: str) -> None:
+    checks.check(RESTORED, names_backup=False)
+    with pytest.raises(TargetError, match=why) as refused:
+        checks.check(replace(RESTORED, **found), names_backup=False)
+    assert refused.value.hint
+
+
+@pytest.mark.parametrize(
+    ("version", "in_binary_logs", "is_sure"),
+    [
+        ("5.6.51", "", True),  # has no table of them
+        ("5.7.44-log", "", False),
+        ("5.7.44-log", ":5-6", True),
+        ("8.0.16", "", False),
+        ("8.0.17", "", True),
+    ],
+)
+def test_before_8_0_17_gtid_executed_is_trusted_only_if_binary_logs_confirm_it(
+    version: str, in_binary_logs: str, is_sure: bool
+) -> None:
+    """A copy of the files without them may have newer rows than GTIDs."""
+    logged = GtidSet.parse(f"{SOURCE}{in_binary_logs}") if in_binary_logs else GtidSet()
+    facts = replace(RESTORED, version=version, purged=RESTORED.executed.subtract(logged))
+    checks.check(facts, names_backup=True)
+    if is_sure:
+        checks.check(facts, names_backup=False)
+        return
+    with pytest.raises(TargetError, match="may contain more than its gtid_executed"):
+        checks.check(facts, names_backup=False)
+    ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1")
+    checks.check(replace(facts, replication=ours), names_backup=False)
+
+
+def test_mariadb_without_binary_logs_is_refused_unless_its_backup_is_named() -> None:
+    """A source that once was a replica still has the position from before its promotion."""
+    checks.check(RESTORED_MARIADB, names_backup=False)
+    facts = replace(RESTORED_MARIADB, tables=3, purged=GtidSet.parse("0-1-6"))
+    checks.check(facts, names_backup=True)
+    with pytest.raises(TargetError, match="may contain more than its gtid_slave_pos"):
+        checks.check(facts, names_backup=False)
+
+
+def test_a_server_in_the_middle_of_a_recovery_is_not_a_live_replica() -> None:
+    ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1", receives="Yes", applies=True)
+    checks.check(replace(RESTORED, replication=ours), names_backup=False)
+
+
+@pytest.mark.parametrize(
+    ("found", "why"),
+    [
+        ({"server_uuid": SOURCE}, "has the server_uuid of a source"),
+        ({"server_id": 1}, "has the server_id of a source, 1"),
+        (
+            {"executed": GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1-3")},
+            f"has its own transactions, which the source never had: {OWN}:1-3",
+        ),
+        ({"flavor": "mariadb"}, "is MariaDB, but the log is from MySQL"),
+    ],
+)
+def test_a_server_that_is_incompatible_with_the_restore_plan_is_refused(
+    found: dict[str, Any], why: str
+) -> None:
+    checks.check_against(RESTORED, PLAN, names_backup=False)
+    with pytest.raises(TargetError, match=why):
+        checks.check_against(replace(RESTORED, **found), PLAN, names_backup=False)
+
+
+def test_the_ids_of_all_sources_of_mariadb_are_known() -> None:
+    plan = {"flavor": "mariadb", "end": "0-7-9,1-2-3", "source_uuids": [], "source_ids": [2]}
+    with pytest.raises(TargetError, match="server_id of a source, 7"):
+        checks.check_against(RESTORED_MARIADB, plan, names_backup=False)
+
+
+@pytest.mark.parametrize(
+    ("facts", "executed", "statements"),
+    [
+        # It knows what it contains.
+        (RESTORED, f"{SOURCE}:1-6", []),
+        # The same after a recovery has begun.
+        (RESTORED, f"{SOURCE}:1-8", []),
+        # A dump without GTIDs was loaded: what is there is its own.
+        (
+            RESTORED,
+            f"{OWN}:1-3",
+            ["RESET BINARY LOGS AND GTIDS", f"SET GLOBAL gtid_purged='{SOURCE}:1-6'"],
+        ),
+        # A copy of its files knows less than the backup.
+        (
+            replace(RESTORED, version="5.7.44"),
+            f"{SOURCE}:1-2",
+            ["RESET MASTER", f"SET GLOBAL gtid_purged='{SOURCE}:1-6'"],
+        ),
+    ],
+)
+def test_the_gtid_set_of_a_named_backup_is_set_on_the_server(
+    facts: TargetStatus, executed: str, statements: list[str]
+) -> None:
+    backup = GtidSet.parse(f"{SOURCE}:1-6")
+    assert (
+        checks.backup_gtid_statements(replace(facts, executed=GtidSet.parse(executed)), backup)
+        == statements
+    )
+
+
+def test_a_server_with_transactions_that_the_named_backup_lacks_is_refused() -> None:
+    with pytest.raises(TargetError, match=f"not in the backup: {SOURCE}:5-6"):
+        checks.backup_gtid_statements(RESTORED, GtidSet.parse(f"{SOURCE}:1-4,{OWN}:9"))
+
+
+def test_a_server_whose_gtid_executed_exceeds_its_backup_is_refused() -> None:
+    """Of a dump by mysqldump 5.7.36 to 5.7.40, or from binary logs that it found."""
+    facts = replace(RESTORED, version="5.7.44", executed=GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1"))
+    with pytest.raises(TargetError, match=f"are not in its backup: {SOURCE}:5-6") as refused:
+        checks.check_matches_backup(facts, had("1-4"), end=had("1-9"), claimed=None)
+    assert f"RESET MASTER; SET GLOBAL gtid_purged='{SOURCE}:1-4'; and" in refused.value.hint
+    checks.check_matches_backup(facts, had("1-6"), end=had("1-9"), claimed=None)
+    # An earlier run has finished, or a dump claimed just that.
+    checks.check_matches_backup(facts, had("1-4"), end=had("1-6"), claimed=None)
+    with pytest.raises(TargetError, match="are not in its backup"):
+        checks.check_matches_backup(facts, had("1-4"), end=had("1-6"), claimed=had("1-6"))
+    ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1")
+    checks.check_matches_backup(
+        replace(facts, replication=ours), had("1-4"), end=had("1-9"), claimed=None
+    )
+
+
+def test_the_position_of_another_log_is_refused() -> None:
+    with pytest.raises(TargetError, match=f"is not one of this log: .* as {SOURCE}:7"):
+        checks.check_matches_backup(RESTORED, had("1-7"), end=had("1-9"), claimed=had("1-6"))
+
+
+def test_a_backup_without_transactions_is_that_of_an_empty_server() -> None:
+    """An unset variable in a script must not have everything applied again."""
+    empty = replace(RESTORED, executed=GtidSet.parse(f"{OWN}:1-3"), tables=0)
+    assert checks.backup_gtid_statements(empty, GtidSet()) == [
+        "RESET BINARY LOGS AND GTIDS",
+        "SET GLOBAL gtid_purged=''",
+    ]
+    with pytest.raises(TargetError, match="has 3 tables, but the given backup contains"):
+        checks.backup_gtid_statements(replace(empty, tables=3), GtidSet())
+    with pytest.raises(TargetError, match="has 3 tables, but the given backup contains"):
+        checks.check_matches_backup(RESTORED, GtidSet(), end=had("1-9"), claimed=None)
+    checks.check_matches_backup(
+        RESTORED, GtidSet(), end=had("1-6"), claimed=None
+    )  # a run has finished
+    assert checks.backup_gtid_statements(RESTORED, GtidSet()) == []
+
+
+def test_gtid_slave_pos_of_mariadb_is_set_from_the_backup() -> None:
+    facts = replace(RESTORED_MARIADB, executed=GtidSet.parse("0-7-50"))
+    assert checks.backup_gtid_statements(facts, GtidSet.parse("0-1-6")) == [
+        "RESET MASTER",
+        "SET GLOBAL gtid_slave_pos='0-1-6'",
+    ]
+    unlogged = replace(RESTORED_MARIADB, executed=GtidSet(), has_binlog=False)
+    assert checks.backup_gtid_statements(unlogged, GtidSet.parse("0-1-6")) == [
+        "SET GLOBAL gtid_slave_pos='0-1-6'"
+    ]
+
+
+def test_a_server_with_an_older_backup_is_not_given_the_set_of_a_newer_one() -> None:
+    older = replace(RESTORED, purged=RESTORED.executed)
+    assert not evidence.may_reset(older, had("1-9"), holds_dump=True, is_untouched=True)
+    # Before 8.0.17 a copy of the files may know less than it has.
+    older = replace(older, version="5.7.44")
+    assert evidence.may_reset(older, had("1-9"), holds_dump=False, is_untouched=True)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "executed", "wanted", "why"),
+    [
+        ("8", "1-6", "", ""),  # it had not come to that yet
+        ("8", "1-6:8", "8", ""),
+        ("8", "1-6:8", "7-8", ""),
+        ("8", "1-6:8", "", f"left out {SOURCE}:8, but this one does not"),
+        ("3:8", "1-8", "8", f"left out {SOURCE}:3, but this one does not"),
+        (None, "1-8", "8", ""),
+        (None, "1-8", "", "left out transactions, and the relay no longer knows which"),
+    ],
+)
+def test_transactions_skipped_by_an_earlier_run_must_be_skipped_again(
+    earlier: str | None, executed: str, wanted: str, why: str
+) -> None:
+    """The server counts it as executed, so nothing else would tell that it is missing."""
+    replication = ReplicaStatus(address="10.0.0.1:3390", user="recovery-without-1")
+    facts = replace(RESTORED, executed=had(executed), replication=replication)
+    known = had(earlier) if earlier is not None else None
+    left_out = had(wanted) if wanted else GtidSet()
+    if not why:
+        checks.check_left_out(facts, known, left_out)
+        return
+    with pytest.raises(TargetError, match=why) as refused:
+        checks.check_left_out(facts, known, left_out)
+    assert "--without" in refused.value.hint
+
+
+def test_transactions_to_leave_out_may_be_given_as_a_set() -> None:
+    assert left_out_by([f"{SOURCE}:5", f"{SOURCE}:7-8,{OWN}:1"]) == GtidSet.parse(
+        f"{SOURCE}:5:7-8,{OWN}:1"
+    )
+    assert left_out_by(["0-1-9,0-1-11"]).count() == 2
+    for wrong in ("5", f"{SOURCE}:1-200001", "", " ", ","):
+        with pytest.raises(UsageError, match="--without"):
+            left_out_by([wrong])
+
+
+def test_a_transaction_that_is_already_applied_cannot_be_skipped() -> None:
+    """Also by a command that is repeated with a --without that the first one did not have."""
+    gtid = f"{SOURCE}:8"
+    assert checks.is_left_out({})
+    assert checks.is_left_out({gtid: False})
+    assert not checks.is_left_out({gtid: None})
+    with pytest.raises(TargetError, match=f"has applied {gtid} already"):
+        checks.is_left_out({gtid: True, f"{SOURCE}:9": None})
+    checks.check_contained(had("1-9"), had("8"), had("1-9"))
+    with pytest.raises(TargetError, match=f"already contains {gtid}"):
+        checks.check_contained(had("1-8"), had("8"), had("1-9"))
+
+
+def test_a_server_that_is_already_past_the_requested_end_is_refused() -> None:
+    facts = replace(RESTORED, executed=GtidSet.parse(f"{SOURCE}:1-6,{OWN}:1"))
+    checks.check_end(facts, had("1-6"))
+    with pytest.raises(TargetError, match=f"past that end: it already has {SOURCE}:5-6"):
+        checks.check_end(facts, had("1-4"))
+
+
+# -- steps ----------------------------------------------------------------------------------------
+
+STAGE = Stage(
+    user="recovery-1",
+    password="it's",
+    addresses=(NODE,),
+    end=GtidSet.parse(f"{SOURCE}:1-9"),
+    file="binlog.000002",
+    position=700,
+    left_out=GtidSet.parse(f"{SOURCE}:8"),
+    passed=GtidSet(),
+)
+RUNNING = ReplicaStatus(
+    address=str(NODE),
+    user="recovery-1",
+    receives="Yes",
+    applies=True,
+    executed_until=("binlog.000002", 400),
+)
+
+
+def had(numbers: str) -> GtidSet:
+    return GtidSet.parse(f"{SOURCE}:{numbers}")
+
+
+@pytest.mark.parametrize(
+    ("replication", "executed", "step"),
+    [
+        (None, "1-6", Step.ATTACH),
+        (replace(RUNNING, user="recovery-0"), "1-6:8", Step.ATTACH),  # an interrupted one's
+        (RUNNING, "1-6", Step.ATTACH),  # it must not receive what is left out
+        (replace(RUNNING, receives="No"), "1-6:8", Step.START),
+        (replace(RUNNING, applies=False), "1-6:8", Step.START),
+        (replace(RUNNING, receives="Connecting"), "1-6:8", Step.WAIT),
+        (RUNNING, "1-8", Step.WAIT),
+        (RUNNING, "1-9", Step.REACHED),
+        (None, "1-9", Step.REACHED),
+    ],
+)
+def test_the_next_step_follows_from_the_replica_status_and_the_executed_gtids(
+    replication: ReplicaStatus | None, executed: str, step: Step
+) -> None:
+    assert steps.next_step(STAGE, replication, had(executed)) is step
+
+
+@pytest.mark.parametrize(
+    ("found", "executed", "why"),
+    [
+        (
+            {"apply_error": ThreadError(1062, "Duplicate entry")},
+            "1-8",
+            "cannot apply a transaction: Dupl",
+        ),
+        (
+            {"filters": ("Replicate_Do_DB=shop",)},
+            "1-8",
+            "replication filters: Replicate_Do_DB=shop",
+        ),
+        (
+            {"receive_error": ThreadError(1236, "Got fatal error")},
+            "1-8",
+            "cannot receive the missing transactions",
+        ),
+        ({"receive_error": ThreadError(13114, "Got fatal error")}, "1-8", "cannot receive"),
+        (
+            {"executed_until": ("binlog.000002", 700)},
+            "1-8",
+            "has read everything, but has not applied .*:9$",
+        ),
+        ({}, "1-10", "has transactions that are not before the end: .*:10$"),
+    ],
+)
+def test_a_server_that_cannot_continue_replicating_raises_an_error_with_the_reason(
+    found: dict[str, Any], executed: str, why: str
+) -> None:
+    with pytest.raises(TargetError, match=why):
+        steps.next_step(STAGE, replace(RUNNING, **found), had(executed))
+
+
+def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> None:
+    """A server that restarts in between replicates by itself, so it has no password yet."""
+    dialect = Dialect.of("mysql", "8.4.6")
+    workers = {"replica_parallel_workers": 4}
+    said = steps.attach_statements(
+        dialect, STAGE, NODE, executed=had("1-6"), is_set_up=True, settings=workers
+    )
+    assert said[:3] == [
+        "STOP REPLICA",
+        "RESET REPLICA",
+        "SET GLOBAL replica_parallel_workers=4",
+    ]
+    assert "SOURCE_USER='recovery-1', SOURCE_PASSWORD=''," in said[3]
+    assert said[4:8] == [
+        f"SET GTID_NEXT='{SOURCE}:8'",
+        "BEGIN",
+        "COMMIT",
+        "SET GTID_NEXT='AUTOMATIC'",
+    ]
+    assert said[8].startswith(
+        "CHANGE REPLICATION SOURCE TO SOURCE_HOST='10.0.0.1', SOURCE_PORT=3390"
+    )
+    assert "SOURCE_PASSWORD='it''s'" in said[8]
+    assert "SOURCE_AUTO_POSITION=1" in said[8]
+    again = steps.attach_statements(
+        dialect, STAGE, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
+    )
+    assert again == said[8:]
+
+
+def test_mariadb_skips_transactions_by_advancing_gtid_slave_pos_after_a_stage() -> None:
+    dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
+    stage = replace(
+        STAGE, end=GtidSet.parse("0-1-7"), left_out=GtidSet(), passed=GtidSet.parse("0-1-8..8")
+    )
+    said = steps.attach_statements(
+        dialect,
+        stage,
+        NODE,
+        executed=GtidSet.parse("0-1-6"),
+        is_set_up=True,
+        settings={"slave_parallel_threads": 4},
+    )
+    assert said[:4] == [
+        "STOP SLAVE",
+        "RESET SLAVE",
+        "SET GLOBAL slave_parallel_threads=4",
+        "SET GLOBAL gtid_slave_pos='0-1-6'",
+    ]
+    assert said[4].startswith("CHANGE MASTER TO MASTER_HOST='10.0.0.1'")
+    assert "MASTER_USE_GTID=slave_pos" in said[4]
+    assert steps.skip_statements(dialect, stage) == [
+        "STOP SLAVE",
+        "SET GLOBAL gtid_slave_pos='0-1-8'",
+    ]
+    assert steps.next_step(stage, None, GtidSet.parse("0-1-8")) is Step.REACHED
+
+
+def test_a_server_has_its_own_settings_again_at_the_end() -> None:
+    """Meanwhile it applies in parallel, and soon leaves a node that hangs."""
+    dialect = Dialect.of("mysql", "8.4.6")
+    own = {"replica_parallel_workers": 1, "replica_net_timeout": 3600}
+    changed = steps.changed_settings(dialect, own)
+    assert changed == {"replica_parallel_workers": 16, "replica_net_timeout": 20}
+    assert steps.changed_settings(dialect, changed) == {}
+    assert steps.detach_statements(dialect, own) == [
+        "STOP REPLICA",
+        "RESET REPLICA ALL",
+        "SET GLOBAL replica_parallel_workers=1",
+        "SET GLOBAL replica_net_timeout=3600",
+    ]
+
+
+def test_a_node_that_requires_tls_gets_it() -> None:
+    refused = replace(RUNNING, receives="Connecting", receive_error=ThreadError(3159, "insecure"))
+    assert steps.wants_tls(STAGE, refused)
+    assert not steps.wants_tls(STAGE, RUNNING)
+    stage = replace(STAGE, tls=True)
+    assert not steps.wants_tls(stage, refused)
+    for dialect, word in ((Dialect.of("mysql", "8.4.6"), "SOURCE"), (MARIADB_10, "MASTER")):
+        said = steps.attach_statements(
+            dialect, stage, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
+        )
+        assert f"{word}_SSL=1" in said[-1]
+
+
+def test_a_server_goes_to_the_next_node_when_it_reaches_none() -> None:
+    """Also if that accepts connections and says nothing, as one that hangs."""
+    nodes = Nodes([NODE, OTHER], now=0)
+    connecting = replace(RUNNING, receives="Connecting")
+    assert nodes.switch_if_unreachable(connecting, now=14) == ""
+    assert nodes.switch_if_unreachable(RUNNING, now=20) == ""
+    assert nodes.switch_if_unreachable(connecting, now=34) == ""
+    assert nodes.switch_if_unreachable(connecting, now=35) == "10.0.0.1:3390 does not answer"
+    assert nodes.present == OTHER
+    refused = replace(connecting, receive_error=ThreadError(2003, "Connection refused"))
+    assert nodes.switch_if_unreachable(refused, now=49) == ""
+    assert nodes.switch_if_unreachable(refused, now=50) == "Connection refused (error 2003)"
+    assert nodes.present == NODE
+
+
+@pytest.mark.parametrize(
+    ("error", "reached", "why"),
+    [
+        (ThreadError(), False, "cannot reach any member: 10.0.0.2:3390 does not answer"),
+        (ThreadError(1045, "Access denied"), True, "the recovery was removed"),
+    ],
+)
+def test_a_server_that_cannot_connect_to_any_node_raises_an_error_with_the_reason(
+    error: ThreadError, reached: bool, why: str
+) -> None:
+    nodes = Nodes([NODE, OTHER], now=0)
+    if reached:
+        nodes.switch_if_unreachable(RUNNING, now=0)
+    connecting = replace(RUNNING, receives="Connecting", receive_error=error)
+    assert nodes.switch_if_unreachable(connecting, now=15)
+    with pytest.raises(TargetError, match=why) as refused:
+        nodes.switch_if_unreachable(connecting, now=30)
+    assert refused.value.hint
+
+
+def test_applied_bytes_are_counted_over_files() -> None:
+    files = [
+        {"file": "binlog.000001", "bytes": 100, "until": 300},
+        {"file": "binlog.000002", "bytes": 696, "until": 700},
+    ]
+    places = [("binlog.000001", 150), ("binlog.000001", 250), ("binlog.000002", 4), ("", 0)]
+    assert [steps.bytes_applied(files, *place) for place in places] == [0, 50, 100, 0]
+    assert steps.bytes_applied(files, "binlog.000002", 700) == 796

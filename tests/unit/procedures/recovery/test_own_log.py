@@ -1,0 +1,39 @@
+"""What a server's own binary log shows about the transactions that it counts."""
+
+from unittest.mock import create_autospec
+
+import pytest
+
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import HEADER_BYTES, EventHeader
+from kingbus.procedures.recovery.own_log import leave_tables_alone
+from kingbus.servers.client import Client
+from kingbus.statements.query_events import bare_query
+
+OWN = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:1")
+
+
+def event(type_: EventType, body: bytes = b"") -> bytes:
+    size = HEADER_BYTES + len(body)
+    head = EventHeader(timestamp=0, type=type_, server_id=1, size=size, log_pos=0, flags=0)
+    return head.encode() + body
+
+
+@pytest.mark.parametrize(
+    ("text", "is_harmless"),
+    [
+        (b"ALTER USER a IDENTIFIED BY 'b'", True),
+        (b"DELETE FROM mysql.db", True),
+        (b"DELETE FROM shop.t", False),
+        (b"SELECT `shop`.`f`()", False),
+        (b"NOVELTY", False),
+    ],
+)
+def test_statements_are_classified_by_whether_they_can_change_tables(
+    text: bytes, is_harmless: bool
+) -> None:
+    server = create_autospec(Client, instance=True)
+    events = [event(EventType.GTID), event(EventType.QUERY, bare_query(text))]
+    server.own_events.return_value = events
+    assert leave_tables_alone(server, OWN, OWN) == is_harmless

@@ -1,0 +1,157 @@
+"""A recovery asks the relay for everything before it touches the server."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from kingbus.admin.api.client import AdminClient
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.recovery.backup import BackupState
+from kingbus.procedures.recovery.planning import RecoveryOptions
+from kingbus.procedures.recovery.runner import Recovery
+from kingbus.procedures.recovery.steps import Step, next_step, skip_statements
+from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
+from kingbus.recovery.plan import one_transaction
+from kingbus.security.secrets import Secret
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.privileges import Needs
+from kingbus.statements.statement import Table
+from tests.support.admin.held_log import SOURCE, hold
+from tests.support.admin.running_api import RunningApi
+from tests.support.cli.restored_servers import OWN, RESTORED
+
+BACKUP = BackupState(gtids=GtidSet.parse(f"{SOURCE}:1-4"))
+DUMP = replace(BACKUP, tables={Table("shop", "orders"): 100, Table("shop", "Users"): None})
+
+
+class Loaded(Target):
+    """A server into which a dump was loaded; it is never reached."""
+
+    def __init__(self) -> None:
+        super().__init__(Address(host="10.0.0.7", port=3306), user="root", password=Secret(""))
+        self.asked: list[str] = []
+        self.executed = f"{OWN}:1-3"
+        self.rows = {"shop.orders": 100, "shop.users": 5}
+        self.has_only_new_passwords = True
+
+    def claim(self) -> None:
+        pass
+
+    def require(self, needs: Needs) -> None:
+        pass
+
+    def status(self) -> TargetStatus:
+        return replace(RESTORED, executed=GtidSet.parse(self.executed))
+
+    def tables(self) -> set[Table]:
+        return {Table(*each.split(".")) for each in self.rows}
+
+    def count_rows(self, table: Table) -> int:
+        return self.rows[str(table)]
+
+    def leave_tables_alone(self, gtids: GtidSet, executed: GtidSet) -> bool:
+        return self.has_only_new_passwords or not gtids
+
+    def ask(self, statement: str) -> list[dict[str, Any]]:
+        self.asked.append(statement)
+        raise TargetError("no server")
+
+
+@pytest.mark.parametrize("listens", [False, True])
+def test_a_relay_without_listeners_is_refused_at_once(api: RunningApi, listens: bool) -> None:
+    """With one, the server is told what its backup contains."""
+    hold(api.pair.n2)
+    if not listens:
+        api.pair.n2.channel.relay.state.servers.clear()
+    server = Loaded()
+    options = RecoveryOptions(
+        end={"after": f"{SOURCE}:7"},
+        left_out=GtidSet(),
+        backup=BACKUP,
+    )
+    with AdminClient(api.url) as client:
+        recovery = Recovery(client, server, options, report=print, shown=print)
+        why = "no server" if listens else "no member listens for replicas"
+        with pytest.raises(TargetError, match=why):
+            recovery.run()
+        assert client.ask("GET", "/recoveries") == []
+    assert len(server.asked) == listens
+
+
+def test_skipping_a_servers_very_next_transaction_needs_no_relay_account(api: RunningApi) -> None:
+    """There may be nothing before it in the log, so no log could end there."""
+    server, passed = Loaded(), one_transaction("0-1-5")
+    server.dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
+    options = RecoveryOptions(end={"after": "0-1-9"}, left_out=passed)
+    plan = {"end": "0-1-9", "stops": [{"gtid": "0-1-5", "before": "0-1-4"}]}
+    with AdminClient(api.url) as client:
+        recovery = Recovery(client, server, options, report=print, shown=print)
+        first = next(recovery._stages(plan, GtidSet.parse("0-1-4")))
+    assert next_step(first, None, GtidSet.parse("0-1-4")) is Step.REACHED
+    assert skip_statements(server.dialect, first)[1] == "SET GLOBAL gtid_slave_pos='0-1-5'"
+
+
+def test_a_server_whose_gtid_executed_exceeds_its_backup_is_not_modified(api: RunningApi) -> None:
+    """The log has what the server counts, and its backup lacks."""
+    hold(api.pair.n2)
+    server = Loaded()
+    server.executed = f"{SOURCE}:1-6"
+    options = RecoveryOptions(
+        end={"after": f"{SOURCE}:7"},
+        left_out=GtidSet(),
+        backup=BACKUP,
+    )
+    with AdminClient(api.url) as client:
+        recovery = Recovery(client, server, options, report=print, shown=print)
+        with pytest.raises(TargetError, match=f"are not in its backup: {SOURCE}:5-6"):
+            recovery.run()
+    assert not server.asked
+
+
+LOADED, TOLD = f"{OWN}:1-3", f"{SOURCE}:1-4"
+RESET, UNSHOWN = "RESET BINARY LOGS AND GTIDS", f"--discard-gtids '{LOADED}'"
+
+
+@pytest.mark.parametrize(
+    ("executed", "rows", "backup", "discarded", "outcome"),
+    [
+        (LOADED, {}, DUMP, None, RESET),
+        (LOADED, {"shop.orders": 40}, DUMP, None, "has 40 rows there, and 100 in the dump"),
+        (TOLD, {"shop.orders": 40}, DUMP, None, "has 40 rows there, and 100 in the dump"),
+        (LOADED, {"shop.users": None}, DUMP, LOADED, "it lacks shop.Users"),
+        (LOADED, {"payroll.wages": 3}, DUMP, None, UNSHOWN),
+        (LOADED, {}, BACKUP, None, UNSHOWN),
+        (LOADED, {}, BACKUP, f"{OWN}:1-2", UNSHOWN),
+        (LOADED, {}, BACKUP, LOADED, RESET),
+        (LOADED, {}, replace(BACKUP, schemas=["crm"]), LOADED, "it lacks the schemas crm"),
+        (f"{SOURCE}:1-2", {}, DUMP, None, f"--discard-gtids '{SOURCE}:1-2'"),  # a stale replica
+    ],
+)
+def test_a_binary_log_is_deleted_only_on_evidence(
+    api: RunningApi,
+    executed: str,
+    rows: dict[str, int | None],
+    backup: BackupState,
+    discarded: str | None,
+    outcome: str,
+) -> None:
+    hold(api.pair.n2)
+    server = Loaded()
+    server.executed, server.has_only_new_passwords = executed, False
+    server.rows = {name: count for name, count in (server.rows | rows).items() if count}
+    options = RecoveryOptions(
+        end={"after": f"{SOURCE}:7"},
+        left_out=GtidSet(),
+        backup=backup,
+        discarded=discarded and GtidSet.parse(discarded),
+    )
+    with AdminClient(api.url) as client:
+        recovery = Recovery(client, server, options, report=print, shown=print)
+        with pytest.raises(TargetError) as ended:
+            recovery.run()
+    assert server.asked == ([RESET] if outcome == RESET else [])
+    assert outcome == RESET or outcome in ended.value.explain()
+    assert bool(recovery.verification.warnings) is (outcome == RESET and bool(discarded))

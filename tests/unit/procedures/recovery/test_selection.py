@@ -1,0 +1,164 @@
+"""What `--only` refuses, because the server's GTID set would hide it."""
+
+import pytest
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.filtering.outbox import UnfilterableError, WrongTablesError
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.procedures.recovery import renames, selection
+from kingbus.procedures.recovery.target_status import TargetError
+from kingbus.recovery.plan import one_transaction
+from kingbus.replicas.dump.transaction_bounds import unfilterable
+from kingbus.servers.foreign_keys import keys_of
+from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from kingbus.statements.statement import Table, read_statement
+
+BACKUP, LATER = GtidSet.parse("0-1-4"), GtidSet.parse("0-1-9")
+RECORD = {"only": ["a.*", "b.t"], "since": "0-1-4"}
+
+
+@pytest.mark.parametrize("only", [[], ["a.*"], ["a.*", "b.*"]])
+def test_a_later_run_needs_the_same_tables(only: list[str]) -> None:
+    with pytest.raises(TargetError, match="has got only"):
+        selection.filtered_since(RECORD, only, LATER, reseeded="")
+
+
+@pytest.mark.parametrize(
+    ("survey", "names", "caution"),
+    [
+        ({"later_names": {"a.t": "a.old", "a.new": "a.t"}}, ["t"], "today's a.t was a.new"),
+        ({}, [], "No table matches --only a.t"),
+        ({"names_doubt": "the log cannot be read"}, ["t"], "because the log cannot be read"),
+        ({"later_names": {"a.old": "a.t"}}, ["old"], ""),
+    ],
+)
+def test_a_name_that_may_belong_to_a_selected_table_causes_a_caution(
+    survey: dict, names: list[str], caution: str
+) -> None:
+    tables = [Table("a", name) for name in names]
+    found = renames.cautions(TablePatterns.parse("a.t"), survey | {"ignores_case": False}, tables)
+    assert [caution in each for each in found] == ([True] if caution else []), found
+
+
+def test_the_table_selection_may_change_until_a_transaction_is_applied() -> None:
+    assert selection.filtered_since(RECORD, ["c.*"], BACKUP, reseeded="") == BACKUP
+    assert selection.filtered_since(RECORD, ["b.t", "a.*"], LATER, reseeded="") == BACKUP
+
+
+@pytest.mark.parametrize(
+    ("only", "rule", "hint"),
+    [
+        ("a.*", "SET NULL", "--only 'a.*,b.`p q`'"),
+        ("a.*", "", "all privileges"),
+        ("a.*", "RESTRICT", "ALTER TABLE `a`.`c` DROP FOREIGN KEY `k`"),
+        ("b.*", "CASCADE", "DROP FOREIGN KEY"),
+    ],
+)
+def test_foreign_keys_between_selected_and_unselected_tables_are_refused(
+    only: str, rule: str, hint: str
+) -> None:
+    rules = [("a", "c", "k", "NO ACTION", rule)] if rule else []
+    keys = keys_of([("a", "c", "k", "b", "p q", 1, "p", "id")], rules)
+    selection.check_keys(TablePatterns.parse("a.*,b.*"), keys)
+    with pytest.raises(TargetError) as refused:
+        selection.check_keys(TablePatterns.parse(only), keys)
+    assert hint in refused.value.hint
+
+
+def test_all_tables_that_foreign_keys_require_are_found_in_one_pass() -> None:
+    ties = ("items", "orders", "CASCADE"), ("orders", "users", "SET NULL")
+    ties += ("users", "towns", "RESTRICT"), ("bills", "orders", "RESTRICT"), ("x", "y", "CASCADE")
+    keys = keys_of(
+        [("a", child, "k", "a", parent, 1, "p", "id") for child, parent, _ in ties],
+        [("a", child, "k", "NO ACTION", rule) for child, _, rule in ties],
+    )
+    tables, items = {Table("a", name) for tie in ties for name in tie[:2]}, "a.items"
+    patterns = TablePatterns.parse(items)
+    more = selection.needed(patterns, keys, tables)
+    assert more == ["a.bills", "a.orders", "a.towns", "a.users"]
+    selection.check_keys(TablePatterns.of([items, *more]), keys)
+    with pytest.raises(TargetError) as refused:
+        selection.check_keys(patterns, keys, more)
+    assert refused.value.hint.endswith(",".join([items, *more]))
+    assert selection.needed(patterns, keys, tables - {Table("a", "towns")}) == more[1::2]
+
+
+def test_a_new_cascading_key_cannot_be_left_out() -> None:
+    survey = {"unfilterable": [{"gtid": "0-1-5", "reason": "", "is_lasting": True}]}
+    with pytest.raises(TargetError):
+        selection.check_transactions(survey, BACKUP, one_transaction("0-1-5"))
+
+
+@pytest.mark.parametrize("kind", [UnfilterableError, WrongTablesError])
+def test_a_dump_ended_by_an_unfilterable_transaction_is_reported_with_a_hint(
+    kind: type[UnfilterableError],
+) -> None:
+    error = unfilterable(kind("why"), (b"\x11" * 16, "", 7), "f", 4, by_gtid=True)
+    with pytest.raises(TargetError, match=":7 cannot be filtered by --only: why") as refused:
+        selection.check_replication(
+            ReplicaStatus(receive_error=ThreadError(1236, error.message)), is_filtered=True
+        )
+    assert ("--without" in refused.value.hint) is (kind is UnfilterableError)
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        ("CREATE ALGORITHM=MERGE DEFINER=`event`@`%` SQL SECURITY DEFINER VIEW v AS", "view a.v"),
+        ("DROP TRIGGER IF EXISTS b.t", "trigger b.t"),
+        ("CREATE TABLE event (view INT)", None),
+    ],
+)
+def test_the_type_and_name_of_a_stored_program_are_read_from_its_ddl(
+    text: str, named: str | None
+) -> None:
+    found = read_statement(text, "a")
+    name = found.subject
+    assert (name and f"{found.object.lower()} {name.db}.{name.table}") == named
+
+
+def test_the_without_hint_lists_only_transactions_whose_reason_was_shown() -> None:
+    reasons = {"0-1-5": "a statement", "0-1-6": "a rename", "0-1-7": "a statement"}
+    found = [{"gtid": gtid, "reason": why, "is_lasting": False} for gtid, why in reasons.items()]
+    survey = {"unfilterable": found, "definitions": {}}
+    with pytest.raises(TargetError, match="a statement") as refused:
+        selection.check_transactions(survey, BACKUP, GtidSet())
+    assert "--without 0-1-5,0-1-7." in refused.value.hint
+    _, second = selection.warnings(survey, LATER, GtidSet())
+    assert second.endswith("a rename")
+
+
+def test_an_excluded_table_is_never_added_and_the_advice_lifts_its_exclusion() -> None:
+    patterns, tables = TablePatterns.parse("a.*,!a.p*,!a.x"), [Table("a", "c"), Table("a", "p")]
+    keys = keys_of([("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")])
+    survey = {
+        "ignores_case": False,
+        "unseen": [],
+        "parents": {"a.p": True},
+        "other_names": [{"table": "a.p", "gtid": "0-1-5", "is_created": True}],
+    }
+    assert not selection.needed(patterns, keys, tables)
+    assert not selection.later_parents(patterns, survey, tables)
+    assert not renames.needed(patterns, survey, tables)
+    with pytest.raises(TargetError) as for_key:
+        selection.check_keys(patterns, keys)
+    with pytest.raises(TargetError) as for_rename:
+        renames.check(patterns, survey, GtidSet(), again="")
+    for refused in for_key, for_rename:
+        assert refused.value.hint.endswith("--only 'a.*,!a.x,a.p'")
+    (warning,) = selection.of_unmatched_exclusions(patterns, tables)
+    assert warning.startswith("--only !a.x excludes no table")
+    with pytest.raises(TargetError, match=r"--only has !a\.P, but"):
+        selection.check_patterns(TablePatterns.parse("a.*,!a.P"), survey, tables)
+
+
+def test_a_table_that_is_excluded_in_the_wrong_case_is_not_added_again_and_again() -> None:
+    keys = keys_of([("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")])
+    tables = [Table("a", "c"), Table("a", "p")]
+    assert not selection.needed(TablePatterns.parse("a.*,!a.P"), keys, tables)
+
+
+def test_a_later_run_does_not_inherit_an_exclusion() -> None:
+    record = {"only": ["a.*", "!a.x", "b.t"], "since": "0-1-4"}
+    assert selection.added_earlier(record, ["!a.x", "a.*"], LATER) == ["b.t"]
+    assert selection.added_earlier(record, ["a.*"], LATER) == []
