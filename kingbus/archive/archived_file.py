@@ -97,8 +97,8 @@ class ArchivedFile:
 
     @property
     def key(self) -> str:
-        """The key of the object that stores the whole file, or else the key of the file's last
-        piece.
+        """The key of the archive object that stores the whole binlog file. If the file is so far
+        archived only in parts (pieces), this is the key of the last part.
         """
         if self.pieces is not None and self.pieces.last is not None:
             return self.pieces.key(self.pieces.last)
@@ -226,7 +226,9 @@ class ArchivedFile:
         for name in _ONLY_IN_ENTRIES:
             del fields[name]
         if piece.start:
-            del fields["gtids_before"]  # the set can be large, and the first piece has it
+            # Omit the initial GTID set, because the set can be large and the file's first piece
+            # already has it.
+            del fields["gtids_before"]
         return wrap(fields, data, compression)
 
     @classmethod
@@ -270,7 +272,9 @@ class ArchivedFile:
         *,
         origin: Origin,
     ) -> Self:
-        """Create the description of a file that exists only as pieces."""
+        """Describe a binlog file that is so far archived only as pieces, the parts uploaded while
+        the file was open.
+        """
         return cls(
             row=row,
             size=pieces.last.end if pieces.last is not None else 0,
@@ -329,8 +333,8 @@ def _file_row_from_fields(fields: Mapping[str, Any]) -> FileRow:
 
 
 def file_key(served_name: str, compression: str) -> str:
-    """Return the key of a binlog file's object. Served names are unique among all files that a
-    relay has ever stored.
+    """Return the key under which the archive stores a binlog file. `served_name` is the file name
+    that replicas see, which the relay never uses twice.
     """
     return f"{FILES}{served_name}{SUFFIXES[compression]}"
 

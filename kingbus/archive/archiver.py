@@ -110,8 +110,9 @@ class Archiver:
         self._not_read: StoreError | None = None
         """The error of the last attempt to read the catalogue; None if that attempt succeeded."""
         self._last_step: tuple[int, int] | None = None
-        """The ordinal of the file that the last step archived, and the number of catalogue reads
-        completed before that step.
+        """The sequence number of the binlog file that was archived last, and the number of
+        catalogue reads completed before that upload. With these, the next file of a backlog is
+        found without listing the archive.
         """
         self._measured_at = -math.inf
         self.also: dict[str, Callable[[], Awaitable[object]]] = {}
@@ -185,7 +186,7 @@ class Archiver:
         return [row for row in self.behind() if not self._has_catalogue_entry(row)]
 
     def files(self) -> list[ArchivedFile]:
-        """Return the files that are archived as whole files rather than as pieces, oldest first."""
+        """Return the binlog files that are completely archived as one object each, oldest first."""
         return self._catalogue.entries()
 
     def status(self) -> ArchiveStatus:
@@ -225,8 +226,9 @@ class Archiver:
         quiet_at = self._quiet_at()
         if quiet_at is not None and end is not None and files:
             newest = files[-1]
-            # If the file ends with a gap, the archive ends before it, because no piece is written
-            # for a gap alone.
+            # If the binlog file ends with a range of events that the source skipped, the archive
+            # counts as caught up at the start of that range, because there are no bytes to upload
+            # for the range.
             ends = [gap.start for gap in newest.gaps if gap.end == newest.end_position]
             if end.ordinal == newest.ordinal and end.position in {newest.end_position, *ends}:
                 self._quiet_since = (end.ordinal, end.position), quiet_at
@@ -266,8 +268,8 @@ class Archiver:
                 self._failures.pop(what, None)
                 backoff.reset()
                 await trio.sleep(0 if is_there_more else POLL_SECONDS)
-            # Both metrics need a pass over all files, which is too slow to repeat for each file of
-            # a backlog.
+            # Update the backlog metrics only occasionally. Both need a pass over all binlog files,
+            # which is too slow to repeat after each upload.
             if not is_there_more or trio.current_time() - self._measured_at >= POLL_SECONDS:
                 metrics.ARCHIVE_FILES_BEHIND.set(len(self.behind()))
                 self._note_end()
@@ -292,7 +294,8 @@ class Archiver:
         if not behind:
             return self._leads() and await self._join_pieces()
         if at is not None:
-            await self.refresh()  # an earlier leader may have archived the file by now
+            # Read the catalogue again, because an earlier leader may have archived the file by now.
+            await self.refresh()
             behind = self._files_to_upload()
         if behind:
             await self._archive(behind[0])
@@ -316,14 +319,19 @@ class Archiver:
             return None
         if await self._runner(self._store.size, entry_key(row)) is not None:
             return None
-        row = self._log.state.file(row.ordinal)  # the file may be purged or cut by now
+        # Look the file up again, because it may have been purged wholly or partly during the store
+        # requests.
+        row = self._log.state.file(row.ordinal)
         if row is None or row.cut_position or readings != self._readings_ended:
             return None
         return row
 
     async def _join_pieces(self) -> bool:
-        """Join the pieces of one closed file that this node no longer has in full, and archive the
-        result. Return whether there was such a file.
+        """Archive one closed binlog file by joining the parts (pieces) that were uploaded while the
+        file was open.
+
+        This is needed for a file that this node no longer stores in full. Returns whether there was
+        such a file.
         """
         for file in self._catalogue.files():
             held = self._log.state.file(file.row.ordinal)
@@ -428,7 +436,9 @@ class Archiver:
 
     async def _write_catalogue_entry(self, file: ArchivedFile) -> None:
         entry = file.encode()
-        file = ArchivedFile.decode(entry, file.entry_key)  # as other members will read the entry
+        # Decode the catalogue entry again, so that this node caches exactly what other members will
+        # read.
+        file = ArchivedFile.decode(entry, file.entry_key)
         try:
             await self._runner(self._store.put, file.entry_key, entry)
         except ConflictError:
@@ -494,7 +504,9 @@ class _LogReader:
 
 
 class _PieceReader:
-    """Reads a binlog file from its pieces in the store."""
+    """Reads a binlog file from the parts (pieces) that were uploaded to the archive while the file
+    was open.
+    """
 
     def __init__(self, file: ArchivedFile, store: Store, runner: Runner) -> None:
         self._file = file

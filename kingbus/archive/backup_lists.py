@@ -33,8 +33,8 @@ UNKNOWN_TEXT: Final = (
     f"with kingbus backup note, then run kingbus backup forget {UNKNOWN_BACKUPS_NAME}"
 )
 LIST_BYTES_MAX: Final = 8 * BACKUPS_BYTES_MAX
-"""The size limit for a list. GTID sets are stored as text here, which is longer than their binary
-form in the log.
+"""The size limit for the archive's list of registered backups. The limit is higher than in the Raft
+log, because the archive stores GTID sets as text instead of in binary form.
 """
 _KEY: Final = re.compile(rf"{BACKUPS}\d{{10}}\.json")
 
@@ -129,7 +129,8 @@ def read_list(store: Store, key: str) -> BackupList | DamagedError:
     except DamagedError as error:
         return error
     except FormerKeyError as error:
-        # The log has the same list, so the leader will write it again with the current key.
+        # Treat a list under a missing encryption key as damaged. The Raft log has the same list, so
+        # the leader will write it again with the current key.
         return DamagedError(f"{key}: {error}")
 
 
@@ -141,7 +142,9 @@ def newest_list(store: Store) -> BackupList | DamagedError | None:
     try:
         return read_list(store, keys[-1]) if keys else None
     except StoreError:
-        newer = list_keys(store)[-1:]  # a running cluster may have replaced the list
+        # List the keys again, because a running cluster may have replaced the backup list
+        # meanwhile.
+        newer = list_keys(store)[-1:]
         if newer in ([], keys[-1:]):
             raise
         return read_list(store, newer[0])

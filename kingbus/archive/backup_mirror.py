@@ -22,7 +22,9 @@ from kingbus.node.machine import Runner
 from kingbus.relay.channel_log import ChannelLog
 
 LISTS_VERSION: Final = 11
-"""The first log version whose members write backup lists to the archive."""
+"""The first version of the Raft log format whose cluster members copy the list of registered
+backups to the archive.
+"""
 WAIT_SECONDS_MAX: Final = 3.0
 """How long a request that changes the backups waits for the new list to be written to the store."""
 DELETIONS_MAX: Final = 10
@@ -56,7 +58,9 @@ class BackupMirror:
         self._has_former_key = has_former_key
         self._lock = trio.Lock()
         self._written: BackupList | None = None
-        """The list that the archive contained after the last `step`."""
+        """The list of registered backups that the archive contained when it was last checked or
+        written.
+        """
         self._compare_at = -math.inf
 
     async def refresh(self) -> None:
@@ -108,7 +112,8 @@ class BackupMirror:
             self._compare_at = trio.current_time() + REFRESH_SECONDS
 
     async def require_own(self) -> None:
-        """Raise an ArchiveError unless the log knows all backups that need the archive's files.
+        """Raise an ArchiveError if another cluster wrote the archive's list of backups, because
+        deleting files could then break backups that this cluster does not know.
 
         The check writes nothing, so that files can still be deleted from a full store.
         """
@@ -143,6 +148,8 @@ class BackupMirror:
 
     def _write(self, current: BackupList, earlier: list[str]) -> None:
         self._store.put(key_after(earlier), current.encode())
-        with suppress(StoreError):  # deleting may be forbidden, and old lists do no harm
+        # Ignore failures to delete old lists, because deleting may be forbidden and old lists do no
+        # harm.
+        with suppress(StoreError):
             for each in earlier[:DELETIONS_MAX]:
                 self._store.delete(each)

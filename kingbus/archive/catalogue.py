@@ -20,8 +20,9 @@ from kingbus.relay.log_end import LogEnd, last_commit_second
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadedPieces:
-    """The result of reading a file's pieces. `file` is the new description, and `known` is the
-    description that the node had before the read.
+    """The result of loading the parts (pieces) that were uploaded while a binlog file was open.
+    `file` is the file's new description, and `known` is the description that the node had cached
+    before.
     """
 
     ordinal: int
@@ -36,7 +37,9 @@ the object was removed.
 
 
 class Catalogue:
-    """A node's view of an archive. `load` blocks, so it is called in a thread."""
+    """A node's cached index of the binlog files in the archive. `load` blocks, so it is called in a
+    thread.
+    """
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -72,8 +75,8 @@ class Catalogue:
         known = used.union(self.damaged, locked)
         listed = self.store.names(CATALOGUE)
         if len(used) > 1 and used.isdisjoint(listed) and self.store.size(max(used)) is None:
-            # If the archive counted as empty, replicas would get an error after which they do not
-            # reconnect.
+            # Report an archive that is suddenly empty as unavailable. Otherwise replicas would be
+            # told that their files are purged, and would not reconnect.
             raise StoreError(
                 f"{self.store.shown} is empty, but it had {len(used)} files",
                 hint="check that its disk is mounted; if it was emptied on purpose, restart the"
@@ -88,7 +91,9 @@ class Catalogue:
             if key in used or not key.endswith(".json"):
                 continue
             if key in locked and locked[key].key_id in missing_keys:
-                continue  # trying one entry per key shows whether the key is back
+                # Skip further entries under the same missing encryption key, because one attempt
+                # shows whether the key is back.
+                continue
             try:
                 found.append((key, self.read_entry(key)))
             except DamagedError as error:
@@ -107,7 +112,9 @@ class Catalogue:
         return read_twice(read, partial(ArchivedFile.decode, key=key))
 
     def _load_pieces(self, entered: Collection[int]) -> list[LoadedObject]:
-        """Find the files that exist only as pieces, starting at the first file without an entry."""
+        """Load the binlog files that are archived only in parts (pieces), starting at the first
+        file that has no catalogue entry.
+        """
         last = min(entered, default=0)
         while last + 1 in entered:
             last += 1
@@ -156,8 +163,8 @@ class Catalogue:
             self.damaged.pop(key, None)
             self.corrupt.pop(key, None)
             if isinstance(file, LoadedPieces):
-                # If the description has changed, this node wrote more pieces during the read, and
-                # the result is stale.
+                # Discard the loaded result if this node uploaded more of the file during the load,
+                # because the result is then stale.
                 if self._in_pieces.get(file.ordinal) is file.known:
                     self.take_pieces(file.ordinal, file.file)
             elif file is not None:
@@ -166,7 +173,8 @@ class Catalogue:
                 self._in_pieces.pop(file.row.ordinal, None)
             elif key in self._keys:
                 ordinal = self._keys.pop(key)
-                # Another cluster's entry may have the same ordinal.
+                # Compare the key before removing the file, because another cluster's catalogue
+                # entry may have the same file number.
                 if ordinal in self._files and self._files[ordinal].entry_key == key:
                     del self._files[ordinal]
 
@@ -188,8 +196,8 @@ class Catalogue:
         )
 
     def take_pieces(self, ordinal: int, file: ArchivedFile | None) -> None:
-        """Replace the description of a file that exists only as pieces, or remove the description
-        if `file` is None.
+        """Replace the cached description of a binlog file that is archived only in parts (pieces),
+        or remove the description if `file` is None.
         """
         if file is not None:
             self._in_pieces[ordinal] = file
@@ -200,18 +208,18 @@ class Catalogue:
         return len(self._files)
 
     def entry(self, ordinal: int) -> ArchivedFile | None:
-        """Return the file with this ordinal if it is archived as a whole file, and otherwise
-        None.
+        """Return the binlog file with this sequence number if it is completely archived as one
+        object, and otherwise None.
         """
         return self._files.get(ordinal)
 
     def entries(self) -> list[ArchivedFile]:
-        """Return the files that are archived as whole files rather than as pieces, oldest first."""
+        """Return the binlog files that are completely archived as one object each, oldest first."""
         return [self._files[ordinal] for ordinal in sorted(self._files)]
 
     def in_pieces(self, ordinal: int) -> ArchivedFile | None:
-        """Return the description of a file that exists only as pieces; None if there is no such
-        file.
+        """Return the binlog file with this sequence number if it is so far archived only in parts
+        (pieces), and otherwise None.
         """
         return self._in_pieces.get(ordinal)
 
@@ -238,7 +246,9 @@ class Catalogue:
         last = file = self._files.get(at) or self._in_pieces.get(at)
         if last is None:
             return None
-        while file is not None and not file.row.last_time:  # a new file has no transaction yet
+        # Go back to the last file that has a transaction, because a newly opened binlog file has no
+        # commit time yet.
+        while file is not None and not file.row.last_time:
             at -= 1
             file = self.file(at)
         return LogEnd(

@@ -59,7 +59,9 @@ class ArchiveChecks:
         self._running: FileCheck | None = None
 
     def purged(self) -> GtidSet:
-        """Return the GTIDs that are neither in the archive nor in the log."""
+        """Return the GTIDs that are neither in the archive nor in the relay's local binlog
+        files.
+        """
         return self._state.purged
 
     def complete_backup(self) -> str | None:
@@ -108,7 +110,9 @@ class ArchiveChecks:
                 return PartCheckResult(size=size, next_chunk=0 if is_there else None)
             if isinstance(error, StoreError):
                 raise
-            if running.file.pieces is None:  # pieces are soon replaced by the whole file
+            # Record the damage only for a file that is archived whole, because the parts of an open
+            # file are soon replaced.
+            if running.file.pieces is None:
                 key = running.file.entry_key
                 self._catalogue.corrupt[key] = f"{error} (its entry is {key})"
             return PartCheckResult(size=size, problem=str(error))

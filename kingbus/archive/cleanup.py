@@ -62,7 +62,9 @@ class _GracePeriods:
 
     def __init__(self) -> None:
         self.over_before = 0
-        """The grace period is over for all files before this ordinal."""
+        """The binlog files with a lower sequence number were removed from the catalogue long enough
+        ago that their data can be deleted.
+        """
         self._running: deque[tuple[float, int]] = deque()
         """The running grace periods. Each has its end time and an ordinal, and covers the files
         before that ordinal.
@@ -72,7 +74,8 @@ class _GracePeriods:
         """Start and expire grace periods, given the ordinal of the oldest file that still has an
         entry.
         """
-        while self._running and self._running[-1][1] > oldest:  # an older entry has appeared
+        # Cancel the grace periods that cover a file whose catalogue entry has appeared again.
+        while self._running and self._running[-1][1] > oldest:
             self._running.pop()
         while self._running and self._running[0][0] <= now:
             _, self.over_before = self._running.popleft()
@@ -120,8 +123,8 @@ class Housekeeping:
         self._next_abort_at = 0.0
         self._grace = _GracePeriods()
         self._swept_before = 0
-        """Since becoming the leader, this node has deleted the objects of all files before this
-        ordinal.
+        """Since becoming the leader, this node has deleted the archived data of all binlog files
+        with a lower sequence number.
         """
         self._swept_at = -math.inf
 
@@ -150,7 +153,8 @@ class Housekeeping:
         now = self._calendar.now(self._clock(), trio.current_time())
         is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
         if is_known and not self._keep.is_all:
-            # also on followers, so that a new leader need not wait again
+            # Followers track the grace periods too, so that a new leader need not wait again before
+            # it deletes data.
             self._update_grace_periods()
         if not is_known or not self._leads():
             self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
@@ -163,16 +167,21 @@ class Housekeeping:
             _log.warning(UNKNOWN_TEXT)
         self._has_warned_of_unknown = has_unknown_backups
         if has_unknown_backups:
-            self._excess = None  # the status reports unknown backups separately
+            # Do not report the archive as over its limit, because the status reports unknown
+            # backups separately.
+            self._excess = None
             return False
-        if self._catalogue.locked:  # deleting files after undecryptable ones would leave a gap
+        # Delete nothing while old catalogue entries cannot be decrypted, because deleting later
+        # files would leave a gap.
+        if self._catalogue.locked:
             await self._note_excess(now, ())
             return False
         is_held_up = False
         names: Collection[str] | None = ()
         if await self._outdated(now):
             await self._require_own()
-            await self._refresh()  # an earlier leader may have deleted the files by now
+            # Read the catalogue again, because an earlier leader may have deleted the files by now.
+            await self._refresh()
             names = await self._files_being_read()
             files = await self._outdated(now, names) if names is not None else []
             await self._delete_entries(files)
@@ -221,7 +230,9 @@ class Housekeeping:
         return await self._runner(decide)
 
     def _recovery_needing_oldest(self, files: list[ArchivedFile]) -> str:
-        """Return the name of a recovery that needs the oldest file; "" if there is none."""
+        """Return the name of a point-in-time recovery that needs the oldest archived file, or "" if
+        there is none.
+        """
         needs = needs_of_recoveries(self._log.state.users, [each.row for each in files[:1]], 0)
         return next((need.replica for need in needs), "")
 
@@ -265,7 +276,9 @@ class Housekeeping:
     # -- objects without an entry -----------------------------------------------------------
 
     def _update_grace_periods(self) -> None:
-        """Begin the grace period of the files that have lost their entries since the last call."""
+        """Start the delay after which a file's data may be deleted, for the files that were removed
+        from the catalogue since the last call.
+        """
         files = self._catalogue.entries()
         oldest = min(files[0].row.ordinal, self._log.state.files[0].ordinal) if files else 0
         self._grace.note(oldest, trio.current_time())
@@ -284,8 +297,8 @@ class Housekeeping:
                 return
             if row.served_name in names:
                 swept_before = min(swept_before, row.ordinal)
-            # Ask for the entry itself: it may have a newer format, or be omitted from an incomplete
-            # listing.
+            # Confirm with the store that the file has no catalogue entry before deleting its data.
+            # The entry may have a newer format, or be omitted from an incomplete listing.
             elif await self._runner(self._store.size, entry_key(row)) is None:
                 await self._runner(self._store.delete, key)
         self._swept_before, self._swept_at = swept_before, trio.current_time()

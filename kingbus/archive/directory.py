@@ -40,7 +40,8 @@ class DirectoryStore:
         try:
             return self._file(key).stat().st_size
         except FileNotFoundError:
-            self._require_mounted()  # with an unmounted disk, all objects would count as deleted
+            # Check that the disk is mounted, because otherwise all objects would count as deleted.
+            self._require_mounted()
             return None
         except OSError as error:
             raise _store_error(self._file(key), error) from error
@@ -113,7 +114,8 @@ class DirectoryStore:
         """
         if not self._path.is_dir():
             raise StoreError(f"{self._path} does not exist")
-        for prefix in tuple(self._seen):  # a copy, because other threads add to the set
+        # Iterate over a copy, because other threads add to the set.
+        for prefix in tuple(self._seen):
             if not self._file(prefix).is_dir():
                 raise StoreError(
                     f"{self._file(prefix)} is no longer there",

@@ -95,7 +95,9 @@ class ArchiveDumper:
         return [file.row for file in self.state.archived()]
 
     def purged(self) -> GtidSet:
-        """Return the GTIDs that are neither in the archive nor in the log."""
+        """Return the GTIDs that are neither in the archive nor in the relay's local binlog
+        files.
+        """
         return self.state.purged
 
     async def __call__(
@@ -199,8 +201,11 @@ class ArchiveDumper:
         if request.file_name:
             return state.file_named(request.file_name) is None
         if request.gtid_set is None:
-            return True  # the dump starts at the oldest file
-        # A recovery may need transactions that an operator gave up after the recovery's end point.
+            # A dump that names neither a file nor a GTID set starts at the oldest file, which may
+            # be in the archive.
+            return True
+        # Transactions that an operator has declared lost are not required, except by a
+        # point-in-time recovery, whose end may lie before that decision.
         given_up = state.given_up if request.end is None else GtidSet()
         if isinstance(request.gtid_set, Position):
             return begins_after(request.gtid_set, state.files[0], state, given_up)

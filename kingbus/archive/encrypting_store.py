@@ -108,14 +108,18 @@ class EncryptingStore:
         """
         if not (current := self.current_key_id()):
             return
-        self._is_never_clear()  # caches the result, in case the marker is removed later
+        # Cache whether the archive was encrypted from its start, in case the marker object that
+        # says so is removed later.
+        self._is_never_clear()
         held, names = self._key(current).key_ids, self._store.names(CATALOGUE)
         if set(self.used_key_ids()).issubset(held):
-            del names[1:]  # if any entry is unencrypted, the oldest entry is
+            # Check only the oldest catalogue entry, because it is unencrypted if any entry is.
+            del names[1:]
         else:
             names += self._store.names(PIECES)
         for name in names:
-            with suppress(DamagedError):  # the catalogue reports damaged entries
+            # Ignore damaged entries here, because the catalogue reports them.
+            with suppress(DamagedError):
                 if key_id := self.key_id_of(name):
                     self._key(key_id)
                 elif key_id is not None:
@@ -134,7 +138,8 @@ class EncryptingStore:
             return current
         if current is None and (obstacle := self.obstacle()):
             raise StoreError(obstacle)
-        with suppress(ConflictError):  # another member wrote the marker first
+        # A conflict is harmless: it means that another member has already recorded the new key.
+        with suppress(ConflictError):
             self._store.put(f"{MARKERS}{number + 1:010}-{keys.key_id}", _MARKER_TEXT)
             # Check for an empty archive only after writing the marker, which stops members that
             # lack the key.
@@ -246,8 +251,8 @@ class EncryptingStore:
         upload = self._store.upload(key)
 
         def check_key() -> None:
-            # Otherwise a slow upload could add plaintext, or an object under a key already reported
-            # as unused.
+            # Restart the upload if the archive's encryption key has changed meanwhile. Otherwise a
+            # slow upload could add plaintext, or an object under a key already reported as unused.
             if self.key_for_writing() != secret:
                 raise StoreError(f"{key}: the archive's key has changed; restarting the upload")
 

@@ -42,8 +42,8 @@ from kingbus.state.gaps import missing_before
 from kingbus.state.rising_names import RisingNames
 
 ROWS_MIN: Final = 2
-"""The minimum number of rows that `read_rows` returns if that many exist. A dump reads its current
-row again, so it needs two to advance.
+"""The minimum number of index rows (one per batch of events) that `read_rows` returns if that many
+exist. A binlog dump reads its current row again, so it needs two to advance.
 """
 
 _T = TypeVar("_T")
@@ -80,11 +80,12 @@ class ExtendedState:
 
     @property
     def purged(self) -> GtidSet:
-        """The GTIDs that are neither in the archive nor in the log."""
+        """The GTIDs that are neither in the archive nor in the relay's local binlog files."""
         live, archived = self._live(), self.archived()
         if not archived:
             return live.purged
-        purged = live.purged.subtract(archived[-1].after)  # the gaps after the archived files
+        # Start with the purged GTIDs that come after the archived files.
+        purged = live.purged.subtract(archived[-1].after)
         purged.update(archived[0].before)
         for file in archived:
             if file.row.missing_before:
@@ -176,11 +177,12 @@ class ExtendedLog:
         self._refresh = refresh
         self._fetch = fetch
         self._state = ExtendedState(lambda: live.state, catalogue)
-        self._file: ArchivedFile | None = None  # the file being read
+        # This is the archived file that is currently being read.
+        self._file: ArchivedFile | None = None
         self._stream: FileStream | None = None
         self._next_chunk = 0
-        # The batches in memory. The first is the dump's current batch, which may belong to the
-        # previous file.
+        # The window holds the event batches that are in memory. The first is the batch that the
+        # dump is sending, which may belong to the previous file.
         self._window: _Batches = deque()
 
     @property
@@ -198,8 +200,8 @@ class ExtendedLog:
         await self._live.wait_beyond(visible)
 
     def stored(self, row: Row) -> PacketFile | None:
-        """Return where a row's packets are stored in a log segment; None for archived rows, which
-        are in no segment.
+        """Return where a batch of events is stored on the local disk, or None if the batch comes
+        from the archive.
         """
         return self._live.stored(row) if row.index < INDEX_BASE else None
 
@@ -241,8 +243,8 @@ class ExtendedLog:
         while True:
             await self._fill()
             rows = [row for row, _ in self._window][:limit]
-            # A caller that joins all rows has no current row, so one row is enough. It may not need
-            # the next file.
+            # One index row is enough for a caller that asks for all rows to be merged, because that
+            # caller does not read its current row again. It may not need the next file.
             if len(rows) >= ROWS_MIN or (rows and join_after == after_index):
                 return rows
             following = await self._next_archived_file()
@@ -331,8 +333,8 @@ class ExtendedLog:
     # -- the window -------------------------------------------------------------------------
 
     def _open(self, file: ArchivedFile) -> None:
-        """Start reading a file from its beginning, unless the window already starts with the file's
-        first batch.
+        """Start reading an archived file from its beginning, unless the events in memory already
+        start there.
         """
         if self._window and _is_first_row(self._window[0][0], file):
             return
@@ -344,7 +346,9 @@ class ExtendedLog:
         self._file, self._stream, self._next_chunk = file, stream, 0
 
     async def _fill(self) -> None:
-        """Load batches until the window has `ROWS_MIN` rows or the file ends."""
+        """Load events from the archived file until `ROWS_MIN` batches are in memory or the file
+        ends.
+        """
         while len(self._window) < ROWS_MIN and await self._load():
             pass
 
@@ -353,8 +357,8 @@ class ExtendedLog:
             self._window.popleft()
 
     async def _load(self) -> bool:
-        """Load the next chunk of the current file into the window. Return False at the end of the
-        file.
+        """Fetch the next chunk of the current archived file and keep its events in memory. Return
+        False at the end of the file.
         """
         file, stream = self._file, self._stream
         assert file is not None
@@ -372,5 +376,5 @@ class ExtendedLog:
 
 
 def _is_first_row(row: Row, file: ArchivedFile) -> bool:
-    """Return whether this row is the first row of the file."""
+    """Return whether an index row describes the first batch of events in the archived file."""
     return (row.row.file, row.row.start_position) == (file.row.ordinal, FIRST_POSITION)

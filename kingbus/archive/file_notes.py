@@ -27,8 +27,8 @@ def notes_text(contents: Contents) -> str:
 
 
 def contents_in(notes: str) -> Contents | None:
-    """Decode a file's notes. Return None if they are missing or unreadable, in which case the
-    caller has to read the file itself.
+    """Decode the list of tables and statements that is stored with an archived file. Return None if
+    the list is missing or unreadable, in which case a search has to read the file itself.
     """
     try:
         frame = b64decode(notes, validate=True)
@@ -40,10 +40,11 @@ def contents_in(notes: str) -> Contents | None:
 
 
 async def contents_of_file(log: Readable, file: FileRow) -> Contents:
-    """Collect the tables and statements of a file in the log.
+    """Collect the tables and statements of a local binlog file, so that searches can later skip the
+    archived file.
 
-    The notes of the file's spans are used where they exist, and the other rows are read and parsed.
-    Errors from reading the log are passed on.
+    Summaries in the relay's index are used where they exist, and the other events are read and
+    parsed. Errors from reading the log are passed on.
     """
     walk, whole = FileWalk(log, file), Contents()
     of_batch = partial(contents_of, has_checksums=bool(file.start.checksum_algorithm))
@@ -57,8 +58,8 @@ async def contents_of_file(log: Readable, file: FileRow) -> Contents:
 
 
 def _merge_row_notes(whole: Contents, rows: list[Row]) -> tuple[Contents, list[Row]]:
-    """Add the contents of all rows that have a note to `whole`. Return the result and the rows
-    without a note.
+    """Add the tables and statements that are summarized in index rows to `whole`. Return the result
+    and the rows without a summary, whose events must be parsed.
     """
     unnoted = []
     for row in rows:

@@ -23,33 +23,34 @@ from kingbus.relay.served_rows import INDEX_BASE, Row
 from kingbus.state.batch_rows import row_of
 
 ROW_BITS: Final = 24
-"""The number of low bits of an archived row's index that number the row within its file. They allow
-sixteen million batches of a megabyte.
+"""The number of low bits in a synthetic log index that number the event batches within one archived
+file. They allow sixteen million batches of a megabyte.
 """
 _AFTER_FIRST_EVENT: Final = 3
 """The number of the packet that follows a dump's ROTATE and FORMAT_DESCRIPTION."""
 
 
 def first_index(ordinal: int) -> int:
-    """Return the index of an archived file's first row. A file with a single row uses `last_index`
-    instead.
+    """Return the synthetic log index of the first event batch in an archived file. A file with a
+    single batch uses `last_index` instead.
     """
     return INDEX_BASE + (ordinal << ROW_BITS)
 
 
 def last_index(ordinal: int) -> int:
-    """Return the index of an archived file's last row."""
+    """Return the synthetic log index of the last event batch in an archived file."""
     return first_index(ordinal + 1) - 1
 
 
 def ordinal_at(index: int) -> int:
-    """Return the ordinal of the archived file that contains the row with this index."""
+    """Return the sequence number of the archived file to which a synthetic log index belongs."""
     return (index - INDEX_BASE) >> ROW_BITS
 
 
 def served_row(row: FileRow) -> FileRow:
-    """Copy a file's row and give it the index range for archived files, because the number of the
-    file's batches is unknown.
+    """Copy a binlog file's metadata, and give the copy the range of synthetic log indexes that is
+    reserved for the archived file. The whole range is used because the number of event batches is
+    unknown.
     """
     served = FileRow()
     served.CopyFrom(row)
@@ -161,10 +162,10 @@ class FilePackets:
         self._crc = bool(row.start.checksum_algorithm)
         self._gaps = [(gap.start, gap.end) for gap in row.gaps]
         self._unread = bytearray()
-        self._position = -1  # before the magic number
+        self._position = -1  # The position is negative until the file's magic number has been read.
         self._sequence = 1
-        # For an event that spans several packets: the bytes remaining in the event, and in the
-        # current packet.
+        # These counters track an event that spans several packets: the bytes remaining in the
+        # event, and in the current packet.
         self._event_left = 0
         self._packet_left = 0
         self._was_full = False

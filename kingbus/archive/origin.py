@@ -22,7 +22,9 @@ number means that the entry is damaged.
 _NUMBERED: Final = re.compile(r"(.*\.)(\d{1,18})")
 
 NameRun = tuple[str, int, int]
-"""A run of consecutively numbered file names, as (first name, count, epoch)."""
+"""A series of consecutively numbered binlog file names, as (first name, count, epoch). An epoch
+numbers the files of one source server.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +39,9 @@ class Origin:
     """
     names: tuple[NameRun, ...] = ()
     given_up: str = ""
-    """The transactions that an operator had given up when the entry was written, as a GTID set."""
+    """The GTID set of the transactions that an operator had declared lost when the file was
+    archived.
+    """
     identity: int = 0
     """The random number from which the relay's server id and UUID are derived. With 0, they are
     derived from the cluster id.
@@ -45,7 +49,9 @@ class Origin:
 
     @classmethod
     def of(cls, state: RelayState, row: FileRow) -> Self:
-        """Build the origin of a file from the current relay state."""
+        """Collect the source's properties and the relay's identity that are archived with a binlog
+        file, so that the relay can be restored from the archive.
+        """
         source = None
         if state.source is not None and state.source.epoch == row.epoch:
             source = _without_session(state.source)
@@ -127,7 +133,9 @@ def pack_name_runs(
 
 
 def unpacked(runs: Iterable[NameRun]) -> list[tuple[str, int]]:
-    """Expand runs of file names into (name, epoch) pairs."""
+    """Expand series of consecutively numbered binlog file names into (name, epoch) pairs. An epoch
+    numbers the files of one source server.
+    """
     return [(numbered(first, at), epoch) for first, count, epoch in runs for at in range(count)]
 
 

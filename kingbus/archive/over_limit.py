@@ -26,7 +26,9 @@ def over_limit(excess: Excess) -> Problem:
 
 
 def _explain(excess: Excess) -> tuple[str, str, str]:
-    """Return the cause, the action, and a longer form of the action if there is one."""
+    """Return why the archive is over its retention limit, what the operator should do, and longer
+    advice if there is any.
+    """
     name = excess.name
     match excess.reason:
         case "log":

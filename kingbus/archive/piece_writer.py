@@ -42,13 +42,17 @@ from kingbus.state.gaps import executed_after
 from kingbus.state.relay_state import RelayState
 
 AT_ONCE_BYTES: Final = 16 << 20
-"""Once this many bytes are waiting, a piece is written without waiting for the next interval."""
+"""Once this many bytes of the open binlog file are not archived, they are uploaded without waiting
+for the next interval.
+"""
 REST_BYTES_MAX: Final = 64 << 20
 """If more than this many bytes of a closed file are not archived yet, no more pieces are written,
 and the file is uploaded as a whole.
 """
 TIDY_SECONDS: Final = 600.0
-"""How long superseded pieces are kept before deletion, because a reader may still be using them."""
+"""How long small uploaded parts (pieces) of a binlog file are kept after a larger object has
+replaced them, because a reader may still be using them.
+"""
 
 _log = get_logger("archive")
 
@@ -71,7 +75,9 @@ class _FileSnapshot:
         held = FileRow()
         held.CopyFrom(state.whole_row(row))
         if held.cut_position and known is not None:
-            held.previous_gtids = known.row.previous_gtids  # the log has the set as of the cut
+            # Take the initial GTID set from the archive, because the file's beginning was purged
+            # locally and the local set describes the later start.
+            held.previous_gtids = known.row.previous_gtids
             held.fallen = known.row.fallen
             for field in ("cut_position", "description", "repeats"):
                 held.ClearField(field)
@@ -136,7 +142,9 @@ class PieceWriter:
         self._is_current = False
         """Whether the catalogue was read since this node became the leader."""
         self._compared: set[int] = set()
-        """The ordinals of the files whose existing pieces are known to match this node's log."""
+        """The sequence numbers of the binlog files whose already uploaded parts are known to match
+        this node's copy.
+        """
         self._next_at = -math.inf
         self._next_tidying_at = -math.inf
         self._not_needed: set[str] = set()
@@ -150,7 +158,9 @@ class PieceWriter:
             self._not_needed.clear()
             return
         if not self._is_current:
-            await self._refresh()  # an earlier leader may have written pieces meanwhile
+            # Read the catalogue again, because an earlier leader may have uploaded more of the open
+            # file.
+            await self._refresh()
             self._is_current = True
         if self._every is not None:
             await self._write_due(self._every)
@@ -163,9 +173,11 @@ class PieceWriter:
         for row in [row for row in self._log.state.files if not self._has(row)]:
             known = self._catalogue.in_pieces(row.ordinal)
             if _first_stored_offset(row) > (known.size if known is not None else 0):
-                continue  # the unarchived part has been cut off the log
+                # Skip this file, because bytes that were not archived yet have been purged from its
+                # beginning.
+                continue
             if row.closed and known is None and not follows:
-                return  # this file will be the next one to be archived as a whole
+                return  # Stop here, because this closed file is the next to be uploaded as a whole.
             follows = True
             try:
                 if not await self._write(row, known, every) and row.closed:
@@ -190,8 +202,8 @@ class PieceWriter:
             return False
         began = trio.current_time()
         held = _FileSnapshot.now(self._log.state, row, known)
-        # Write from the last complete transaction on. Existing pieces of an unfinished transaction
-        # are compared with the log.
+        # Upload from the end of the last completely archived transaction. Parts of an unfinished
+        # transaction that are already in the archive are compared with the local file.
         written = await self._write_from(there, held, pieces)
         if written is None:
             return False
@@ -266,7 +278,9 @@ class PieceWriter:
         return self._leads() and not (has_closed and missing > REST_BYTES_MAX)
 
     async def _put(self, piece: Piece, held: _FileSnapshot, pieces: Pieces) -> bool:
-        """Write a piece to the store. Return False if an identical piece already existed."""
+        """Upload one byte range (piece) of a binlog file to the archive. Return False if an
+        identical piece already existed.
+        """
         key, file = pieces.key(piece), held.in_pieces(pieces)
         data = await self._read(held.row, piece.start, piece.end)
         packed = await self._runner(file.encode_piece, piece, data, self._compression)
@@ -306,7 +320,9 @@ class PieceWriter:
     # -- tidying ----------------------------------------------------------------------------
 
     async def _delete_superseded_pieces(self) -> None:
-        """Delete the pieces that are superseded now and already were at the previous pass."""
+        """Delete the uploaded parts (pieces) of binlog files that a larger object has replaced. A
+        piece is deleted only on the second pass that finds it, so that readers can finish.
+        """
         if trio.current_time() < self._next_tidying_at:
             return
         self._next_tidying_at = trio.current_time() + TIDY_SECONDS

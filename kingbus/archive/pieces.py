@@ -61,10 +61,14 @@ class Piece:
 
 
 class Pieces:
-    """The immutable set of all pieces of one binlog file."""
+    """The immutable set of all pieces of one binlog file. A piece is a byte range that was uploaded
+    to the archive while the file was open.
+    """
 
     def __init__(self, ordinal: int, name: str, pieces: Iterable[Piece] = ()) -> None:
-        """Work out which pieces cover the file. `name` is the file's served name."""
+        """Work out which of the uploaded byte ranges are needed to read the binlog file. `name` is
+        the file name that replicas see.
+        """
         self.ordinal = ordinal
         self.name = name
         self.all = frozenset(pieces)

@@ -23,7 +23,9 @@ CALL_SECONDS_MAX: Final = 5.0
 READ_SECONDS: Final = 30.0
 """How long a file counts as being read after the last request for its bytes."""
 SILENT_SECONDS: Final = 3600.0
-"""A member that has not answered for this long, or is not running, is assumed to read nothing."""
+"""After this long without an answer, or if it is not running, a cluster member is assumed to read
+no archived file and no longer delays deletions.
+"""
 
 _log = get_logger("archive")
 

@@ -30,7 +30,9 @@ and an offset to each event, which is 15 % for the smallest events.
 """
 
 Names = list[tuple[str, int]]
-"""Served names with their epochs, in order."""
+"""Binlog file names as replicas see them, in order, each with its epoch. An epoch numbers the files
+of one source server.
+"""
 
 
 class RestoreError(ArchiveError):
@@ -46,9 +48,13 @@ class Plan:
     files: Sequence[ArchivedFile]
     left: Sequence[ArchivedFile]
     names: Names
-    """The names of all files before the first of `files`, one for each ordinal."""
+    """The names of all binlog files that precede the first restored file, in order. The restored
+    relay must not reuse these names.
+    """
     sources: Mapping[int, ReceiverSession]
-    """The sources by epoch."""
+    """The properties of each source server, by epoch. An epoch numbers the binlog files of one
+    source server.
+    """
     index: int
     """The Raft index that precedes the log's first entry. It is higher than all indexes in the
     archive, so that the log's files come after the archived files.
@@ -68,7 +74,7 @@ class Plan:
 
     @property
     def given_up(self) -> GtidSet:
-        """The GTIDs in the restored range that an operator had given up."""
+        """The GTIDs in the restored range that an operator had declared lost."""
         last = self.files[-1]
         return GtidSet.parse(last.origin.given_up).intersect(last.after)
 
@@ -180,7 +186,9 @@ def _check_damaged(
     for key, why in sorted(unreadable.items()):
         digits = key.rpartition("/")[2].partition("-")[0]
         if not digits.isdecimal():
-            continue  # not the entry of a file
+            # Skip this object, because its name shows that it is not the catalogue entry of a
+            # binlog file.
+            continue
         ordinal = int(digits)
         is_before = begins and ordinal < chosen[0].row.ordinal
         if is_before or (ends and ordinal > chosen[-1].row.ordinal):
@@ -258,7 +266,7 @@ def _newest_files_that_fit(files: Sequence[ArchivedFile], room: int) -> Sequence
     return files[-count:]
 
 
-# What else the log has to know ------------------------------------------------------------------
+# The functions below describe the sources and the earlier file names for the restored log.
 
 
 def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSession]:
@@ -322,7 +330,8 @@ def _guessed_names(files: Sequence[ArchivedFile], count: int) -> Names:
             names.append(held[ordinal])
         elif ordinal <= len(free):
             names.append((free[ordinal - 1], 0))
-        else:  # this file is missing from the archive
+        # This file is missing from the archive, so derive its name from the previous file's name.
+        else:
             name = numbered(names[-1][0], 1)
             names.append((name if name and name not in taken else f"missing-{ordinal}", 0))
     return names

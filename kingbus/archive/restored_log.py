@@ -98,7 +98,9 @@ class RestoredLog:
         state.drawn_identity = self._plan.identity
         state.backups = self._plan.backups
         state.names_used = UsedNames(self._plan.names)
-        state.packs_names = state.should_pack_names  # no other member's version matters
+        # Use the compact format for file names where it is worthwhile, because the new cluster has
+        # no older member that could not read it.
+        state.packs_names = state.should_pack_names
         state.executed = self._plan.files[0].before.copy()
         flavor = self._plan.sources[self._plan.files[0].row.epoch].flavor
         if state.names_used and flavor == MARIADB:
@@ -154,7 +156,9 @@ class RestoredLog:
             finally:
                 has_ended.set()
                 threads.shutdown(wait=False, cancel_futures=True)
-        if self._plan.filtered:  # last: a choice admits only sessions of the chosen server
+        # Record the filtered replicas last, because after a source choice the log accepts events
+        # only from the chosen server.
+        if self._plan.filtered:
             choice = SourceChoice(number=1, filtered=self._plan.filtered)
             self._append([encode(Command(source_choice=choice))])
         self._log.note_idle()
@@ -188,7 +192,8 @@ class RestoredLog:
     def _begin_session(self, epoch: int) -> None:
         session = ReceiverSession()
         session.CopyFrom(self._plan.sources[epoch])
-        session.epoch = epoch  # no member id, because no member received these files
+        # The session gets no member id, because no member received these files from a source.
+        session.epoch = epoch
         if self.relays.state.is_empty:
             session.start_set = self._plan.files[0].before.encode()
         self._append([encode(Command(receiver_session=session))])
@@ -207,8 +212,8 @@ class RestoredLog:
             self._append(data)
 
     def _store_last_gap(self, file: ArchivedFile) -> None:
-        """Record a gap at the end of the file, which no batch follows, because a replica may be
-        positioned at the end of that gap.
+        """Record a range of skipped events at the end of the binlog file, because a replica may be
+        positioned at the end of that range.
         """
         state = self.relays.state
         if state.visible.position < file.row.end_position:
@@ -287,7 +292,7 @@ def _with_retries(read: Callable[[], _T], pause: _Pause) -> _T:
         try:
             return read()
         except ArchiveKeyError:
-            raise  # waiting does not help
+            raise  # Do not retry, because waiting does not fix a wrong or missing encryption key.
         except StoreError as error:
             if pause(seconds, error):
                 raise

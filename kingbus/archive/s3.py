@@ -76,7 +76,8 @@ class S3Store:
             try:
                 self._connection.client()
             except (BotoCoreError, ValueError) as error:
-                # Invalid settings from the environment, or an invalid endpoint.
+                # The SDK raises these errors for an invalid endpoint or invalid settings in the
+                # environment.
                 raise StoreError(f"s3://{bucket}: {error}") from None
 
     @property

@@ -148,7 +148,8 @@ def _sdk_file_versions() -> list[tuple[int, ...]]:
     for variable, default in _SDK_FILES.items():
         try:
             found = Path(os.path.expandvars(os.environ.get(variable, default))).expanduser().stat()
-        except (OSError, RuntimeError):  # RuntimeError: the user has no home directory
+        # `expanduser` raises RuntimeError if the user has no home directory.
+        except (OSError, RuntimeError):
             versions.append(())
         else:
             versions.append((found.st_ino, found.st_size, found.st_ctime_ns))

@@ -140,7 +140,8 @@ class FileCheck:
         size, expected = catalogue.store.size(self.file.key), sum(self.file.chunks)
         if size != expected:
             raise DamagedError(f"{self.file.key} has {size} bytes, not {expected}")
-        entry = catalogue.read_entry(self.file.entry_key)  # the cached entry may be old
+        # Read the catalogue entry from the store again, because the cached copy may be old.
+        entry = catalogue.read_entry(self.file.entry_key)
         if (entry.sha256, entry.crcs) != (self.file.sha256, self.file.crcs):
             raise DamagedError(f"{self.file.entry_key} no longer has the checksums of its file")
         if entry.notes and contents_in(entry.notes) is None:

@@ -43,7 +43,8 @@ PERCONA_START_ENCRYPTION: Final = 159
 ANOTHER_COPY: Final = "replace it with an intact copy"
 
 _FLAGS_AT: Final = FIRST_POSITION + HEADER_BYTES - 2
-_ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")  # or a skippable frame
+# This pattern matches the magic number of an ordinary or a skippable zstd frame.
+_ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 _NUMBER: Final = re.compile(r"(?<=(.))\.(\d{6,10})(?![^\W_])")
 _PACKED: Final = re.compile(r"(?i)\.(tar(\.gz|\.zstd?)?|tgz|t?xz|t?bz2|zip|7z|rar|lz4|xbstream)$")
 _COMPANIONS: Final = frozenset({".idx", ".json", ".md5", ".sha1", ".sha256", ".meta"})
@@ -314,7 +315,9 @@ def _read_head(file: FoundFile) -> FileHead:
         at = FIRST_POSITION + header.size
         if (kind := type_at(at)) in {EventType.START_ENCRYPTION, PERCONA_START_ENCRYPTION}:
             at += event_at(at)[0].size
-            if type_at(at) is None:  # a decrypted copy from the server has the event too
+            # Refuse the file only if the next event is unreadable, because a decrypted copy from
+            # the server also has the START_ENCRYPTION event.
+            if type_at(at) is None:
                 is_mariadb = kind == EventType.START_ENCRYPTION
                 raise _encrypted_file_error(file, "mariadb-binlog" if is_mariadb else "mysqlbinlog")
         listed, position = GtidSet(), None

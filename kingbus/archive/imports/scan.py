@@ -96,7 +96,8 @@ def scan_file(file: FoundFile) -> Scan:
 def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
     head = file.head
     assert head is not None
-    row = FileRow(name="the file")  # the real name is derived later from ROTATE events
+    # Use a placeholder name, because the real name is derived later from ROTATE events.
+    row = FileRow(name="the file")
     row.start.checksum_algorithm = head.description.checksum
     if head.position is not None:
         row.fallen = fallen_of(head.listed, head.position)
@@ -104,7 +105,8 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
     packets, stream = FilePackets(row, "it"), stream_of_file(row, executed, gtid_mode=gtid_mode)
 
     def take(*, idle: bool) -> None:
-        # the stream raises an error only after returning all valid batches
+        # Read until nothing is left, because the stream raises a parse error only after it has
+        # returned all valid events.
         while batches := stream.take(idle=idle):
             for batch in batches:
                 _add_batch_to_scan(scan, batch)
@@ -115,7 +117,8 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
         for part in packets.feed(chunk):
             stream.receive(part)
         take(idle=False)
-    # only 5.6 can have a one-event file
+    # Only MySQL 5.6 can write a binlog file with a single event, which needs a final ROTATE packet
+    # to be parsed.
     if version_of(head.description.server_version).series == (5, 6):
         stream.receive(packets.ending())
     take(idle=True)

@@ -88,8 +88,8 @@ class ImportWriter:
         for at, scan in enumerate(scans, ordinal):
             begin(scan.file.shown)
             row, after = scan.row, executed.union(scan.gtids)
-            # Imported files have no log indexes. A restored log begins after the highest index, so
-            # any rising numbers will do.
+            # Use the file's sequence number as its Raft log index, because imported files have
+            # none. A restored log begins after the highest index, so any rising numbers will do.
             row.ordinal = row.first_index = row.last_index = at
             row.epoch, row.previous_gtids = EPOCH, executed.encode()
             held = self._named.get(row.name)
@@ -131,7 +131,9 @@ class ImportWriter:
             missing
             or unknown.subtract(self._held[0].before)
             or not last.row.closed
-            or not first.head.listed  # without GTIDs, only a shared file proves continuity
+            # Without GTIDs, only a file that is in both the archive and the import proves that
+            # nothing is missing.
+            or not first.head.listed
             or numbered(last.row.name, 1) != first.row.name
             or (source is not None and source.source_id != first.head.header.server_id)
         ):
@@ -186,7 +188,9 @@ class ImportWriter:
         assert entry is not None
         data = replace(entry, origin=file.origin, notes=notes_text(scan.contents)).encode()
         self._put(entry.entry_key, data, lambda found: found == data)
-        with suppress(StoreError):  # deleting may be forbidden, and the pieces do no harm
+        # Ignore failures to delete the file's earlier partial uploads, because deleting may be
+        # forbidden and they do no harm.
+        with suppress(StoreError):
             for piece in pieces.all:
                 self._store.delete(pieces.key(piece))
 
