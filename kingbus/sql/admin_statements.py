@@ -33,7 +33,7 @@ USER_CHARS_MAX: Final = 32
 _T = TypeVar("_T")
 
 
-# Statements ------------------------------------------------------------------------------------
+# These classes represent the parsed statements.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,7 +177,7 @@ PRIVILEGES: Final = frozenset(
 )
 
 
-# Receiver --------------------------------------------------------------------------------------
+# These functions parse the statements that control replication from the source.
 
 
 def parse_change(reader: TokenReader) -> ChangeSource:
@@ -252,7 +252,7 @@ def _threads(reader: TokenReader) -> set[str]:
         if not reader.operator(","):
             return found
     if found:
-        raise reader.error()  # a comma with nothing after it
+        raise reader.error()  # The list ends with a comma, which is a syntax error.
     return found
 
 
@@ -291,7 +291,7 @@ def _flush_target(reader: TokenReader) -> str:
     raise reader.error()
 
 
-# Users -----------------------------------------------------------------------------------------
+# These functions parse the statements that manage users.
 
 
 def parse_create_user(reader: TokenReader) -> UserStatement:
@@ -385,7 +385,8 @@ def parse_account(reader: TokenReader) -> AccountPassword:
         raise not_supported("a user with NUL in its name")
     if len(name) > USER_CHARS_MAX:
         raise user_name_too_long(name)
-    if reader.next.kind is not Kind.USER_VARIABLE:  # @'host' is a single token
+    # The tokenizer reads the @'host' part of an account as a user variable.
+    if reader.next.kind is not Kind.USER_VARIABLE:
         return AccountPassword(user=name)
     host = reader.take().text
     if len(host) > HOST_CHARS_MAX:
@@ -495,7 +496,7 @@ def _no_more_options(reader: TokenReader) -> None:
 
 def _privileges(reader: TokenReader) -> tuple[str, ...]:
     found = [_privilege(reader)]
-    # REVOKE ALL PRIVILEGES, GRANT OPTION: the caller parses the comma.
+    # Stop after ALL, because the caller parses the comma in "REVOKE ALL PRIVILEGES, GRANT OPTION".
     while found != ["ALL"] and reader.operator(","):
         found.append(_privilege(reader))
     return tuple(found)

@@ -69,10 +69,11 @@ class Administration(Protocol):
         ...
 
     async def change_source(self, change: SourceChange, *, is_admin: bool) -> None:
-        """Store the source's configuration without starting the receiver. Raises error 3021 while
-        the receiver runs.
+        """Store the source's address and login without starting replication. Raises error 3021
+        while replication runs.
 
-        Guards log in at a new address only if the user who set it `is_admin`.
+        The guards (the agents beside the database servers) log in at a new address only if the user
+        who set it `is_admin`.
         """
         ...
 
@@ -83,7 +84,7 @@ class Administration(Protocol):
         ...
 
     async def stop_receiver(self) -> bool:
-        """Stop the receiver. Return False if it was not running."""
+        """Stop replicating from the source. Return False if replication was not running."""
         ...
 
     async def forget_source(self) -> None:
@@ -95,8 +96,8 @@ class Administration(Protocol):
     async def change_users(self, order: UserStatement) -> Sequence[str]:
         """Apply a statement that changes users.
 
-        Returns the keys of the users that `lenient` skipped or that REVOKE did not change. Raises
-        the errors 1141, 1396, 1410 and 1819.
+        Returns the keys of the users that IF EXISTS or IF NOT EXISTS skipped, or that REVOKE did
+        not change. Raises the errors 1141, 1396, 1410 and 1819.
         """
         ...
 
@@ -281,7 +282,7 @@ def _already_in_state_text(statement: ControlReplica, how: str) -> str:
     return f"Replication thread(s) for channel '{statement.channel}' are already {how}."
 
 
-# CHANGE REPLICATION SOURCE ---------------------------------------------------------------------
+# The code below interprets the options of CHANGE REPLICATION SOURCE.
 
 _WITHOUT_EFFECT: Final = {
     "GET_SOURCE_PUBLIC_KEY": "a relay requests the source's key when it needs it",
@@ -374,4 +375,4 @@ _KNOWN_OPTIONS: Final[Mapping[str, tuple[str, Callable[[str, Value], Value]]]] =
 }
 
 ACCEPTED_OPTIONS: Final = frozenset({*_KNOWN_OPTIONS, *_WITHOUT_EFFECT})
-"""Options that are accepted with any value."""
+"""The options of CHANGE REPLICATION SOURCE that are not restricted to fixed values."""

@@ -127,7 +127,7 @@ async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") 
         if page.take(await rows.batch(found), found.row.packets, position):
             return True
         if not page.found and found.index >= first.index:
-            # No event starts there, or the position is the end of the file.
+            # No event starts at the requested position, which is valid only at the end of the file.
             return position >= row.end_position
     return True
 
@@ -161,7 +161,7 @@ def _header(batch: ServedBatch, packet: int) -> EventHeader:
 
 
 class _Page:
-    """Collects the rows of one answer, batch by batch."""
+    """Collects the result rows of one SHOW BINLOG EVENTS, applying its offset and limit."""
 
     def __init__(self, file: FileRow, *, offset: int, limit: int) -> None:
         self.rows: list[BinlogEventRow] = []

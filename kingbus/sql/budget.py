@@ -28,8 +28,8 @@ MADE_CHARS_MAX: Final = 16 << 20
 """
 
 _one_at_a_time: Final = trio.Lock()
-"""Lets only one long statement proceed per iteration of the event loop, however many are
-running.
+"""This lock lets only one long SQL statement proceed per iteration of the event loop, so that many
+such statements cannot starve replication.
 """
 
 

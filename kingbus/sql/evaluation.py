@@ -221,7 +221,7 @@ async def _case(case: Case, scope: Scope) -> Value:
     return await evaluate(case.otherwise, scope)
 
 
-# Functions -------------------------------------------------------------------------------------
+# The code below evaluates function calls.
 
 _GTID_FUNCTIONS: Final[dict[str, Callable[[Value, Value, Scope], Awaitable[Value]]]] = {
     "binlog_gtid_pos": lambda one, other, scope: binlog_gtid_pos(
@@ -288,7 +288,8 @@ async def _aggregate(call: Call, scope: Scope) -> Value:
     if scope.rows is None:
         if scope.columns:
             raise MySQLError(1111, "HY000", "Invalid use of group function")
-        scope = replace(scope, rows=[()])  # without a table there is one row
+        # A query without a table aggregates over a single empty row.
+        scope = replace(scope, rows=[()])
     assert scope.rows is not None
     (argument,) = call.arguments
     if isinstance(argument, Star):
@@ -333,7 +334,7 @@ def _group_concat(values: Sequence[Value]) -> str:
     return ",".join(parts)
 
 
-# Columns ---------------------------------------------------------------------------------------
+# The code below describes the columns of a result set.
 
 
 def column_of(expression: Expression, label: str, value: Value, scope: Scope) -> Column:

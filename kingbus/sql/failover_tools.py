@@ -19,14 +19,14 @@ from typing import Final
 _LOGS_APPLIED: Final = frozenset({"log_replica_updates", "log_slave_updates"})
 
 _TOOLS: Final = (
-    # orchestrator's statement. log_bin stays ON, because otherwise orchestrator would not read the
-    # relay's position.
+    # This pattern matches the query with which orchestrator inspects a server. log_bin stays ON,
+    # because otherwise orchestrator would not read the relay's position.
     (
         re.compile(r"select @@global\.hostname, ifnull\(@@global\.report_host, ''\), "),
         _LOGS_APPLIED,
     ),
-    # replication-manager's statement. log_bin must be OFF too, because the tool only warns about
-    # the other two variables.
+    # This pattern matches the queries of replication-manager. log_bin must appear as OFF too,
+    # because the tool only warns about log_replica_updates and would still promote the relay.
     (re.compile(r"SELECT /\*replication-manager\*/"), _LOGS_APPLIED | {"log_bin"}),
 )
 

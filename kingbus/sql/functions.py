@@ -57,7 +57,7 @@ class Function:
     """Whether the result is NULL if any argument is NULL."""
 
 
-# Times -----------------------------------------------------------------------------------------
+# The code below implements the date and time functions.
 
 
 def _format_statement_time(session: Session, arguments: list[Value], form: str) -> str:
@@ -181,7 +181,7 @@ def add_interval(value: Value, number: Value, unit: str) -> Value:
         return None
 
 
-# Texts and numbers -----------------------------------------------------------------------------
+# The code below implements the string and numeric functions.
 
 
 def _of_text(function: Callable[[str], Value]) -> Callable[[Session, list[Value]], Value]:
@@ -270,7 +270,7 @@ def _extreme(operator: str) -> Callable[[Session, list[Value]], Value]:
     return found
 
 
-# This source -----------------------------------------------------------------------------------
+# The code below implements the functions that describe the session, and lists all functions.
 
 
 def _account(session: Session, _arguments: list[Value]) -> Value:
@@ -457,5 +457,6 @@ def called(name: str, function: Function, session: Session, arguments: list[Valu
         return None
     try:
         return function.call(session, arguments)
-    except ArithmeticError:  # more digits than a Decimal has
+    # Python raises ArithmeticError if the result has more digits than a Decimal can hold.
+    except ArithmeticError:
         raise out_of_range("DECIMAL", f"{name}({', '.join(map(str, arguments))})") from None

@@ -67,7 +67,9 @@ def _split_intervals(group: str) -> Iterator[str]:
         piece = numbers[at:end]
         first, _, last = piece.rpartition(":")
         if end < len(numbers) and first and not last.strip()[:1].isdecimal():
-            piece, end = first, at + len(first)  # a tag belongs to the numbers after it
+            # Move a trailing GTID tag to the next piece, because a tag applies to the numbers after
+            # it.
+            piece, end = first, at + len(first)
         named = f"{tag}:" if tag and piece.strip()[:1].isdecimal() else ""
         yield f"{uuid}:{named}{piece}"
         tags = _TAGS.findall(f"{piece}:")
@@ -163,7 +165,7 @@ async def binlog_gtid_pos(file: Value, position: Value, properties: ServerProper
 async def gtid_text(found: GtidSet, budget: Budget) -> str:
     """Format a GTID set as MySQL does, but on one line."""
     if any(map(is_key, found.uuids())):
-        return str(found)  # MariaDB's sets are short
+        return str(found)  # Format a MariaDB GTID set in one step, because such sets are short.
     parts: list[str] = []
     last = b"", ""
     runs = found.runs()

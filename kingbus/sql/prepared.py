@@ -47,7 +47,9 @@ class PreparedStatements:
         statement = parse(sql)
         if isinstance(statement, Select):
             check_tables(statement)
-        characters = self._share.held + text_size(sql)  # a character can take four bytes
+        # Count the statement's size in memory rather than its length, because a character can take
+        # four bytes.
+        characters = self._share.held + text_size(sql)
         if len(self._texts) >= STATEMENTS_MAX or characters > ALL_CHARS_MAX:
             raise too_many_statements(STATEMENTS_MAX)
         self._last_id = self._last_id % 0xFFFFFFFF + 1

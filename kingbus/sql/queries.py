@@ -77,7 +77,8 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
         session.system_variables.switched_off = switched_off(sql)
         scope = Scope(session=session, connections=connections, budget=Budget())
         if len(sql) > _LONG_STATEMENT:
-            await scope.budget.turn()  # parsing a long statement was slow already
+            # Let other tasks run now, because parsing a long statement has already taken a while.
+            await scope.budget.turn()
         change = change_of(statement)
         return await (
             _execute_audited(change, statement, scope) if change else _execute(statement, scope)
@@ -151,7 +152,8 @@ async def _execute(statement: Statement, scope: Scope) -> ResultSet | None:
 async def _purge(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
     session = scope.session
     if purge.before is None:
-        # MySQL also accepts the name with the directory from its index file.
+        # Remove any directory from the file name, because MySQL also accepts the path as its index
+        # file lists it.
         return await session.properties.purge_binlogs(to=purge.to.rpartition("/")[2])
     value = await evaluate(purge.before, scope)
     is_ours = isinstance(purge.before, Call) and TABLE[purge.before.name].call is utc_now
@@ -167,7 +169,7 @@ async def _purge(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
     return await session.properties.purge_binlogs(before=max(0.0, before - purge.seconds))
 
 
-# SET -------------------------------------------------------------------------------------------
+# The code below executes SET statements.
 
 
 async def _assign(assignment: Assignment, scope: Scope) -> None:

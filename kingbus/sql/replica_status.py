@@ -13,7 +13,9 @@ from kingbus.mysql.resultset import Column, ResultSet, Value
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReceiverRow:
-    """The receiver's status for SHOW REPLICA STATUS; `state` is as in /binlog/syncer/status."""
+    """The state of the relay's replication from its source, as SHOW REPLICA STATUS needs it.
+    `state` is "running", "connecting", "error" or "stopped".
+    """
 
     state: str
     host: str

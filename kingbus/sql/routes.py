@@ -1,7 +1,8 @@
-"""Decides whether the source or the relay answers a statement of a pass-through user. Does no I/O.
+"""Decides whether the source or the relay answers a statement, for users whose queries are
+forwarded to the source. Does no I/O.
 
-The rule is that such a session sees the source, except for the binary log, where it sees the
-relay's log. Each route is one way in which a statement can concern the binary log.
+Such a session sees the source, except for the binary log, where it sees the relay's log. Each route
+is one way in which a statement can concern the binary log.
 """
 
 import re
@@ -16,7 +17,9 @@ from kingbus.sql.tokens import Kind, tokens_of
 
 
 class Route(Enum):
-    """Which server answers a statement of a pass-through session, and how the answer is amended."""
+    """Which server answers a statement of a user whose queries are forwarded to the source, and how
+    the relay amends the answer.
+    """
 
     SOURCE = auto()
     RELAY = auto()
@@ -241,7 +244,8 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
             return _route_set(statement, is_server=is_server)
         case Kill():
             return RoutedStatement(Route.KILL, statement, is_known=True)
-        case None if first == "SHOW":  # a SHOW that only the source can parse
+        # The relay cannot parse this SHOW statement, so its route is chosen by its first words.
+        case None if first == "SHOW":
             what = third if second in {"GLOBAL", "SESSION", "LOCAL"} else second
             route = _SHOWS.get(what.lower()) or _SHOWS.get(f"{second} {third}".lower())
             return RoutedStatement(route or Route.SOURCE)
@@ -252,7 +256,8 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
 def _may_change_log(sql: str, first: str) -> bool:
     beginning = sql[:_PARSED_CHARS_MAX]
     if not first and len(sql) > len(beginning) and not beginning.lstrip().startswith("("):
-        return True  # the first keyword is beyond the examined part
+        # Assume the worst, because the statement's first keyword lies beyond the examined part.
+        return True
     if first == "SET" and _SETS_GTIDS.search(beginning):
         return True
     # If the first word is inside a conditional comment, the source may skip it and execute
@@ -292,8 +297,11 @@ def _route_show(show: Show) -> RoutedStatement:
     name = (show.pattern or "").lower().replace("\\_", "_") if show.what == "variables" else ""
     if name in SEMI_SYNC_SWITCHES:
         return RoutedStatement(
-            Route.RELAY, show
-        )  # the source may lack the plugin, or this spelling
+            Route.RELAY,
+            show,
+            # The relay answers, because the source may lack the semi-sync plugin or this spelling of
+            # the variable.
+        )
     is_known = name in _KNOWN_VARIABLES or name.startswith("rpl_semi_sync_")
     return RoutedStatement(_SHOWS.get(show.what, Route.SOURCE), show, is_known)
 
@@ -311,7 +319,8 @@ def _route_select(select: Select, sql: str) -> RoutedStatement:
                 is_known = _DUMP_VARIABLE.fullmatch(token.text) is not None
             case Kind.WORD | Kind.QUOTED | Kind.STRING:
                 is_known = may_be_label or token.is_word(*_KNOWN_WORDS)
-            case _:  # arithmetic depends on the source's settings
+            # Leave arithmetic to the source, because the result depends on the source's settings.
+            case _:
                 is_known = token.text not in {"+", "-", "*", "/", "%"}
         if not is_known:
             return RoutedStatement(Route.SOURCE, select)

@@ -38,7 +38,9 @@ some milliseconds.
 """
 
 _ROW_STEPS: Final = 30
-"""The budget steps charged for each joined row, which also account for its memory."""
+"""The cost of each joined row, counted against the statement's work limit. The cost also accounts
+for the row's memory.
+"""
 
 _QUERY_STEPS: Final = 50
 """The fixed budget steps charged for each query, including each part of a UNION and each run of a
@@ -46,7 +48,9 @@ subquery.
 """
 
 _TABLE_STEPS: Final = 500
-"""The fixed budget steps charged for generating a table, in addition to the steps for its rows."""
+"""The fixed cost of generating a system table, counted against the statement's work limit in
+addition to the cost of its rows.
+"""
 
 _NUMBERS: Final = frozenset({ColumnType.LONG, ColumnType.LONGLONG, ColumnType.NEWDECIMAL})
 
@@ -176,7 +180,7 @@ def _union_column(one: Column, other: Column) -> Column:
     return replace(one, type=kind, flags=ColumnFlag(0))
 
 
-# FROM ------------------------------------------------------------------------------------------
+# The code below evaluates the FROM clause.
 
 
 async def _source(tables: Sequence[Table], scope: Scope) -> _FromRows:
@@ -250,7 +254,7 @@ def _left_column(names: dict[str, int], name: str, scope: Scope) -> Expression:
     return Word(name, full[0].rpartition(".")[0]) if full else Word(name, scope.clause)
 
 
-# From WHERE to LIMIT ---------------------------------------------------------------------------
+# The code below evaluates the clauses from WHERE to LIMIT.
 
 
 async def _run_query_block(query: Select, scope: Scope) -> tuple[Sequence[Column], Sequence[Row]]:
@@ -263,7 +267,8 @@ async def _run_query_block(query: Select, scope: Scope) -> tuple[Sequence[Column
     if query.where is not None:
         rows = [row for row in rows if truth(await evaluate(query.where, replace(where, row=row)))]
     scopes = await _scopes(query, items, rows, source.scope)
-    made = [(await _item_values(items, each), each) for each in scopes]  # other tasks run here
+    # Other tasks can run while the select list is evaluated for each row.
+    made = [(await _item_values(items, each), each) for each in scopes]
     examples = made[0][0] if made else [None] * len(items)
     columns = [
         column_of(expression, label, value, source.scope)

@@ -106,7 +106,9 @@ class SelectReader(ExpressionReader):
             case Literal(value=str(value)) if label[0] in "'\"":
                 label = value
             case Word():
-                label = ""  # the column's own name, whose spelling may differ
+                # Leave the label empty, so that the result uses the column's own name, whose
+                # spelling may differ from the query's.
+                label = ""
         ahead = self.next
         named = self.word("AS")
         if (

@@ -118,7 +118,8 @@ class ServerProperties(VariableProperties, Protocol):
         ...
 
     async def receiver(self) -> ReceiverRow | None:
-        """Return the status of the leader's receiver; None if no source is configured.
+        """Return the state of the cluster leader's replication from the source; None if no source
+        is configured.
 
         Without a leader, the status is built from this node's own knowledge.
         """
@@ -126,8 +127,9 @@ class ServerProperties(VariableProperties, Protocol):
 
     @property
     def channels(self) -> Mapping[str, "ServerProperties"]:
-        """The channels that are visible from this server, by name. The first is this server's own
-        channel. The default channel, whose name is empty, also sees all other channels.
+        """The replication channels whose status a client of this server can see, by name. The first
+        is this server's own channel. The default channel, whose name is empty, also sees all other
+        channels.
         """
         ...
 
@@ -141,8 +143,8 @@ class ServerProperties(VariableProperties, Protocol):
         ...
 
     def with_rising_names(self) -> "ServerProperties":
-        """Return this server's properties with the ever-increasing file names that connectors are
-        shown.
+        """Return a view of this server whose binlog file names always increase, even after a change
+        of source. CDC connectors are shown these names.
         """
         ...
 
@@ -238,8 +240,8 @@ class Session:
     `programs.replica_of`.
     """
     keeps_list: bool = False
-    """Whether the client has queried the cluster's nodes, as a replica with a managed source list
-    does.
+    """Whether the client has queried the list of cluster nodes, as a replica with
+    SOURCE_CONNECTION_AUTO_FAILOVER does.
     """
     clock: Callable[[], float] = time.time
     statement_time: float = 0.0
@@ -273,8 +275,8 @@ class Session:
         return status | ServerStatus.IN_TRANS if self.in_transaction else status
 
     def source_nodes(self) -> Sequence[SourceNode]:
-        """Return the cluster's nodes for a replica's managed source list; an empty list if the
-        client is not a server.
+        """Return the cluster nodes to which a replica with SOURCE_CONNECTION_AUTO_FAILOVER may
+        switch; an empty list if the client is not a database server.
         """
         return self.properties.source_nodes() if self.is_server else ()
 

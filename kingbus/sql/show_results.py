@@ -43,7 +43,8 @@ async def show(show: Show, scope: Scope) -> ResultSet:
             rows = status_rows(session, connections)
             return await _apply_like_or_where(show, _texts("Variable_name", "Value"), rows, scope)
         case "databases":
-            # Connectors skip a database whose tables cannot be listed, so the error must come here.
+            # Refuse CDC connectors already at SHOW DATABASES, because they silently skip a database
+            # whose tables cannot be listed.
             session.check_listing("SHOW DATABASES")
             name = server_lists.filtered_name("Database", show.pattern)
             return await _apply_like_or_where(show, _texts(name), [[DATABASES[0]]], scope)

@@ -19,7 +19,7 @@ from kingbus.sql.syntax_tree import Expression, Literal, Select
 from kingbus.sql.tokens import Kind, syntax_error_near
 from kingbus.state.accounts import ANY_HOST
 
-# Statements ------------------------------------------------------------------------------------
+# These classes represent the parsed statements.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +134,7 @@ Statement = (
 )
 
 
-# Parser ----------------------------------------------------------------------------------------
+# The code below parses SQL text into the statement classes.
 
 _INTERVAL_SECONDS = {"SECOND": 1, "MINUTE": 60, "HOUR": 3600, "DAY": 86400, "WEEK": 604800}
 """Units of INTERVAL with a fixed length."""
@@ -183,7 +183,7 @@ instead of 1064.
 
 
 class _Parser(SelectReader):
-    # Statements
+    # Each method below parses one kind of statement or clause.
 
     def statement(self) -> Statement:
         if self.next.kind is Kind.END or self.operator(";"):
@@ -531,7 +531,9 @@ def parse(sql: str) -> Statement:
     """
     parser = _Parser(sql)
     statement = parser.statement()
-    if len(parser.tokens) > LEVELS_MAX:  # a tree cannot have more levels than tokens
+    # Check the depth only for a long statement, because a syntax tree cannot have more levels than
+    # tokens.
+    if len(parser.tokens) > LEVELS_MAX:
         _check_levels(statement)
     return statement
 

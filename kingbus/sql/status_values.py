@@ -59,7 +59,7 @@ def _semi_sync() -> dict[str, Callable[[ConnectionStats], Value]]:
 
 
 TABLE: Final[Mapping[str, Callable[[ConnectionStats], Value]]] = {
-    # Values of this node's relay.
+    # These status variables describe this relay node, not the source.
     "Binlog_dump_threads": _dumps,
     "Threads_connected": lambda connections: len(connections.processes()),
     "Threads_running": lambda connections: _dumps(connections) + 1,

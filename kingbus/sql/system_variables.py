@@ -279,7 +279,9 @@ TABLE: Final[Mapping[str, Variable]] = {
 SOURCE_VARIABLES: Final = tuple(
     name for name, variable in TABLE.items() if variable.origin is Origin.SOURCE
 )
-"""Variables whose values the receiver asks the source for."""
+"""The system variables whose values the relay reads from the source when it connects, and then
+reports as its own.
+"""
 
 
 _OF_TLS: Final = frozenset({"have_openssl", "have_ssl"})

@@ -212,7 +212,9 @@ def generated_table(
         return GeneratedTable(moved.columns, named)
     description = _DESCRIPTIONS.get(schema, {}).get(table)
     if description is None:
-        if (schema, table) == (INFORMATION_SCHEMA, "files"):  # dump programs read this table
+        # Backup programs such as mysqldump read this table, so tell them that a relay has no
+        # tables.
+        if (schema, table) == (INFORMATION_SCHEMA, "files"):
             raise holds_no_tables(f"SELECT from {schema}.{table}")
         if schema == INFORMATION_SCHEMA and table in _MOVED_TO_PERFORMANCE_SCHEMA:
             raise MySQLError(1109, "42S02", f"Unknown table '{name[:64]}' in information_schema")

@@ -87,10 +87,11 @@ _ESCAPE = {quote: re.compile(rf"\\(.)|{quote * 2}", re.DOTALL) for quote in "'\"
 
 def _unescape(match: re.Match[str]) -> str:
     letter = match[1]
-    if letter is None:  # a quote written twice
+    if letter is None:  # A quote that is written twice stands for one quote.
         return match[0][0]
     if letter in "%_":
-        return "\\" + letter  # kept for LIKE
+        # Keep the backslash before % and _, because LIKE interprets these escapes.
+        return "\\" + letter
     return _ESCAPES.get(letter, letter)
 
 

@@ -63,7 +63,9 @@ class UserVariables:
 
     def get(self, name: str) -> Value:
         """Return a variable's value, or None if the variable was never set."""
-        if len(name) > NAME_CHARS_MAX:  # lower-casing a huge name per row would evade the budget
+        # Return early for a name that is too long to exist, because lower-casing a huge name for
+        # every row would bypass the statement's work limit.
+        if len(name) > NAME_CHARS_MAX:
             return None
         return self._values.get(_key(name))
 
