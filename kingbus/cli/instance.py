@@ -97,7 +97,7 @@ def set_instance(
                 api.put_instances({"address": address, "priority": priority}, channel=channel)
                 say(f"{address} has the priority {priority}")
         except AdminApiError as error:
-            # A member of 0.4.0 refuses the field as unknown.
+            # Recognize a member of version 0.4.0, which refuses the `priority` field as unknown.
             if error.status != HTTPStatus.BAD_REQUEST or "priority" not in str(error):
                 raise
             raise KingbusError(
@@ -121,6 +121,8 @@ def remove(
         api.delete_instances({"address": server}, channel=channel)
         for row in rows:
             if row["address"] == server and row["identity"]:
-                with suppress(AdminApiError):  # refused if the server is attached, or never was
+                # Also forget the server as a replica. The relay refuses that if the server is still
+                # attached or never was, which is harmless.
+                with suppress(AdminApiError):
                     api.delete_replicas({"uuid": row["identity"]}, channel=channel)
     say(f"removed {server} from the instances")

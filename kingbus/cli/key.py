@@ -48,7 +48,9 @@ def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: floa
         except AdminApiError as error:
             if error.status != 404:
                 raise
-            return list(changed["waits_for"])  # a node of 0.2.0 lacks the route
+            # A node of version 0.2.0 lacks this API route, so return the members that the rotation
+            # request named.
+            return list(changed["waits_for"])
         if status["former_key_id"] is None:
             return []
         if time.monotonic() >= deadline:

@@ -143,9 +143,12 @@ def _report_other_error(error: Exception) -> int:
     code = getattr(error, "exit_code", 1)
     if callable(message):
         text = str(message())
-        if text.startswith("Got unexpected extra argument"):  # the argument may be a password
+        # Do not repeat the extra argument in the message, because it may be a password.
+        if text.startswith("Got unexpected extra argument"):
             text = "too many arguments; see --help, and quote a value that has spaces"
-        if "\n" in text:  # the help of a group without a command
+        # A message of several lines is the help of a group that was called without a command, so
+        # print it unchanged.
+        if "\n" in text:
             sys.stderr.write(text + "\n")
         else:
             complain(f"kingbus: {text}")
@@ -161,8 +164,10 @@ def main() -> None:
     `kingbus` program.
     """
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # Otherwise the output of `kingbus events --follow` would be held back when it is piped.
+        # Flush after each line, because otherwise the output of `kingbus events --follow` would be
+        # held back when it is piped.
         sys.stdout.reconfigure(line_buffering=True)
     code = invoke()
-    gc.freeze()  # skip the slow garbage collection of all modules at exit
+    # Freeze all objects, so that the exit skips the slow garbage collection of all modules.
+    gc.freeze()
     sys.exit(code)

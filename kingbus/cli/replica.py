@@ -93,7 +93,9 @@ def _source(api: "AdminClient", channel: str) -> SyncerStatusData | None:
 
 
 def _cautions(source: SyncerStatusData) -> Iterator[str]:
-    """Yield warnings about the servers that need more than the printed statements."""
+    """Yield warnings for the cases in which the printed CHANGE REPLICATION SOURCE statements are
+    not enough to attach a server safely.
+    """
     from kingbus.servers.semi_sync import BEFORE_MOVING
 
     # A former source that crashed still has semi-sync on, so its applier would wait for

@@ -181,7 +181,9 @@ def fetch_report(admin: str, token_file: "Path | None") -> Report:
             report["cluster_status"] = api.get_cluster_status()
         report["cluster"] = updated_members(report["cluster_status"], report["cluster"])
         named = [each["name"] for each in report["channels"] if each["name"]]
-        for name in named if report["source"]["status"] else ():  # skipped without a leader
+        # Skip the named channels if the default channel's status is unknown, which happens without
+        # a leader.
+        for name in named if report["source"]["status"] else ():
             try:
                 report["named_sources"][name] = api.get_binlog_syncer_status(channel=name)
             except AdminApiError as error:

@@ -296,12 +296,9 @@ def _route_show(show: Show) -> RoutedStatement:
         return RoutedStatement(Route.SLAVE_STATUS, show)
     name = (show.pattern or "").lower().replace("\\_", "_") if show.what == "variables" else ""
     if name in SEMI_SYNC_SWITCHES:
-        return RoutedStatement(
-            Route.RELAY,
-            show,
-            # The relay answers, because the source may lack the semi-sync plugin or this spelling of
-            # the variable.
-        )
+        # The relay answers, because the source may lack the semi-sync plugin or this spelling of
+        # the variable.
+        return RoutedStatement(Route.RELAY, show)
     is_known = name in _KNOWN_VARIABLES or name.startswith("rpl_semi_sync_")
     return RoutedStatement(_SHOWS.get(show.what, Route.SOURCE), show, is_known)
 

@@ -118,7 +118,9 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
     faults: list[str] = []
     if not names:
         faults += catalogue.damaged.values()
-    if not names and not locked:  # an entry that cannot be read would look like a gap
+    # Check for gaps only if all catalogue entries can be decrypted, because an unreadable entry
+    # would look like a gap.
+    if not names and not locked:
         chain = chain_faults(catalogue.files(), {file.key for file in files.values()})
         faults += [f"{each.file}: {each.problem}" for each in chain]
     if not contents and not faults:

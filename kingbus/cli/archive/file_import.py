@@ -48,7 +48,8 @@ def imported(
     if folder is not None and folder.resolve() == directory.resolve():
         raise UsageError("--to must name another directory than the one with the files")
     if folder is None or os.path.lexists(folder):
-        ImportWriter(store, archive.compression)  # reports a wrong key before the slow scan
+        # Open the archive now, so that a wrong encryption key is reported before the slow scan.
+        ImportWriter(store, archive.compression)
     found = find_files(directory, without=folder)
     if not found.files:
         raise ImportRefusedError(
@@ -122,7 +123,9 @@ def _locked_directory(folder: Path | None) -> Iterator[None]:
         yield
         return
     try:
-        folder.parent.stat()  # a missing parent suggests a typo or an unmounted disk
+        # Require the parent directory to exist, because a missing parent suggests a typo or an
+        # unmounted disk.
+        folder.parent.stat()
         make_directory(folder, mode=0o770)
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
@@ -133,7 +136,8 @@ def _locked_directory(folder: Path | None) -> Iterator[None]:
         except BlockingIOError:
             raise ImportRefusedError(f"another import is writing to {folder}") from None
         except OSError:
-            pass  # some network file systems cannot lock a directory
+            # Continue without the lock, because some network file systems cannot lock a directory.
+            pass
         yield
     finally:
         os.close(descriptor)

@@ -79,7 +79,8 @@ class ArchiveOfNode:
                 part = self._api.post_archive_verify_file({"file": name, "chunk": chunk})
             except AdminApiError as error:
                 if error.status == NOT_FOUND:
-                    return ""  # the file has been deleted since it was listed
+                    # Report no fault, because the file has been deleted since it was listed.
+                    return ""
                 raise
             advance(part["size"])
             if part["problem"]:

@@ -87,7 +87,8 @@ def purge(
     """
     if bool(to) == bool(before):
         raise UsageError("give either --to FILE or --before TIME")
-    with suppress(UsageError):  # the node reports an invalid time itself
+    # Pass an unparsable time on unchanged, because the node reports an invalid time itself.
+    with suppress(UsageError):
         before = before and moment_of("--before", before, UTC).isoformat()
     until: PurgeBinlogs = {"to": to} if to else {"before": before}
     with client(admin, token_file) as api:
@@ -123,7 +124,9 @@ def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinl
         if not error.status:
             raise
         if error.status != 503:
-            return False  # the purge reports errors itself, and older nodes lack the route
+            # Show no warning, because the purge request reports errors itself, and older nodes lack
+            # this API route.
+            return False
         complain(f"kingbus: warning: replicas may still need these files: {error}")
         return True
     for replica in lost[:NAMED_MAX]:

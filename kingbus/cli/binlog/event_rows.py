@@ -49,7 +49,8 @@ def _file_format(read: Read) -> tuple[bool, bool]:
 
     start = read(FIRST_POSITION, DESCRIPTION_BYTES_MAX)
     if not start:
-        return True, False  # the file is empty, so there is nothing to decode
+        # The file is empty, so there is nothing to decode and any answer will do.
+        return True, False
     header = EventHeader.decode(start)
     if header.type == EventType.FORMAT_DESCRIPTION:
         description = FormatDescription.decode(start[: header.size])

@@ -31,7 +31,7 @@ unwritten.
 
 
 class ExportError(KingbusError):
-    """The files cannot be written; the message says which and why."""
+    """The binlog files cannot be exported. The message names the file and the reason."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,8 +114,10 @@ def chosen(
 def gaps_among(
     source: FileSource, files: Sequence[ExportableFile], gtids: GtidSet | None
 ) -> list[ExportableFile]:
-    """Return the files that follow an accepted gap, if the gap lies between the chosen files or
-    contains requested GTIDs.
+    """Return the binlog files before which transactions are missing with an operator's consent
+    (`accept-gap`), so that the export can warn about them.
+
+    A gap counts only if it lies between the chosen files or contains requested GTIDs.
     """
     held = source.files()
     names = [file.name for file in held]
@@ -153,7 +155,7 @@ def export(
 
 
 class _Export:
-    """One file being exported."""
+    """Copies one binlog file into the export directory, resuming an earlier attempt if possible."""
 
     def __init__(
         self,

@@ -24,7 +24,7 @@ _T = TypeVar("_T")
 
 
 class NodeFiles:
-    """The files of a channel of a running node."""
+    """Reads the binlog files of one replication channel through a running node's admin API."""
 
     def __init__(self, api: "AdminClient", channel: str = "") -> None:
         self._api = api
@@ -172,8 +172,8 @@ that a node's start requires is not needed.
 
 
 def _apply_committed(relays: "Relays", log: "LogStore") -> None:
-    """Apply the committed batches whose index rows the node had not yet written when it was
-    killed.
+    """Apply the committed Raft log entries that the node had not yet indexed when it was killed, so
+    that the export includes their events.
     """
     committed = min(log.initial_state()[0].commit, log.last_index())
     for index in range(relays.applied_index + 1, committed + 1):

@@ -211,7 +211,8 @@ def _show(transactions: list[dict[str, Any]]) -> None:
     columns = {"side": "SIDE", **_COLUMNS} if "side" in transactions[0] else _COLUMNS
     if not any(each.get("connection") for each in transactions):
         columns = {name: title for name, title in columns.items() if name != "connection"}
-    if any(each.get("xa") for each in transactions):  # older nodes do not report XA
+    # Add the XA column only if a transaction needs it. Older nodes do not report the field.
+    if any(each.get("xa") for each in transactions):
         columns = {**columns, "xa": "XA"}
         columns["statement"] = columns.pop("statement")
     for each in transactions:

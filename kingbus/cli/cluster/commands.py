@@ -32,8 +32,8 @@ _Reply = TypeVar("_Reply")
 _GONE = 410
 STATE_TRIES = 20
 STATE_LEAD_MAX = 4096
-"""How many entries ahead of the nodes the compared index may be. A loaded cluster applies this many
-in a second or two.
+"""The nodes' states are compared at a future Raft log index, which is at most this many entries
+ahead. A loaded cluster applies this many entries in a second or two.
 """
 
 
@@ -51,7 +51,9 @@ class NotComparedError(KingbusError):
 
 
 class IndexGoneError(NotComparedError):
-    """A node no longer has the requested entries, or has passed the requested index."""
+    """A node has purged the requested Raft log entries, or has already applied entries beyond the
+    requested index.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -99,7 +99,8 @@ def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[
     with client(admin, token_file) as api:
         known = api.get_cluster()
         statuses: dict[str, MemberStatusData] = {}
-        with suppress(KingbusError):  # a node of 0.1.0 has no such route
+        # Ignore a failure, because a node of version 0.1.0 lacks this API route.
+        with suppress(KingbusError):
             statuses = {each["Id"]: each for each in api.get_cluster_status()["members"]}
     found = []
     for member in known:
@@ -130,10 +131,13 @@ def _refused_login(admin: str, token_file: "Path | None") -> tuple[str, str] | N
     """
     with client(admin, token_file) as api:
         channels = [""]
-        with suppress(KingbusError):  # a node of 0.1.0 has no such route
+        # Ignore a failure, because a node of version 0.1.0 lacks this API route.
+        with suppress(KingbusError):
             channels += [each["name"] for each in api.get_channels() if each["name"]]
         for channel in channels:
-            with suppress(KingbusError):  # no source or no leader; the table shows that
+            # Skip a channel without a source or a cluster without a leader. The member table
+            # already shows a missing leader.
+            with suppress(KingbusError):
                 if refusal := refused_login(api.get_binlog_syncer_status(channel=channel)):
                     return refusal
     return None
@@ -175,7 +179,9 @@ def _applied_of(member: ClusterMemberData, token_file: "Path | None", *, via: st
 
 
 def compared(before: Sequence[Member], now: Sequence[Member]) -> list[Member]:
-    """Return `now`, marking as late the members still below the highest index in `before`."""
+    """Compare two samples of the cluster members, and mark as late each member that has still not
+    reached the highest Raft index of the first sample.
+    """
     newest = max((each.applied or 0 for each in before), default=0)
     return [
         replace(each, is_late=each.applied is not None and each.applied < newest) for each in now

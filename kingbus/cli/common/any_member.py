@@ -50,7 +50,9 @@ class AnyMember:
         return True
 
     def refresh(self) -> None:
-        """Fetch the member list again, because a long-running guard outlives membership changes."""
+        """Fetch the list of cluster members again, because a long-running command such as `kingbus
+        source guard` outlives membership changes.
+        """
         with suppress(KingbusError):
             self._members = self.api.get_cluster(seconds=ASK_SECONDS_MAX)
 

@@ -58,10 +58,11 @@ def identity_at(api: "AdminClient", *, seconds: float = ASK_SECONDS_MAX) -> Clus
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Announcer:
-    """The cluster whose member list supplied a URL.
+    """The cluster from whose member list an admin URL was taken. The node at that URL must prove
+    that it belongs to this cluster.
 
-    `all_report` says whether every member reports an identity. It is False while a member runs
-    0.1.0, which reports none but must stay reachable for its upgrade.
+    `all_report` says whether every member reports a cluster identity. It is False while a member
+    runs version 0.1.0, which reports none but must stay reachable for its upgrade.
     """
 
     identity: ClusterIdentity

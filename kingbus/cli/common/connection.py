@@ -121,8 +121,9 @@ def is_url(text: str) -> bool:
     """Return whether a text has the form `http://HOST:PORT` or `https://HOST:PORT`."""
     try:
         parts = urlsplit(text)
-        if "@" in parts.path + parts.query + parts.fragment:  # a password containing /, ? or #
+        # An @ after the host means that the URL has a password containing /, ? or #.
+        if "@" in parts.path + parts.query + parts.fragment:
             return False
         return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
-    except ValueError:  # the port is invalid
+    except ValueError:  # `urlsplit` raises ValueError if the port is invalid.
         return False

@@ -149,7 +149,8 @@ def _file_position(data: Data, file: str, position: str) -> str | None:
 
 
 def _clock(ahead: int | None) -> str | None:
-    if ahead is None or abs(ahead) <= 1:  # the source reports its time in whole seconds
+    # Ignore a difference of one second, because the source reports its time in whole seconds.
+    if ahead is None or abs(ahead) <= 1:
         return None
     return f"{duration(abs(ahead))} {'ahead' if ahead > 0 else 'behind'}"
 

@@ -89,7 +89,9 @@ EVERYDAY: Final = {
     "recover begin": _RECOVERY_END,
     "storage restore": "--from --config",
 }
-"""The everyday options of each long command, in the order of its help."""
+"""The most commonly used options of each command that has many options. `--help` lists them first,
+in this order.
+"""
 _CONNECTION: Final = ("--admin", "--token-file", "--ca", "--cert", "--key")
 _WIDTH_MIN: Final = 36
 _OPTION_COLUMN_MAX: Final = 30
@@ -97,7 +99,9 @@ _Rows = dict[str, tuple[str, str]]
 
 
 def add_sections(command: Any, path: str = "") -> Any:
-    """Make the help of a command and of all its subcommands print the sections."""
+    """Make `--help` of a command and all its subcommands group the options and subcommands under
+    headings.
+    """
     command.format_help = partial(_fit_to_terminal, command.format_help)
     command.format_options = partial(_write_sections, command, path)
     for name, subcommand in getattr(command, "commands", {}).items():

@@ -118,7 +118,9 @@ class MemberClient(AdminClient):
                 self._is_greeted = False
                 tries_left -= 1
                 may_repeat = (
-                    isinstance(error, UntrustedError)  # the node was replaced after `_greet`
+                    # The request was not sent: the node was replaced by an untrusted one after it
+                    # was verified.
+                    isinstance(error, UntrustedError)
                     or not error.was_sent
                     # A request that is too slow on one member would be too slow on all.
                     or (is_repeatable and not error.is_slow)
@@ -142,11 +144,13 @@ class MemberClient(AdminClient):
                 failures.append(f"{url} is catching up")
             except AdminApiError as error:
                 if url == self._first and isinstance(error, UntrustedError):
-                    untrusted = error  # a replaced member lacks the cluster's certificate at first
+                    # Remember the error but try the other members, because a replaced member lacks
+                    # the cluster's certificate at first.
+                    untrusted = error
                 elif (
                     url == self._first and not error.status and not isinstance(error, NoReplyError)
                 ):
-                    raise  # the options or the login are wrong for every member
+                    raise  # Give up, because the options or the login are wrong for every member.
                 failures.append(str(error))
         else:
             self._identity = None
@@ -179,7 +183,9 @@ class MemberClient(AdminClient):
                 f"{self.url} does not prove that it belongs to the cluster of the login"
             )
         if len(self._login.urls) > 1 and is_catching_up(self, seconds=seconds):
-            self._identity = None  # its member list may be stale
+            # Do not update the stored login from a node that is catching up, because its member
+            # list may be stale.
+            self._identity = None
             return False
         self._identity = found if is_member or self.url == self._login.urls[0] else None
         if not self._learns or self._identity is None:

@@ -48,7 +48,8 @@ def _of_login_if_readable(
     try:
         return _default_to_login_url(context, parameter, value)
     except UsageError:
-        return value  # `client` raises the error again when it is needed
+        # Keep the default URL. The error is raised again if the command connects to the relay.
+        return value
 
 
 _admin = partial(typer.Option, "--admin", envvar=ADMIN_VARIABLE, help="Admin URL of any node.")
@@ -62,7 +63,8 @@ TokenFile = Annotated[
     typer.Option(
         "--token-file",
         envvar=TOKEN_FILE_VARIABLE,
-        readable=False,  # checked when it is read
+        # Let typer skip its permission check, because errors are reported when the file is read.
+        readable=False,
         help="File with the admin API's bearer token.",
     ),
 ]

@@ -60,7 +60,9 @@ def conditions(
     from kingbus.search.question import Question, QuestionError
 
     for name, text in texts.items():
-        if not text.strip():  # e.g. an unset shell variable; ignoring it would select more
+        # Refuse an empty value, as from an unset shell variable, because ignoring the condition
+        # would select more transactions.
+        if not text.strip():
             raise UsageError(f"{prefix}{name} is empty")
         if name in {"from", "to"}:
             texts[name] = utc_text(option_values.moment_of(f"{prefix}{name}", text))
@@ -84,7 +86,8 @@ def named_transactions(texts: Sequence[str], option: str) -> "GtidSet":
             named = transactions(",".join(sys.stdin.read().split()) if text == "-" else text)
         except (MalformedGtidSetError, UnicodeError) as error:
             raise UsageError(f"{option}: {error}") from error
-        if not named:  # as from an unset variable in a script
+        # Refuse an empty GTID set, which may come from an unset variable in a script.
+        if not named:
             raise UsageError(f"{option}: {text!r} names no transaction")
         found.update(named)
     if found.count() > SELECTED_MAX:

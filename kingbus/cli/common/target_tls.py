@@ -69,7 +69,9 @@ def add_target_options(command: Any) -> Any:
 
 
 def login_policy() -> "LoginPolicy":
-    """Build the policy that the running command's options describe. Raises UsageError."""
+    """Build the TLS settings for logging in to database servers from --target-tls and
+    --target-tls-ca. Raises UsageError.
+    """
     from kingbus.inputs.values import parse_choice
     from kingbus.servers.login_policy import LoginPolicy
 

@@ -109,5 +109,5 @@ def _available_bytes(data_dir: Path) -> int | None:
             try:
                 held += (Path(folder) / name).stat().st_blocks * 512
             except OSError:
-                continue  # purged meanwhile
+                continue  # Skip a file that a running node has purged in the meantime.
     return free + held

@@ -95,7 +95,7 @@ def doctor(
                 report = fetch_report(admin, token_file)
     except AdminApiError as error:
         if error.status or isinstance(error, UntrustedError):
-            raise  # the node answers, so the token or --ca is wrong
+            raise  # The node has answered, so this is no outage: the token or --ca is wrong.
         findings = [unanswered(admin, str(error))]
         verdict = Verdict(status=DOWN, reason=error.explain())
     else:
@@ -114,7 +114,8 @@ def doctor(
     status = worst_of(findings)
     sites: list[Readiness] = []
     if account is not None:
-        # Imported late, because the plain command should start without the procedures.
+        # Import the readiness checks only here, so that `kingbus doctor` without --as starts
+        # quickly.
         from kingbus.cli.doctor.readiness import ask_readiness, readiness_as_json, show_readiness
 
         outage = verdict.reason if verdict.status == DOWN else ""
@@ -169,7 +170,8 @@ def _ask_source_logins(
         with client(admin, token_file) as api:
             logins = api.get_users_source_logins()
     except AdminApiError as error:
-        if error.status in {404, 405}:  # an older node
+        # An older node lacks this API route, so there is nothing to check.
+        if error.status in {404, 405}:
             return [], []
         return [], [{"subject": "accounts of --queries-as", "reason": str(error)}]
     return list(refused_logins(logins)), [

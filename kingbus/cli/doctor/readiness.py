@@ -33,11 +33,11 @@ _TITLES: Final = {
 
 
 def examine_restarts(report: Report, admin: str, token_file: Path | None, account: Account) -> bool:
-    """Examine each server whose restart has not been examined yet, and return whether there was
-    any.
+    """Check each database server that has restarted and was not checked since, and return whether
+    there was any.
 
-    If so, the report is out of date and must be fetched again. Otherwise it would advise the very
-    command that is running.
+    If so, the status report is out of date and must be fetched again. Otherwise the report would
+    advise the very command that is running.
     """
     restarted = [
         (channel, row["address"])
@@ -55,8 +55,8 @@ def examine_restarts(report: Report, admin: str, token_file: Path | None, accoun
 def ask_readiness(
     report: Report | None, admin: str, token_file: Path | None, account: Account, *, outage: str
 ) -> list[Readiness]:
-    """Check the readiness of every channel that has a source. `report` is None if the node has not
-    answered.
+    """Check whether each channel's database servers are set up for relaying, semi-sync, automatic
+    failover and undo. `report` is None if the node has not answered.
     """
     if report is None:
         return [unready("", "the node does not answer, so the servers are unknown")]

@@ -132,7 +132,8 @@ def plan(
     The command changes nothing, and takes the options of `run`. It exits with 1 if transactions are
     missing.
     """
-    del accept_dependent, discard_gtids, last_received  # these only affect `run`
+    # `recover plan` accepts these options for symmetry, but they only affect `recover run`.
+    del accept_dependent, discard_gtids, last_received
     omitted = OmittedTransactions(
         without, without_from, without_to, without_table, without_connection
     )
@@ -194,8 +195,9 @@ def plan(
             )
 
         if status is not None and named is None and lacking(status.executed, left_out) != left_out:
-            # The warnings of `recover run` tell the operator to run `plan`, so the server may
-            # already have skipped some of these transactions.
+            # Account for transactions that the server has already skipped. That happens if the
+            # operator runs `recover plan` after `recover run`, as the warnings of `recover run`
+            # advise.
             noted = recorded_left_out(status, plan_with({**body, "without": [], "search": False}))
             had = noted.intersect(left_out).subtract(lacking(status.executed, left_out))
             body |= {"without": for_request(left_out.subtract(had)), "left_out": for_request(had)}
@@ -372,7 +374,8 @@ def _copy_back_lines(
     if not recovery.wanted:
         return of_names
     source = Address(host="SOURCE", port=3306)
-    with suppress(AdminApiError, ValueError):  # a restored relay may have no source
+    # Keep the placeholder address if the relay has no source, as after a restore from the archive.
+    with suppress(AdminApiError, ValueError):
         status = api.get_binlog_syncer_status(channel=channel)
         source = Address.parse(status["current_addr"] or status["mysql_addr"])
     tables, followed = recovery.wanted, new_names(recovery.renamed, recovery.wanted, only)

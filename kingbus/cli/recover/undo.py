@@ -178,14 +178,18 @@ def undo(
 
     with client(admin, token_file) as api:
         history = History(api, channel)
-        history.received()  # detects a wrong node or channel before logging in to the source
+        # Query the relay first, so that a wrong node or channel is detected before logging in to
+        # the source.
+        history.received()
         session = Session(Address.parse(address), user=user, password=secret, policy=policy)
         with closing(session):
             work = Undo(session, options, report, warn)
             needs_backup = _perform(work, history, report, as_json=as_json)
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
-        if session.is_mariadb:  # loading a MariaDB dump sets no GTID position
+        # For MariaDB the suggested command must name the backup, because loading a MariaDB dump
+        # sets no GTID position.
+        if session.is_mariadb:
             words += ["--backup", "BACKUP"]
         if channel:
             words += ["--channel", channel]
@@ -224,7 +228,9 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
             try:
                 with progress_bar("searching", counts_bytes=False) as bar:
                     work.prepare(history, file, bar)
-            finally:  # the summary also helps to understand a refusal
+            # Print the selected transactions even after an error, because they help to understand a
+            # refusal.
+            finally:
                 if not as_json:
                     say(*summary_lines(report.selection))
             if not as_json:

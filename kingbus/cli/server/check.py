@@ -88,7 +88,9 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
         nodes = api.get_binlog_server_nodes()["nodes"]
     for node in nodes:
         address = Address(host=node["host"], port=node["port"])
-        if address.is_wildcard:  # only a lone node reports this; use the host that was asked
+        # Replace a wildcard address, which only a single-node cluster reports, by the host of the
+        # admin URL.
+        if address.is_wildcard:
             address = Address(host=urlsplit(api.url).hostname or "", port=address.port)
         probes[node["name"]] = Probe(address, login, newest, seconds)
     _run_all(list(probes.values()), seconds)

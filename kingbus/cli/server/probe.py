@@ -173,7 +173,9 @@ class Probe:
                     return found
             elif each.event_type in _GTID_EVENT_TYPES:
                 place = f"{newest['file']}:{newest['position']}"
-                found = getattr(each, "gtid", place)  # the library cannot read a tagged GTID
+                # Fall back to the file position, because pymysqlreplication cannot read a tagged
+                # GTID.
+                found = getattr(each, "gtid", place)
                 if found not in {place, newest["gtid"]}:
                     raise ProbeError(f"it sent {found} at {place}, in place of {newest['gtid']}")
         return found if stream.log_pos == end else None
@@ -183,7 +185,8 @@ class Probe:
         for statements.
         """
         self._connections += 1
-        if self._connections > 2:  # the library would reconnect forever
+        # Refuse a third connection, because pymysqlreplication would otherwise reconnect forever.
+        if self._connections > 2:
             raise ProbeError("the connection was lost during the dump")
         login, address = self._login, self.address
         # The socket timeout exceeds the check's time limit, so that a silent node is always
@@ -194,7 +197,8 @@ class Probe:
         self._open.enter_context(plain)
         self.step = "login"
         connection = GuardedConnection(
-            is_trusted=True,  # the address comes from the cluster
+            # The server may be sent the password, because its address comes from the cluster.
+            is_trusted=True,
             tls_mode=login.tls.mode,
             host=address.host,
             port=address.port,
@@ -205,7 +209,8 @@ class Probe:
             read_timeout=seconds,
             write_timeout=seconds,
             program_name="kingbus",
-            ssl_disabled=True,  # `set_tls` enables it
+            # PyMySQL's own TLS setup is disabled, because `set_tls` configures TLS below.
+            ssl_disabled=True,
             defer_connect=True,
         )
         parts = cast("Parts", connection)

@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from kingbus.source.choice.advice import Check
 
 ANSWER_SECONDS = 15
-"""The timeout for each step of the check. The receiver itself waits longer."""
+"""The timeout for each step of `kingbus source check`. A running relay waits longer for its
+source.
+"""
 
 
 def check(

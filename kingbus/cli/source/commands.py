@@ -195,7 +195,9 @@ def stop(
     with client(admin, token_file) as api:
         api.put_binlog_syncer_stop(channel=channel)
         say(f"stopped the receiver{of_channel(channel)}; it stays stopped after restarts")
-        with suppress(KingbusError):  # the stop succeeded even if this request fails
+        # Ignore a failure of this status request, because replication has already been stopped
+        # successfully.
+        with suppress(KingbusError):
             source = api.get_binlog_syncer_status(channel=channel)
             if waiting := waiting_commits(source):
                 way_out = release(source["current_addr"] or source["mysql_addr"])

@@ -30,7 +30,9 @@ if TYPE_CHECKING:
 NOT_READY = 3
 """The exit code if the candidate was not ready in time."""
 HOOK_FAILED = 4
-"""The exit code if the relay pulls from the new source, but the hook failed."""
+"""The exit code of `kingbus source failover` if the relay replicates from the new source, but the
+--hook command failed.
+"""
 PROMOTE_SECONDS = 120.0
 """The default of --wait with --promote."""
 
@@ -86,8 +88,9 @@ def candidates(
 
 
 def _mark_suspect_unfit(row: CandidateData) -> CandidateData:
-    """Change a candidate's verdict to "unfit" if the server is suspect. With --to, the relay's
-    verdict considers only the server's history.
+    """Change a failover candidate's verdict to "unfit" if the server is marked as suspect, which
+    means that its rows may differ from the source's. With --to, the relay's verdict considers only
+    the server's transactions.
     """
     if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
         return row
@@ -237,7 +240,9 @@ def failover(
             say(f"pulling from {address}")
             show_notes(reply["notes"], channel)
         status = run_hook(hook, address) if hook else 0
-        if options is not None:  # after the hook, so that applications need not wait
+        # Wait for semi-sync protection only after the hook has run, so that applications need not
+        # wait.
+        if options is not None:
             from kingbus.procedures.shared.relay import await_safety
 
             show_notes(await_safety(member, channel), channel)
@@ -334,6 +339,7 @@ def _run_attach(command: str, address: str) -> None:
 def _row(candidate: CandidateData) -> dict[str, object]:
     seconds = candidate["seconds_behind"]
     row: dict[str, object] = {**candidate, "behind": None if seconds is None else f"{seconds} s"}
-    if candidate["version"] is None:  # the candidate has not answered
+    # The candidate has not answered, so its transaction counts are unknown rather than zero.
+    if candidate["version"] is None:
         row |= {"missing_transactions": None, "extra_transactions": None}
     return row

@@ -50,7 +50,8 @@ def give_up(
         if is_on_terminal():
             typer.confirm("Give these transactions up?", abort=True, err=True)
         api.put_binlog_syncer_give_up({"gtid_set": gtid_set}, channel=channel)
-    if ".." in searched:  # only MariaDB's sets have such ranges
+    # Print this advice only for MariaDB, whose GTID sets are the only ones with `..` ranges.
+    if ".." in searched:
         say(
             "a replica that has applied them stops with error 1950 in gtid_strict_mode if the "
             "source uses their numbers again; switch the mode off there until it has caught up: "

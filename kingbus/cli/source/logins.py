@@ -61,7 +61,7 @@ SaveTo = Annotated[
 
 
 def account_of(option: str, user: str, file: Path | None) -> "Account":
-    if not user:  # as from an unset variable in a script
+    if not user:  # Refuse an empty name, which may come from an unset variable in a script.
         raise UsageError(f"{option} needs the name of a user")
     from kingbus.security.secrets import Secret
     from kingbus.servers.server import Account

@@ -127,8 +127,8 @@ def _config_change_steps(
 
 
 def _check_source(config: Config, last_source: str) -> Iterator[str]:
-    """Yield a step if the configuration does not name the archive's last source, as happens after a
-    failover.
+    """Yield an instruction for the operator if the configuration does not name the last source
+    recorded in the archive, as happens after a failover.
     """
     if config.source and last_source and last_source not in map(str, config.source.addresses):
         yield (
@@ -138,9 +138,10 @@ def _check_source(config: Config, last_source: str) -> Iterator[str]:
 
 
 def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str]:
-    """Yield the operator's steps: start the node, then redo the settings lost with the log.
+    """Yield the operator's instructions after a restore: start the node, then repeat the settings
+    that the archive does not store.
 
-    The steps that release waiting commits come first.
+    The steps that release commits waiting for semi-sync come first.
     """
     own = f"--config {shell_word(file)}"
     yield f"start {config.name}: `kingbus run {own}`, or its service"
