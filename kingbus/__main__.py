@@ -23,7 +23,8 @@ is mostly imports, and their start time matters during a failover.
 
 
 def _exit_on_signal(_number: int, _frame: object) -> None:
-    os._exit(0)  # an exception could be raised in the middle of an import
+    # Exit at once instead of raising an exception, which could arrive in the middle of an import.
+    os._exit(0)
 
 
 def _share_heap() -> None:
@@ -33,7 +34,8 @@ def _share_heap() -> None:
     """
     import ctypes
 
-    with suppress(OSError, AttributeError):  # other C libraries have no such setting
+    # Ignore a failure, because C libraries other than glibc have no such setting.
+    with suppress(OSError, AttributeError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 

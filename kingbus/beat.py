@@ -11,11 +11,13 @@ import trio
 __all__ = ["next_beat"]
 
 _ROUNDING = 1e-3
-"""A time within this fraction of a period before a beat counts as that beat, so that a pause is
-never zero.
+"""A time within this fraction of a period before an aligned wake-up counts as that wake-up, so that
+a pause is never zero.
 """
 
 
 def next_beat(seconds: float) -> float:
-    """Return the next multiple of `seconds` on trio's clock."""
+    """Return the next multiple of `seconds` on trio's clock. Polling tasks that sleep until such
+    times wake up together, which saves CPU.
+    """
     return (math.floor(trio.current_time() / seconds + _ROUNDING) + 1) * seconds

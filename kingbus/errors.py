@@ -34,7 +34,8 @@ class KingbusError(Exception):
 
     def explain(self) -> str:
         """Return the message and the hint on one line, with control characters escaped."""
-        from kingbus.texts import plain  # the Raft core can be used without the rest
+        # Import this here, so that the Raft library can be used without the rest of kingbus.
+        from kingbus.texts import plain
 
         message = plain(str(self), EXPLANATION_CHARACTERS_MAX)
         return f"{message} ({self.hint})" if self.hint else message

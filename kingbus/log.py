@@ -20,7 +20,8 @@ import structlog
 
 from kingbus.texts import plain
 
-# The names used in the configuration. `fatal` is there because the Go kingbus had it.
+# These are the values of `log-level`. `fatal` is accepted because the earlier Go implementation had
+# it.
 LEVELS = {
     "debug": logging.DEBUG,
     "info": logging.INFO,
@@ -35,7 +36,8 @@ may reconnect at once.
 """
 _MINUTE = 60.0
 _KINDS_MAX = 1000
-_LINE_CHARACTERS_MAX = 8192  # a message that quotes a long GTID set must not flood the log
+# Logged values are cut at this length, so that a long GTID set cannot flood the log.
+_LINE_CHARACTERS_MAX = 8192
 
 Logger = structlog.stdlib.BoundLogger
 
@@ -155,7 +157,8 @@ def configure(*, level: str = "info", directory: Path | None = None) -> None:
     root.setLevel(LEVELS[level])
     # Many audit lines are recorded nowhere else, so they are logged at every level.
     logging.getLogger("kingbus.audit").setLevel(min(logging.INFO, LEVELS[level]))
-    # At info these log every request or connection, and kingbus has its own lines for those.
+    # Log only warnings of these libraries. At info level they log every request or connection, for
+    # which kingbus has its own lines.
     for noisy in ("httpx", "httpcore", "asyncio"):
         logging.getLogger(noisy).setLevel(max(logging.WARNING, LEVELS[level]))
 

@@ -42,7 +42,7 @@ def _gauge(name: str, text: str, labels: tuple[str, ...] = ()) -> Gauge:
     return Gauge(name, text, labels, registry=REGISTRY)
 
 
-# The node itself.
+# These metrics describe the node as a whole.
 BUILD_INFO = _gauge("kingbus_build_info", "1, labelled with the program's version.", ("version",))
 READY = _gauge("kingbus_ready", "1 while /ready answers 200.")
 
@@ -69,7 +69,8 @@ LOOP_TURN_LONGEST_SECONDS = _gauge(
     "kingbus_loop_turn_longest_seconds", "The longest turn of the event loop since the start."
 )
 
-# receiver: pulls from the source, on the leader only.
+# These metrics describe the receiver, which reads binlogs from the source and runs only on the
+# leader.
 RECEIVER_EVENTS = _counter("kingbus_receiver_events_total", "Events read from the source.")
 RECEIVER_BYTES = _counter("kingbus_receiver_bytes_total", "Bytes read from the source.")
 RECEIVER_BATCHES = _counter("kingbus_receiver_batches_total", "Batches proposed.")
@@ -116,7 +117,8 @@ RECEIVER_SEMI_SYNC_ACKS = _counter(
     "Acknowledgements sent to the source; each covers everything before it.",
 )
 
-# receivers of named channels; the default channel's metrics are the ones above.
+# These metrics describe the receivers of named channels. The default channel uses the metrics
+# above.
 CHANNEL_RECEIVER_STATUS = _gauge(
     "kingbus_channel_receiver_status",
     "1 for the state that the receiver of a named channel is in, 0 for the others.",
@@ -175,7 +177,7 @@ CHANNEL_RECEIVER_SEMI_SYNC_ACKS = _counter(
     ("channel",),
 )
 
-# raft: the state of the Raft node.
+# These metrics describe this node's Raft state.
 RAFT_TERM = _gauge("kingbus_raft_term", "Current term.")
 RAFT_IS_LEADER = _gauge("kingbus_raft_is_leader", "1 on the leader.")
 RAFT_HAS_LEADER = _gauge("kingbus_raft_has_leader", "1 while a leader is known.")
@@ -194,7 +196,7 @@ COMMIT_PATH = _counter(
     ("step", "path"),
 )
 
-# storage: log segments and the database.
+# These metrics describe the log's segment files and the database.
 STORAGE_BYTES = _gauge("kingbus_storage_bytes", "Bytes held by log segments.")
 STORAGE_RESERVE_BYTES = _gauge("kingbus_storage_reserve_bytes", "Configured reserve-data-size.")
 STORAGE_DISK_FULL = _gauge(
@@ -212,7 +214,7 @@ STORAGE_INDEX_BYTES = _gauge(
     "Bytes of the reserve used by the index, or set aside for it if that is more.",
 )
 
-# purger: the binlog files that are kept, and how soon they will be purged.
+# These metrics describe the stored binlog files, and how soon they will be purged.
 BINLOG_FILES = _gauge("kingbus_binlog_files", "Binlog files held.")
 BINLOG_FIRST_FILE = _gauge(
     "kingbus_binlog_first_file", "1, labelled with the oldest file held.", ("file",)
@@ -270,13 +272,13 @@ CHANNEL_REPLICA_UNACKNOWLEDGED_BYTES = _gauge(
     ("channel", "replica"),
 )
 
-# relay: the applied log.
+# These metrics describe the binlog data that has been applied from the Raft log.
 RELAY_BYTES = _tally("kingbus_relay_bytes_total", "Bytes of batches applied.")
 UNNOTED_BYTES = _gauge(
     "kingbus_unnoted_bytes", "Bytes of binlog that have no notes yet, and are slower to read."
 )
 
-# dump: the data that is sent to replicas.
+# These metrics describe the binlog dumps that are sent to replicas.
 DUMP_CLIENTS = _gauge("kingbus_dump_clients", "Binlog dumps running.")
 DUMP_BYTES = _tally("kingbus_dump_bytes_total", "Bytes sent by binlog dumps.")
 DUMP_FILE_BYTES = _counter(
@@ -291,7 +293,8 @@ DUMP_SEMI_SYNC_ACKS = _counter(
     "kingbus_dump_semi_sync_acks_total", "Acknowledgements received from replicas."
 )
 DUMP_REFUSED = _counter("kingbus_dump_refused_total", "Dumps refused with an error packet.")
-# Still exported, because rules and dashboards may name them.
+# Keep exporting the metrics of the former dump workers, because alert rules and dashboards may name
+# them.
 _gauge("kingbus_dump_workers", "Always 0: there are no dump workers.")
 _counter("kingbus_dump_worker_ends_total", "Always 0: there are no dump workers.")
 SERVER_CONNECTIONS = _gauge("kingbus_server_connections", "Open replica-facing connections.")
@@ -311,7 +314,7 @@ SERVER_LOGINS_DELAYED = _counter(
     "Logins answered late, because their address failed repeatedly.",
 )
 
-# peers: the connections to other members, by member name or id.
+# These metrics describe the connections to other members, by member name or id.
 PEER_RTT_SECONDS = _gauge("kingbus_peer_rtt_seconds", "Round trip to a peer.", ("peer",))
 PEER_DROPPED = _counter(
     "kingbus_peer_dropped_total",
@@ -326,7 +329,7 @@ PEER_TLS_REQUIRED = _gauge(
 )
 PEER_CONNECTED = _gauge("kingbus_peer_connected", "1 while a peer is connected.", ("peer",))
 
-# archive: closed files in a store outside the cluster.
+# These metrics describe the archive, which keeps closed binlog files outside the cluster.
 ARCHIVE_FILES_BEHIND = _gauge(
     "kingbus_archive_files_behind", "Closed files held and not archived yet."
 )
@@ -347,7 +350,7 @@ ARCHIVE_READ_BYTES = _counter(
     "kingbus_archive_read_bytes_total", "Bytes of files read from the archive for dumps."
 )
 
-# certificates: the certificates that this node presents to clients, peers and sources.
+# These metrics describe the certificates that this node presents to clients, peers and sources.
 CERTIFICATE_EXPIRY = _gauge(
     "kingbus_certificate_expiry_timestamp_seconds",
     "When a certificate in use expires; `file` is empty for one that the cluster renews itself.",
@@ -359,7 +362,7 @@ CERTIFICATE_PROBLEM = _gauge(
     ("use", "file"),
 )
 
-# admin: the HTTP API.
+# This metric counts the requests to the admin API.
 ADMIN_REQUESTS = _counter(
     "kingbus_admin_requests_total", "Admin requests answered.", ("method", "status")
 )
@@ -424,7 +427,9 @@ class SemiSyncMetrics:
         self._clients = count
 
     def measure(self, replica: str, unacknowledged: Callable[[], float]) -> None:
-        """Export the bytes that `unacknowledged` returns; it is called at every scrape."""
+        """Export how many bytes a semi-sync replica has not acknowledged. The function
+        `unacknowledged` is called at every scrape.
+        """
         self._bytes.labels(*self._labels, replica).set_function(unacknowledged)
 
     def forget(self, replica: str) -> None:

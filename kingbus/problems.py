@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
 RESERVE_FULL: Final = "reserve full"
-"""The receiver's complete error text while it waits for space in the reserve."""
+"""The error text of a binlog receiver that is paused because `reserve-data-size` is used up."""
 NEXT_LOGIN_FAILS: Final = "the next connection to the source will fail"
 """The start of the problem text for a source that refuses new logins while the receiver still
 runs.
@@ -15,9 +15,13 @@ runs.
 LOGIN_REFUSALS: Final = frozenset({"source-password", "source-privilege", "source-error"})
 """The problem codes of a refused login at the source. A receiver uses them for nothing else."""
 NO_TAKEOVER: Final = "takeover-unready"
-"""The problem code of a voter that lacks spare connections at a semi-sync source."""
+"""The problem code of a voter that has no spare connections open to a semi-sync source, which it
+needs to take over as leader.
+"""
 LOCKOUT: Final = "lockout-risk"
-"""The problem code of a semi-sync source at which the relay may not use the reserved connection."""
+"""The problem code of a semi-sync source at which the relay's user may not use the connection that
+is reserved for administrators.
+"""
 CHANGE_STARTED: Final = "started; this node cannot record the result after it has left"
 """The outcome that an audit line records when a node is asked to remove itself."""
 CLOCK_SECONDS_MAX: Final = 5.0

@@ -66,16 +66,17 @@ def shell_word(value: object, *, keeps_backticks: bool = False) -> str:
     """
     text = str(value)
     if isinstance(value, PurePath) and text.startswith("-"):
-        text = f"./{text}"  # or the path would be taken for an option
+        # Put `./` before a path that begins with a dash, or it would be taken for an option.
+        text = f"./{text}"
     if text.isprintable() and (keeps_backticks or "`" not in text):
         return shlex.quote(text)
-    # Output escapes unprintable characters, and messages end a command with a backtick. So the
-    # shell has to produce both kinds of character with printf.
+    # Let the shell produce unprintable characters and backticks with printf. Written directly, the
+    # former would be escaped in the output, and a backtick would end the quoted command.
     start = text.rstrip("\n")
     octal = "".join(
         chr(byte) if bytes((byte,)).isalnum() else f"\\{byte:03o}" for byte in _bytes_of(start)
     )
-    # Command substitution drops trailing line breaks.
+    # Append trailing line breaks separately, because the shell's command substitution drops them.
     return f"\"$(printf '{octal}')\"" + "$'\\n'" * (len(text) - len(start))
 
 
@@ -103,7 +104,9 @@ def verify_command(address: str) -> str:
 
 
 def reseeded_command(identity: str) -> str:
-    """Return the command by which an operator vouches for a suspect server, for use in advice."""
+    """Return the command by which an operator declares that a server which may have diverged was
+    rebuilt, for use in advice.
+    """
     return f"kingbus source reseeded {shell_word(identity)}"
 
 

@@ -38,7 +38,8 @@ class Threads:
 
 
 class WriterThread:
-    """A dedicated thread for the log writes of the steady path. Implements `node.machine.Writer`.
+    """A dedicated thread that writes single small entries to the Raft log. Implements
+    `node.machine.Writer`.
 
     Two locks pass each write to the thread and back. The event loop does not write itself, because
     it could not give up on a disk that stalls.
@@ -48,7 +49,7 @@ class WriterThread:
         self.seconds = 0.0
         self._job: tuple[Callable[..., None], object, object] | None = None
         self._error: Exception | None = None
-        self._slow_writes = 0  # consecutive slow writes
+        self._slow_writes = 0  # This counts the slow writes since the last fast one.
         self._begun, self._ended = threading.Lock(), threading.Lock()
         self._begun.acquire()
         self._ended.acquire()
@@ -72,7 +73,11 @@ class WriterThread:
             self._notify_listener()
 
     def _notify_listener(self) -> None:
-        """Notify the listener of a finished write. Both threads may try; only one can pop it."""
+        """Schedule the callback that waits for the end of the current write.
+
+        The writer thread and the event loop may both call this, but only one of them gets the
+        callback.
+        """
         with suppress(IndexError, trio.RunFinishedError):
             token, callback = self._listeners.pop()
             token.run_sync_soon(callback)
@@ -101,6 +106,8 @@ class WriterThread:
             self.seconds = perf_counter() - began
             self._slow_writes = self._slow_writes + 1 if self.seconds > WAIT_SECONDS_MAX else 0
             self._is_writing = False
-            if self._listeners:  # before the release, or it could be the next write's listener
+            # Notify before releasing the lock, because afterwards the callback could belong to the
+            # next write.
+            if self._listeners:
                 self._notify_listener()
             self._ended.release()

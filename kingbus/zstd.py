@@ -14,7 +14,7 @@ from zstandard import ZstdCompressor, ZstdDecompressor
 __all__ = ["compress", "decompress"]
 
 _idle_compressors: Final[dict[int, list[ZstdCompressor]]] = {}
-"""The compressors that no call uses, by their level."""
+"""The zstd compressors that are not in use and can be reused, by compression level."""
 _idle_decompressors: Final[list[ZstdDecompressor]] = []
 
 
@@ -22,7 +22,9 @@ def compress(data: bytes | bytearray | memoryview, level: int) -> bytes:
     """Return one frame that contains the data and states its length."""
     idle = _idle_compressors.setdefault(level, [])
     try:
-        compressor = idle.pop()  # atomic, unlike a test of the list followed by `pop`
+        # Pop without testing the list first, because another thread could empty the list in
+        # between.
+        compressor = idle.pop()
     except IndexError:
         compressor = ZstdCompressor(level=level)
     frame = compressor.compress(data)

@@ -25,7 +25,8 @@ def conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]
                 got=format_duration(config.election_timeout),
             ),
         )
-    # The default segment size shrinks to fit the reserve, so only its minimum has to fit.
+    # Check only the minimum segment size if none is configured, because the default size shrinks to
+    # fit `reserve-data-size`.
     segment = (
         config.segment_size if "segment_size" in config.model_fields_set else SEGMENT_BYTES_MIN
     )

@@ -32,12 +32,16 @@ _LINE_FLAWS = (
 
 
 def flaw_of(value: str) -> str:
-    """Return what is wrong with a value that would otherwise be taken literally, or ""."""
+    """Return a message if a configuration value has an unexpanded variable, typographic quotes or
+    an invisible character, or else "".
+    """
     return UNEXPANDED if has_variable(value) else _first_flaw(_VALUE_FLAWS, value)
 
 
 def flaw_of_key(key: str) -> str:
-    """Return what is wrong with a key that looks right in an editor, or ""."""
+    """Return a message if a configuration key has a hard-to-see character, such as a non-breaking
+    space, or else "".
+    """
     return _first_flaw(_KEY_FLAWS, key)
 
 

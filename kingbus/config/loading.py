@@ -18,9 +18,10 @@ from kingbus.config.yaml_file import parse_yaml
 from kingbus.errors import ConfigError, ConfigProblem
 from kingbus.inputs.text_files import TextFileError, read_text
 
-FILE_BYTES_MAX = 1 << 20  # a larger file cannot be a configuration
+# A configuration file is refused above this size, because it is probably the wrong file.
+FILE_BYTES_MAX = 1 << 20
 
-# Valid values for required keys, so that the other keys can be checked when one is missing.
+# These valid values replace missing required keys, so that the other keys can still be checked.
 _STAND_INS: Mapping[str, object] = {
     "name": "stand-in",
     "peer-url": "http://127.0.0.1:1",

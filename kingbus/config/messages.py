@@ -59,7 +59,9 @@ def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> C
         hint = f"; check its indentation, as there is {moved[0]}"
     elif close := difflib.get_close_matches(word, known, n=1, cutoff=0.75):
         hint = f"; did you mean {close[0]}?"
-    elif not has_value:  # such as the rest of a password after a comma, in `{...}`
+    # Do not show a key without a value, because it may be the rest of a password that has a comma
+    # and stands in `{...}`.
+    elif not has_value:
         message = "has an unknown key without a value; quote a value that has a comma"
         return ConfigProblem(key=".".join(section), message=message)
     else:

@@ -58,15 +58,20 @@ from kingbus.state.configuration import CHANNELS_MAX
 from kingbus.texts import UUID, matching
 
 SEGMENT_BYTES_DEFAULT = 256 << 20
-SEGMENT_BYTES_MIN = 1 << 20  # in smaller segments, every entry would need its own
-SEGMENT_BYTES_MAX = 4 << 30  # limited because a purge frees only whole segments
+# This is the smallest log segment file. Below it, nearly every entry would need a segment of its
+# own.
+SEGMENT_BYTES_MIN = 1 << 20
+# Log segment files are limited to this size, because a purge frees only whole segments.
+SEGMENT_BYTES_MAX = 4 << 30
 RESERVE_BYTES_MAX = 1 << 50
-"""The largest reserve, which exceeds any real log. It catches a value that was meant in bytes,
-since a number without a unit is in GB.
+"""The largest value of `reserve-data-size`, which exceeds any real log. The limit catches a value
+that was meant in bytes, since a number without a unit is in GB.
 """
 FILES_MIN_MAX = 1_000_000
-ZSTD_LEVEL_DEFAULT = 1  # the fastest; higher levels save little with binary logs
-ZSTD_LEVEL_MAX = 19  # above, zstd needs a hundred megabytes of memory
+# The default is the fastest zstd level, because higher levels save little with binary logs.
+ZSTD_LEVEL_DEFAULT = 1
+# Higher zstd levels are refused, because they need a hundred megabytes of memory.
+ZSTD_LEVEL_MAX = 19
 
 
 class _Model(BaseModel):
@@ -75,7 +80,9 @@ class _Model(BaseModel):
         frozen=True,
         arbitrary_types_allowed=True,
         alias_generator=lambda field: field.replace("_", "-"),
-        defer_build=True,  # a section is only validated as part of a Config
+        # Do not build a validator for each section, because a section is only validated as part of
+        # a `Config`.
+        defer_build=True,
     )
 
     @model_validator(mode="before")
@@ -152,7 +159,7 @@ class ServerTls(_Model):
 
     @property
     def is_required(self) -> bool:
-        """Whether clients must use TLS; `require` is older than `mode`."""
+        """Whether clients must use TLS, according to `mode` or to the older key `require`."""
         return self.require or self.mode == "required"
 
 
@@ -198,7 +205,8 @@ class ServerSection(_Model):
     advertise: Annotated[Address | None, BeforeValidator(read_advertised)] = None
     wait_for_catch_up: Duration = 30.0
     version: Annotated[str, BeforeValidator(read_text), Field(max_length=60)] = ""
-    workers: Annotated[Integer, Field(ge=0, le=64)] = 0  # see `Config.retired`
+    # This key is accepted but has no effect any more.
+    workers: Annotated[Integer, Field(ge=0, le=64)] = 0
     semi_sync: bool = True
 
 
@@ -220,7 +228,9 @@ class ChannelSection(_Model):
 
 
 class RetainSection(_Model):
-    """How long binlog files are kept while the reserve has space. The leader's setting applies."""
+    """The section `retain`: how long binlog files are kept while `reserve-data-size` is not used
+    up. The leader's setting applies.
+    """
 
     keep_for: Annotated[float | None, BeforeValidator(read_optional_duration)] = Field(
         default=None, alias="for"
@@ -391,7 +401,7 @@ class Config(_Model):
             yield "server.workers: has no effect, the node serves all replicas itself; remove it"
 
     def warnings(self) -> Iterator[str]:
-        """Return the texts of `problems`."""
+        """Return a warning text for each setting that is valid but probably not intended."""
         return (each.text for each in self.problems())
 
     def problems(self, *, is_protected: bool = False) -> Iterator[Problem]:

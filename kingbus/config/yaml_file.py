@@ -14,7 +14,8 @@ from kingbus.config.messages import shown_key
 from kingbus.errors import ConfigError, ConfigProblem
 from kingbus.inputs.values import UNEXPANDED
 
-_NODES_MAX = 20_000  # a few nested YAML aliases can expand to billions of nodes
+# The number of YAML nodes is limited, because a few nested aliases can expand to billions of nodes.
+_NODES_MAX = 20_000
 _DEPTH_MAX = 20
 _NULLS = frozenset({"", "~", "null", "Null", "NULL"})
 _TAGS = frozenset(
@@ -81,7 +82,9 @@ class _Document:
         lines: dict[str, int] = {}
         for key_node, value_node in node.value:
             key, line = key_node.value, key_node.start_mark.line
-            if not isinstance(key, str):  # `{{ name }}` is a mapping whose key is a mapping
+            # Refuse a key that is not text. YAML reads an unexpanded `{{ name }}` as a mapping
+            # whose key is a mapping.
+            if not isinstance(key, str):
                 is_template = isinstance(key_node, yaml.MappingNode)
                 raise _refusal(line, UNEXPANDED if is_template else "has a list as a key")
             if flaw := flaw_of_key(key):

@@ -53,7 +53,9 @@ class OwnAttributes:
         """
         current = self._current_attributes()
         if not self._new_voter.has_passed:
-            return  # that check looks for this member's earlier entries, so write none yet
+            # Publish nothing until `NewVoterCheck` has passed, because that check treats any record
+            # of this member in the log as proof that the member has lost its data.
+            return
         if self._view.state().members.get(current.member_id) == current:
             return
         if self._node.status().leader_id and self._node.cluster.get(current.member_id) is not None:

@@ -75,7 +75,8 @@ class ClusterAuthentication:
 
     def load(self, credentials: Credentials, *, cluster_id: int) -> None:
         """Compute the verifiers (salted hashes) of this member's tokens. This call blocks."""
-        salt = b"kingbus token %x" % cluster_id  # a fixed salt, so a restart adds no log entry
+        # Use a fixed salt, so that a restart computes the same hashes and adds no Raft log entry.
+        salt = b"kingbus token %x" % cluster_id
         for token, only_reads in ((credentials.token, False), (credentials.read_token, True)):
             if token is not None:
                 made = verifier_of(token.reveal().encode(), salt=salt, only_reads=only_reads)
@@ -89,15 +90,19 @@ class ClusterAuthentication:
         state, present = self._view.state(), self._member_ids()
         own = state.members.get(self._id)
         if own is None:
-            return None  # before its own entry, it may not know its peers' versions
+            # Publish nothing yet, because this member may not know the versions of its peers until
+            # its own first announcement has been applied.
+            return None
         all_are_known = state.has_identity or present <= state.members.keys()
         if not own.HasField("authentication") and (self._is_upgrading or not all_are_known):
             return None
         return to_announce(self._id, self._configured, state.members, present)
 
     def newest(self) -> tuple[int, Authentication]:
-        """Return the newest known requirement for credentials, after the log index it dates
-        from.
+        """Return a Raft log index, and the credentials that the admin API requires as of that
+        index.
+
+        A peer's answer is used if that peer has applied more of the log than this member.
         """
         if self._heard[0] > self._view.applied():
             return self._heard
@@ -140,7 +145,8 @@ class ClusterAuthentication:
         """Poll the peers whenever this member's log may be outdated. Runs until cancelled."""
         next_probe, was_required = trio.current_time(), False
         while True:
-            # API requests wait for the first round, so that round skips the slow probes.
+            # Do not probe members of older versions in the first round of polling, because probes
+            # are slow and API requests wait for that round.
             probes = self._has_asked and self._is_upgrading and trio.current_time() >= next_probe
             is_open = not self._configured.required
             is_behind = self._view.is_behind() or self._is_far_behind()
@@ -170,7 +176,8 @@ class ClusterAuthentication:
             self._has_answer |= answer["is_known"]
             if answer["index"] > self._heard[0]:
                 self._heard = answer["index"], unpacked(answer["cluster"], Authentication())
-        # while a member runs an earlier version, the log requires nothing
+        # A 404 comes from a member of an older version. While such a member exists, the cluster
+        # requires no credentials.
         elif reply.status == 404:
             self._has_answer = self._has_met_older = True
             if probes:

@@ -8,7 +8,11 @@ from kingbus.retention.purger import Purger
 
 
 class Capacity:
-    """Decides whether more data fits, from the disk, the reserve and the writes in progress."""
+    """Decides whether this node can store more binlog data.
+
+    The decision considers the free disk space, the configured limit (`reserve-data-size`) and the
+    writes in progress.
+    """
 
     def __init__(
         self, *, node: RaftDriver, room: DiskSpaceMonitor, disk: NodeDisk, purger: Purger
@@ -20,11 +24,15 @@ class Capacity:
 
     @property
     def is_disk_full(self) -> bool:
-        """Whether the disk itself is full, as opposed to the reserve."""
+        """Whether the file system has run out of space, regardless of the limit
+        `reserve-data-size`.
+        """
         return bool(self._room.reason)
 
     def is_full(self) -> bool:
-        """Return whether receivers must pause because the disk or the reserve is full."""
+        """Return whether the node must stop receiving binlogs, because the disk is full or
+        `reserve-data-size` is used up.
+        """
         if self._room.reason:
             return True  # the disk itself is full, so neither a purge nor a setting helps
         return self._disk.is_full(self._node.uncommitted_bytes, only_open_left=self._has_purged_all)

@@ -40,7 +40,9 @@ class ChannelView:
                 yield source.tls
 
     def default_quiet_at(self) -> float | None:
-        """Return `Receiver.quiet_at` of the default channel's receiver."""
+        """Return the time at which the default channel's source was last known to have nothing more
+        to send. See `Receiver.quiet_at`.
+        """
         return self._channels().default.receiver.quiet_at
 
     # --- listeners and their replicas -----------------------------------------------------------
@@ -87,7 +89,9 @@ class ChannelView:
     # --- actions --------------------------------------------------------------------------------
 
     def apply_users(self) -> None:
-        """Make every listener use the users in the log."""
+        """Make the MySQL listener of every channel accept the user accounts that the Raft log now
+        contains.
+        """
         for channel in self.all():
             channel.listener.apply_users()
 

@@ -38,13 +38,15 @@ class ClusterView:
         return self._node.leadership.is_ready
 
     def is_behind(self) -> bool:
-        """Return whether a snapshot has reset the state to the log's start, so that it is
-        outdated.
+        """Return whether a Raft snapshot is being installed. The applied state is outdated during
+        that time.
         """
         return self._node.status().is_installing
 
     def knows_versions(self) -> bool:
-        """Return whether there is a leader and the versions of all running members are applied."""
+        """Return whether this node knows the version of every running member. Without a leader, the
+        answer is False.
+        """
         status = self._node.status()
         up = {status.leader_id, *status.up}
         return bool(status.leader_id) and all(map(self.took_part, up))

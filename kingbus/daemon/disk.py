@@ -29,8 +29,10 @@ class NodeDisk:
     def __init__(
         self, *, store: LogStore, database: StateStore, runner: Threads, exceeds: bool = False
     ) -> None:
-        """Start tracking the usage. With `exceeds`, the open binlog file may outgrow the
-        reserve.
+        """Start tracking the disk usage.
+
+        With `exceeds`, the log may grow beyond `reserve-data-size` when only the source's current
+        binlog file is left, which cannot be purged.
         """
         self._store = store
         self._database = database
@@ -39,7 +41,8 @@ class NodeDisk:
         self._share = index_share(store.reserve_bytes)
         self._most = 0.0
         self._is_catching_up = False
-        self._caught_up_at: tuple[int, int] | None = None  # the last segment's start and size
+        # This is the first index and the size of the last log segment when the catch-up ended.
+        self._caught_up_at: tuple[int, int] | None = None
 
     def set_catching_up(self, *, is_on: bool) -> None:
         """Record that the member starts to catch up, or has applied and packed its whole
@@ -104,7 +107,8 @@ class NodeDisk:
         try:
             taken = await self._runner(self._database.disk_bytes)
         except OSError:
-            return  # a write will report the problem with the disk
-        # A replay writes much faster than a source, so its peak sizes are not remembered.
+            return  # Ignore a disk error here, because the next write to the log reports it.
+        # Do not remember the index's peak size during a catch-up, which writes much faster than
+        # normal operation.
         self._most = max(float(taken), 0.0 if self._is_catching_up else self._most * DECAY)
         self._store.index_bytes = max(self._share, int(self._most) + self._share // HEADROOM)

@@ -24,7 +24,9 @@ from kingbus.pb.command_pb2 import Authentication
 
 
 class Endpoints:
-    """Serves HTTP on sockets that already listen; `run` takes them over."""
+    """Runs the HTTP servers of the admin API and the metrics, on sockets that are already
+    listening.
+    """
 
     def __init__(
         self,

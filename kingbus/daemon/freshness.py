@@ -72,7 +72,9 @@ class AccountFreshness:
         """Return whether this member fell far behind, and has not yet applied that backlog."""
         node = self._node
         if node.leadership.is_ready:
-            self._needed = 0  # in a forced new cluster, the backlog never arrives
+            # A leader has no backlog to wait for. After `force-new-cluster`, the missing entries
+            # would never arrive.
+            self._needed = 0
         elif (catch_up := node.status().catch_up) is not None:
             self._needed = max(self._needed, node.known_commit, catch_up.begin + 1)
         elif node.known_commit - node.applied > FAR_ENTRIES:

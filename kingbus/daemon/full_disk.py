@@ -52,7 +52,9 @@ class DiskSpaceMonitor:
         return ""
 
     async def for_log(self, error: NoRoomError) -> None:
-        """Wait until the log may have space; see `node.machine.DiskSpaceMonitor`."""
+        """Record that a write to the Raft log found the disk full, and pause before the caller
+        retries.
+        """
         self._waiting = str(error)
         # Report a full disk for longer than the pause, so that the report covers the retry too.
         self._waiting_until = trio.current_time() + 2 * POLL_SECONDS
@@ -65,7 +67,7 @@ class DiskSpaceMonitor:
         return self._ballast.is_held
 
     async def for_state(self) -> None:
-        """Wait until the state can be written; see `node.machine.DiskSpaceMonitor`."""
+        """Wait until the disk has enough free space to write the applied state to the database."""
         while not self.takes_state:
             await self._ballast_checked.wait()
 

@@ -118,7 +118,9 @@ class Healer:
             if str(error) != damage.obstacle:
                 _log.error("the log is not repaired yet", damage=damage.text, reason=str(error))
             damage.obstacle, retry.at = str(error), trio.current_time() + retry.backoff.next()
-            self._store.damages.allow_reads()  # part of the segment may be repaired
+            # Let readers try again, because the failed attempt may have repaired a part of the
+            # segment.
+            self._store.damages.allow_reads()
             return
         if done is not None:
             _log.warning(
@@ -126,7 +128,9 @@ class Healer:
             )
             self._record(f"repaired its log: {done.path.name}: {done.what}")
         else:
-            await trio.sleep(POLL_SECONDS)  # avoid a busy loop if only readers hit the fault
+            # The repair found nothing to do. Pause, so that a fault which only readers hit causes
+            # no busy loop.
+            await trio.sleep(POLL_SECONDS)
 
 
 def _pause() -> None:

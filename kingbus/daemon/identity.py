@@ -48,7 +48,9 @@ class IdentityDraw:
         command = Command(drawn_identity=DrawnIdentity(number=1 + secrets.randbits(63)))
         members = [member.id for member in node.cluster]
         if state.lowest_version(members) < version_needed(command):
-            return True  # an older member could only derive the identity from the cluster id
+            # Skip the random number, because a member of an older version can only derive the
+            # server id from the cluster id.
+            return True
         if self._led_at is None:
             self._led_at = trio.current_time()
         timeout = NEEDED_SECONDS_MAX if needs_key or self._is_needed else MEMBERS_SECONDS_MAX

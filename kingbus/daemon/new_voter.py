@@ -22,7 +22,7 @@ from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import UNCONFIRMED_FILE
 from kingbus.threads import Threads
 
-_RETRY_SECONDS = 1.0  # the pause while there is no leader to read the log from
+_RETRY_SECONDS = 1.0  # The check pauses this long between attempts while the cluster has no leader.
 
 
 class NewVoterCheck:
@@ -57,7 +57,11 @@ class NewVoterCheck:
         self.has_passed = prepared.path != "start" and not self._mark.exists()
 
     async def run(self) -> None:
-        """Wait for all committed entries, and raise BootstrapError if the log knows this voter."""
+        """Stop a voter that has lost its data directory, because it has forgotten its Raft votes.
+
+        Wait until all committed entries are applied, and raise BootstrapError if they show that
+        this voter has run before.
+        """
         if self.has_passed:
             return
         applied = False

@@ -88,5 +88,6 @@ class NodeProblems:
         channels = self.channels.all()
         for channel in channels:
             yield from channel.problems()
-        # Named channels share their limits, and would repeat the same problem.
+        # Remove duplicates, because named channels share their connection limits and each would
+        # report the same problem.
         yield from dict.fromkeys(each for channel in channels for each in channel.server.problems())

@@ -57,7 +57,8 @@ from kingbus.threads import Threads
 
 _log = log.get_logger("daemon")
 
-STOP_SECONDS_MAX = 8.0  # leaves a margin within the promised 10 seconds
+# A graceful stop may take this long, which leaves a margin within the documented 10 seconds.
+STOP_SECONDS_MAX = 8.0
 HANDOVER_SECONDS_MAX = 3.0
 
 
@@ -141,7 +142,8 @@ class NodeProcess:
         retention.purger.replicas.restore(await self._runner(retention.replica_memory.read))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
-            # Start watching the lag before the first append can arrive.
+            # Start the task that copies a peer's files first, so that it can decline the leader's
+            # first entries if this member is far behind.
             watch_lag = partial(self._reopening.watch_lag, parts.consensus.recipient)
             nursery.start_soon(tasks.run, "copy", watch_lag)
             await self._serve_peers(nursery)
@@ -162,8 +164,8 @@ class NodeProcess:
             nursery.start_soon(self._watch_leadership)
             for name, task in self._side_tasks().items():
                 nursery.start_soon(tasks.run, name, task)
-            # The objects that exist now are permanent. Scanning them again would stall the loop
-            # for 40 ms at each full collection.
+            # Exclude the existing objects from garbage collection. They are permanent, and scanning
+            # them would stall the event loop for 40 ms at each full collection.
             gc.freeze()
             if not self._reopening.was_ready:
                 self._reopening.was_ready = True

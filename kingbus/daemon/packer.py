@@ -26,7 +26,11 @@ ROUND_SECONDS: Final = 0.2
 
 
 class SegmentPacker:
-    """Packs closed segments in the background. Start `run` in the member's nursery."""
+    """Rewrites closed segment files of the Raft log in a more compact form ("packs" them) in the
+    background.
+
+    Start `run` in the member's nursery.
+    """
 
     def __init__(self, store: LogStore, view: ClusterView) -> None:
         self._packing = Packing(store, head_bytes)
@@ -48,7 +52,9 @@ class SegmentPacker:
         self._hurried.set()
 
     async def run(self) -> None:
-        """Pack segments as they become due, until cancelled."""
+        """Rewrite closed log segments in their compact (packed) form whenever there are any, until
+        cancelled.
+        """
         try:
             while True:
                 with trio.move_on_at(next_beat(POLL_SECONDS)):

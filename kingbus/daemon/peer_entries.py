@@ -23,12 +23,16 @@ Only a single large entry takes several replies.
 """
 REPLIES_MAX: Final = 65
 
-_REQUEST = struct.Struct("<QQQ")  # first index, stop index, offset in the answer
-_HEAD = struct.Struct("<QQBII")  # term, index, type, length, checksum
+# A request holds the first Raft index, the index after the last, and a byte offset into the answer.
+_REQUEST = struct.Struct("<QQQ")
+# Each entry's header holds its term, index, type, data length and checksum.
+_HEAD = struct.Struct("<QQBII")
 
 
 class PeerEntries:
-    """Fetches entries from peers, and answers their requests for entries."""
+    """Exchanges committed Raft log entries with peers, so that a member can repair its damaged
+    log.
+    """
 
     def __init__(self, store: LogStore, transport: Transport, view: ClusterView) -> None:
         self._store = store

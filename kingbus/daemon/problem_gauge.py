@@ -12,7 +12,9 @@ from kingbus.daemon.site_gauge import export_answers
 from kingbus.health.table import TABLE
 
 WAIT_SECONDS_MAX: Final = 0.25
-"""How long a scrape waits for a new examination before it uses the previous result."""
+"""How long a Prometheus scrape waits for a new health check of the cluster before it uses the
+previous result.
+"""
 STALE_SECONDS: Final = 10.0
 """If an examination of the cluster takes longer than this, the previous result counts as stale."""
 _STALE: Final = "request-failed"

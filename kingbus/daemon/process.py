@@ -117,7 +117,9 @@ async def _run_once(
                     if reopening.was_ready:
                         nursery.start_soon(notify_service_manager, stop.requested)
                     if reopening.wanted.is_set():
-                        gc.unfreeze()  # so that the closed node's objects can be collected
+                        # Unfreeze the garbage collector's objects, so that those of the closed node
+                        # can be freed.
+                        gc.unfreeze()
                         gc.collect()
                         await runner(reopening.switch_files)
                     opened = await open_node(options, runner, stack)

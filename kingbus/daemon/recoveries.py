@@ -22,7 +22,9 @@ from kingbus.state.recoveries import recoveries
 from kingbus.state.retention import RetentionClock
 
 SERVED_SECONDS: Final = 3600
-"""The lease of a recovery whose server has received everything, in case the server reconnects."""
+"""How long a point-in-time recovery is kept after the restored server has received all
+transactions, in case the server reconnects.
+"""
 
 _log = log.get_logger("daemon")
 
@@ -46,10 +48,13 @@ class RecoveryLeases:
         self._operations = operations
         self._channels = channels
         self._calendar = RetentionClock()
-        self._served: set[int] = set()  # ids of dumps that have sent everything
+        # These are the thread ids of the binlog dumps that have sent all their transactions.
+        self._served: set[int] = set()
 
     async def step(self) -> None:
-        """Renew, end and remove recoveries; call this often."""
+        """Renew the point-in-time recoveries that are in use, remove expired ones, and disconnect
+        the servers of removed ones. Call this often.
+        """
         users = self._relays.state.users
         connections = [
             connection

@@ -52,21 +52,24 @@ class CopyCount:
         return self.installed >= COPIES_MAX or self.failures >= FAILURES_MAX
 
     def note_installed(self) -> None:
-        """Count a copy that has become the member's log and index."""
+        """Record that a copy of a peer's files has replaced this member's log and index."""
         self.installed += 1
         self.is_trimmed = False
 
     def note_trimmed(self) -> None:
-        """Count a trim as a failure only if the previous trim did not lead to a copy.
+        """Record that the local log was trimmed to make space for a copy of a peer's files.
 
-        The first trim drops the index, so it must never use up the copy that replaces the index.
+        Only a repeated trim counts as a failure. The first trim drops the index, so the member must
+        still be allowed to download the copy that replaces the index.
         """
         if self.is_trimmed:
             self.failures += 1
         self.is_trimmed = True
 
     def note_failed(self) -> None:
-        """Count a trim or an installation that was refused."""
+        """Record a failed attempt to install a copy of a peer's files, or to trim the log for that
+        copy.
+        """
         self.failures += 1
 
 

@@ -46,10 +46,14 @@ class Replay:
         if store.spare_bytes - size >= SPARE_SEGMENTS * store.segment_bytes:
             return False
         if store.segment_sizes()[1][-1] + size < store.segment_bytes:
-            return False  # the bytes fit into the active segment, which is already allocated
+            # Do not wait, because the bytes fit into the active segment file, which is already
+            # allocated.
+            return False
         cannot_apply = node.gate.is_copying or bool(store.damage)
         if (cannot_apply or node.known_commit <= store.last_index()) and store.has_room(size):
-            return False  # the member is not catching up, and a commit may wait for this entry
+            # Do not wait, because the member is not working off a backlog, and a commit may depend
+            # on this entry.
+            return False
         if self._packer.is_catching_up:
             self._packer.hurry()
             if self._packer.will_free_space():
@@ -57,7 +61,9 @@ class Replay:
         return node.backlog > 0 or node.is_to_be_cut
 
     async def run(self) -> None:
-        """Tell disk and packer whether the member is catching up, until cancelled."""
+        """Keep the disk accounting and the segment packer informed of whether this member is
+        catching up with the leader. Runs until cancelled.
+        """
         node, packer = self._node, self._packer
         while True:
             if not self._check_behind() and packer.is_catching_up:

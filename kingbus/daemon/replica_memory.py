@@ -62,7 +62,9 @@ class ReplicaMemory:
         try:
             stored = json.loads(path.read_bytes())
             if stored["cluster_id"] != self._cluster_id:
-                return []  # the indexes may be those of another log
+                # Ignore the file of another cluster, because its Raft indexes refer to a different
+                # log.
+                return []
             passed = max(0.0, self._clock() - stored["time"])
             needs = decode_needs(stored["replicas"])
         except FileNotFoundError:

@@ -64,7 +64,9 @@ class _Failure:
 
 
 class SideTasks:
-    """The side tasks of a node or of one channel, by the names that the status shows."""
+    """Runs the background tasks that commits do not depend on, restarts them after a failure, and
+    reports each failure under the task's name.
+    """
 
     def __init__(self) -> None:
         self._failures: dict[str, _Failure] = {}

@@ -21,7 +21,10 @@ UNKNOWN: Final = "unknown"
 
 
 def export_answers(report: Report, findings: Sequence[Finding], now: float) -> None:
-    """Replace all series of the metric, so that no former primary or removed channel remains."""
+    """Export the summary lines of `kingbus status` as the metric `kingbus_site_answer`.
+
+    All series are replaced, so that none remains for a former primary or a removed channel.
+    """
     answers = answers_of(report, findings, now)
     metrics.SITE_ANSWER.clear()
     for (channel, question), (text, value) in answers.items():
@@ -31,7 +34,10 @@ def export_answers(report: Report, findings: Sequence[Finding], now: float) -> N
 def answers_of(
     report: Report, findings: Sequence[Finding], now: float
 ) -> Mapping[tuple[str, Question], tuple[str, int]]:
-    """Return the short text and the value of each answer, by channel and question."""
+    """Return a short text and a metric value for each summary line of `kingbus status`.
+
+    The keys are the channel's name and the line's topic: primary, commits, successor or guards.
+    """
     sources = {"": report["source"], **report["named_sources"]}
     answers = {(name, each): (UNKNOWN, NOT_JUDGED) for name in sources for each in QUESTIONS}
     try:

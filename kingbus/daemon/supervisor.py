@@ -31,7 +31,9 @@ async def notify_service_manager(stopping: trio.Event) -> None:
     path = os.environ.get("NOTIFY_SOCKET", "")
     if not path:
         return
-    address = "\0" + path[1:] if path.startswith("@") else path  # an abstract socket
+    # A leading `@` in NOTIFY_SOCKET stands for a Linux abstract socket, whose name begins with a
+    # zero byte.
+    address = "\0" + path[1:] if path.startswith("@") else path
     await _send_state(address, READY)
     while True:
         with trio.move_on_after(_watchdog_seconds() / 3):
@@ -54,7 +56,8 @@ async def _send_state(address: str, state: str) -> None:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as opened:
                 opened.setblocking(False)
                 opened.sendto(state.encode(), address)
-        except BlockingIOError:  # the service manager has not read earlier messages yet
+        # Wait and retry, because systemd has not read the earlier messages yet.
+        except BlockingIOError:
             await trio.sleep(RETRY_SECONDS)
         except OSError as error:
             _log.warning("the service manager cannot be notified", state=state, reason=str(error))

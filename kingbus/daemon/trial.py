@@ -42,8 +42,14 @@ def note_restore(data_dir: Path, archive: ArchiveSection | None) -> None:
 
 
 def begins_trial(data_dir: Path, archive: ArchiveSection | None) -> bool:
-    """Return whether a restored directory that starts with `archive` is a trial. Blocks."""
+    """Return whether a restored data directory starts as a test copy (a trial) instead of replacing
+    the original cluster. Blocks.
+
+    It is a trial if `archive` is not the archive from which the directory was restored.
+    """
     path = data_dir / RESTORED_FILE
     if path.exists() and path.read_text().strip() == place_of(archive):
-        note_restore(data_dir, None)  # it stays the successor even if its archive moves later
+        # Remove the record of the restore, so that this cluster remains the replacement even if its
+        # archive moves later.
+        note_restore(data_dir, None)
     return path.exists()

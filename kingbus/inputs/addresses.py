@@ -22,9 +22,10 @@ SOURCE_PORT: Final = 3306
 LISTENER_PORT: Final = 3390
 METRICS_PORT: Final = 2728
 
-_HOST_BYTES_MAX: Final = 253  # RFC 1035
+_HOST_BYTES_MAX: Final = 253  # RFC 1035 limits a host name to this length.
 
-# 0.0.0.0 as inet_aton reads it: one to four numbers, decimal, octal or hexadecimal.
+# This matches 0.0.0.0 in every form that inet_aton reads: one to four numbers, in decimal, octal or
+# hexadecimal.
 _ZERO_IPV4 = re.compile(r"(0x0*|0+)(\.(0x0*|0+)){0,3}", re.IGNORECASE)
 
 
@@ -53,7 +54,8 @@ def is_wildcard(host: str) -> bool:
 
     A client that dials such an address reaches its own machine.
     """
-    host = unicodedata.normalize("NFKC", host)  # as resolvers do with full-width digits
+    # Convert full-width digits to plain digits, as resolvers do.
+    host = unicodedata.normalize("NFKC", host)
     if host == "*" or _ZERO_IPV4.fullmatch(host.rstrip(".")):
         return True
     try:

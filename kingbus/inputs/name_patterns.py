@@ -6,7 +6,10 @@ from typing import Final, Self
 
 @dataclass(frozen=True, slots=True)
 class NamePattern:
-    """The literal texts before, between and after the wildcards; `order_*` is `("order_", "")`."""
+    """A pattern for a database or table name, stored as the literal texts around its `*` wildcards.
+
+    For example, `order_*` is `("order_", "")`.
+    """
 
     pieces: tuple[str, ...]
 
@@ -39,7 +42,9 @@ class NamePattern:
 
     def covers(self, other: "NamePattern") -> bool:
         """Return whether this pattern matches every name that the other pattern matches."""
-        return self.matches("\0".join(other.pieces))  # only a wildcard can match a NUL
+        # Replace the other pattern's wildcards by NUL, which only a wildcard of this pattern can
+        # match.
+        return self.matches("\0".join(other.pieces))
 
     def may_begin_with(self, start: str) -> bool:
         """Return whether the pattern matches some name that begins with this text."""

@@ -77,7 +77,8 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
         if cause is None:
             return
         yield cause
-        if isinstance(cause, BaseExceptionGroup):  # one error for each address of a host
+        # Follow the first error of a group, which has one error for each address of a host.
+        if isinstance(cause, BaseExceptionGroup):
             cause = cause.exceptions[0]
         else:
             cause = cause.__cause__ or cause.__context__

@@ -24,7 +24,9 @@ _QUOTED: Final = re.compile(r"`[^`]*+`")
 _ITEM: Final = re.compile(r"(?:^|,)((?:`[^`]*+`?|[^,`]++)*+)")
 _WORKING_COPY: Final = re.compile(r"(_+)(.+)_(gho|del|new|old)", re.DOTALL)
 _BOOKKEEPING: Final = re.compile(r"_(.+)_gh[ck]", re.DOTALL)
-"""gh-ost's changelog and checkpoint tables. A checkpoint has values of the table's key."""
+"""Matches the names of gh-ost's changelog and checkpoint tables. A checkpoint contains values of
+the original table's key.
+"""
 _CUT_SUFFIX: Final = re.compile(r"_(?:ne?|ol?)?\Z")
 _TIMESTAMP: Final = re.compile(r"_20\d{12}\Z")
 
@@ -42,7 +44,9 @@ class Pattern:
 
     @property
     def key(self) -> _Key | None:
-        """The names of `DB.TABLE` or `DB.*`; None for a pattern with any other wildcard."""
+        """The database and table name of a `DB.TABLE` pattern, with None as the table for `DB.*`.
+        None for a pattern with any other wildcard.
+        """
         is_plain = self.table.literal is not None or self.table == ANY_NAME
         db = self.db.literal
         return (db, self.table.literal) if db is not None and is_plain else None
@@ -78,9 +82,12 @@ class _PatternIndex:
         return (pattern for pattern in self.patterns if pattern.db.matches(db))
 
     def matching_original(self, db: str, table: str) -> list[Pattern]:
-        """Return the patterns that match the table of which this table is a working copy."""
+        """Return the patterns that match the original table, if `table` is a copy made by gh-ost or
+        pt-online-schema-change.
+        """
         originals = _original_table_names(table)
-        # `_t_20260102030405_del` is a copy of `t`, which `t_*` does not match.
+        # Try wildcards only on the name without the timestamp: gh-ost's `_t_20260102030405_del` is
+        # a copy of `t`, which `t_*` must not match.
         stamped = originals[0] if table.endswith("_del") and len(set(originals)) > 1 else None
         return [
             pattern
@@ -90,11 +97,11 @@ class _PatternIndex:
         ]
 
     def including(self, db: str, table: str) -> list[Pattern]:
-        """Return the patterns that include the table by its own name, for a filter.
+        """Return the patterns that select the table by its own name, for a replication filter.
 
-        `*_new` is not meant to match the working copies of all tables, whose rows it would expose.
-        So a working copy matches by its own name only if the pattern spells out the leading
-        underscore.
+        gh-ost and pt-online-schema-change name their copies like `_t_new`. `*_new` is not meant to
+        match those copies, whose rows it would expose. So a copy matches by its own name only if
+        the pattern spells out the leading underscore.
         """
         found = self.matching(db, table)
         if found and (is_working_copy(table) or _BOOKKEEPING.fullmatch(table)):
@@ -102,8 +109,8 @@ class _PatternIndex:
         return found
 
     def excluding(self, db: str, table: str) -> list[Pattern]:
-        """Return the patterns that match the table, or the table of which it may be a working
-        copy.
+        """Return the patterns that match the table, or its original if the table may be a copy made
+        by an online schema change.
         """
         if not self.patterns:
             return []
@@ -136,7 +143,9 @@ class TablePatterns:
     _verdicts: dict[tuple[str, str], tuple[bool, str]] = field(
         default_factory=dict, compare=False, repr=False
     )
-    """The results of `_judge`, because a filter asks about the same tables in every transaction."""
+    """Caches for each table whether it matches, and any error about its case, because a filter asks
+    about the same tables in every transaction.
+    """
 
     @classmethod
     def parse(cls, text: str, ignore_case: bool = False) -> Self:
@@ -217,8 +226,8 @@ class TablePatterns:
         return bool(self._excluded.excluding(self._fold_case(db), self._fold_case(table)))
 
     def cannot_add(self, db: str, table: str) -> bool:
-        """Return whether adding the table is futile, because an exclusion in any case matches
-        it.
+        """Return whether adding the table to the list would have no effect, because a `!` pattern
+        excludes it, even in another letter case.
         """
         slips = self._unquoted_excluded.excluding(db.lower(), table.lower())
         return bool(slips) or self.excludes(db, table)
@@ -253,7 +262,7 @@ class TablePatterns:
         return self._unused(self._excluded, tables)
 
     def widened(self, more: Sequence[str]) -> list[str]:
-        """Return this list's patterns extended by `more`, which come from `pattern_for`.
+        """Return this list's patterns with the single-table patterns `more` added.
 
         An exclusion always wins, so the exclusions of the added tables are left out.
         """
@@ -280,7 +289,9 @@ class TablePatterns:
         return tuple(left)
 
     def _judge(self, db: str, table: str) -> tuple[bool, str]:
-        """Compute and remember the results of `matches` and `case_error`."""
+        """Decide whether the table is in the list, and whether a pattern misses it only by letter
+        case. Cache and return both results.
+        """
         included, names = self._included, (self._fold_case(db), self._fold_case(table))
         if self.excludes(db, table):
             is_listed, slips = False, []
@@ -338,7 +349,9 @@ def _original_table_names(table: str) -> list[str]:
     if not found:
         return []
     prefix, name, suffix = found.groups()
-    if suffix in {"new", "old"}:  # underscores are added until the name is free
+    # pt-online-schema-change adds leading underscores until the name is free, so try each number of
+    # them.
+    if suffix in {"new", "old"}:
         return [prefix[:count] + name for count in range(len(prefix))]
     name = prefix[1:] + name
     return [name, _TIMESTAMP.sub("", name)] if suffix == "del" else [name]

@@ -7,7 +7,8 @@ from pathlib import Path
 from kingbus.errors import KingbusError
 
 _ENCODINGS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # first, because it begins like UTF-16's mark
+    # Test for UTF-32 first, because its byte order mark begins with that of UTF-16.
+    (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),

@@ -120,4 +120,5 @@ def parse_time(text: str) -> float:
     except ValueError:
         raise ValueError("not a time; write it like 2026-11-21 16:00:00 (UTC)") from None
     seconds = (found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp()
-    return min(max(seconds, _FIRST_SECOND), _LAST_SECOND)  # an offset can lead beyond these years
+    # Clamp the result to the years 1 to 9999, because a time zone offset can lead beyond them.
+    return min(max(seconds, _FIRST_SECOND), _LAST_SECOND)

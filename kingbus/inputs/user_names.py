@@ -9,7 +9,9 @@ from collections.abc import Iterable
 from typing import Final
 
 HAS_PASSWORD: Final = "takes only a name, not NAME:PASSWORD: give the password separately"
-"""The error message for such a name, worded to follow the name of the option or field."""
+"""The error message for a user name that was typed as NAME:PASSWORD. It is worded to follow the
+name of the option or field.
+"""
 
 _AT_IPV6: Final = re.compile(
     r"""[^:]*@['"`]?[0-9a-f%_]*(:[0-9a-f%_.]*){2,7}(/\d+)?['"`]?""", re.IGNORECASE
@@ -32,7 +34,9 @@ def masked(name: str) -> str:
 
 
 def masked_in(text: str, names: Iterable[str]) -> str:
-    """Mask these names wherever they occur in `text`, because error messages repeat them."""
+    """Hide the passwords of user names typed as NAME:PASSWORD wherever those names occur in `text`,
+    because error messages repeat them.
+    """
     for name in names:
         if masked(name) != name and not name.endswith(":"):
             text = text.replace(name, masked(name))

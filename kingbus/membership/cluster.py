@@ -33,7 +33,8 @@ from kingbus.membership.member import (
 )
 from kingbus.pb import record_pb2
 
-# Limits every record and frame that lists members; useful clusters are far smaller.
+# This limit bounds the size of every record and message that lists members. Useful clusters are far
+# smaller.
 MEMBERS_MAX = 64
 
 
@@ -152,12 +153,16 @@ class Cluster:
 
     @property
     def voters(self) -> tuple[int, ...]:
-        """Ids of the voters; in a joint configuration, of its new half."""
+        """The ids of the voting members. While a voter is being replaced, these are the voters
+        after the replacement.
+        """
         return tuple(m.id for m in self.members if not m.learner and not m.leaving)
 
     @property
     def outgoing(self) -> tuple[int, ...]:
-        """Ids of the voters in the old half of a joint configuration; otherwise none."""
+        """While a voter is being replaced (Raft's joint configuration), the ids of the voters
+        before the replacement. Otherwise empty.
+        """
         if not self.is_joint:
             return ()
         return tuple(m.id for m in self.members if not m.learner and not m.entering)
@@ -173,7 +178,9 @@ class Cluster:
         return tuple(member.id for member in self.members if member.learner)
 
     def emptied(self) -> Self:
-        """Return this cluster as it was before its first change, from which a log is replayed."""
+        """Return a copy of this cluster without any members. A new node starts from that state, and
+        adds the members by replaying the Raft log.
+        """
         return replace(self, index=0, members=(), removed=frozenset(), removed_names=frozenset())
 
     def check(self, change: MemberChange) -> None:
@@ -278,7 +285,7 @@ class Cluster:
         )
 
     def _updated(self, member: Member) -> Member:
-        # An update changes addresses; it never gives or takes the right to vote.
+        # Change only the addresses, because an update never gives or takes the right to vote.
         known = self.require(member.id)
         return replace(
             known,
@@ -332,13 +339,17 @@ class Cluster:
             )
 
     def _hint(self, change: MemberChange, voters: set[int], up: set[int]) -> str:
-        """Return advice for the case that only the added or moved member is down, or else ""."""
+        """Return advice for a refused membership change if only the added or moved member is down,
+        or else "".
+        """
         if voters - up != {change.member.id}:
             return ""
         if change.kind is ChangeKind.UPDATE:
             return "Let a new member replace it instead, or add a voter first."
         if change.member.id in self:
-            return ""  # a learner that is down
+            # Give no advice for an existing learner that is down, because the advice below is for a
+            # member that has not started yet.
+            return ""
         return "It has not started yet: add it as a learner, start it, and let it catch up first."
 
 

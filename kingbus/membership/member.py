@@ -19,7 +19,8 @@ from kingbus.pb import command_pb2
 
 # Raft uses 0 for no member and the two highest ids for its storage tasks.
 _RESERVED_IDS = frozenset((0, 2**64 - 1, 2**64 - 2))
-NAME_CHARACTERS_MAX = 64  # fits a table column and a metric label
+# A member's name of this length still fits into a table column and a metric label.
+NAME_CHARACTERS_MAX = 64
 # A node without a peer port gets a peer URL in this domain, which never resolves (RFC 6761).
 STANDALONE_DOMAIN = "standalone.invalid"
 _NAME = re.compile(r"[^\s=,/\x00-\x1f\x7f]+")

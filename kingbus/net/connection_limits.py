@@ -41,7 +41,11 @@ class Limits:
 
     @classmethod
     def of(cls, total: int) -> Self:
-        """Derive the limits from `total`. One address may be a proxy, so it gets three quarters."""
+        """Derive a port's connection limits from its `total`.
+
+        A single address may use three quarters of the connections, because it may be a proxy for
+        many clients.
+        """
         return cls(
             total=total, each_address=max(1, total * 3 // 4), unauthenticated=max(1, total // 2)
         )
@@ -99,7 +103,8 @@ class ConnectionLimiter:
         self.unauthenticated = 0
         self._slots: set[Slot] = set()
         self._counts: dict[str, int] = {}
-        self._idle: dict[str, dict[Slot, None]] = {}  # by address, oldest first
+        # These are the idle connections of each client address, oldest first.
+        self._idle: dict[str, dict[Slot, None]] = {}
         self._refusing = 0
         self._refused_at = float("-inf")
         self._logged: dict[str, float] = {}
@@ -122,7 +127,7 @@ class ConnectionLimiter:
             text = f"{self.what} were refused: {len(self)} connections are open"
             yield Problem(code="replicas-refused", text=text)
 
-    # Admission -----------------------------------------------------------------------------------
+    # The following methods admit connections and track their state.
 
     def enter(self, host: str) -> Slot | None:
         """Admit a connection, closing an idle one if necessary. Return None if the port is full."""
@@ -151,7 +156,9 @@ class ConnectionLimiter:
             del self._counts[slot.address]
 
     def note_idle(self, slot: Slot) -> None:
-        """Mark the connection as the most recently idle one; see `Slot.mark_idle`."""
+        """Record that a connection has begun to wait for its client, so that it may be closed when
+        the port is full.
+        """
         self.note_active(slot)
         if slot in self._slots:
             self._idle.setdefault(slot.address, {})[slot] = None
@@ -193,7 +200,7 @@ class ConnectionLimiter:
         oldest.scope.cancel()
         return True
 
-    # Accepting -----------------------------------------------------------------------------------
+    # The following methods accept and serve connections.
 
     async def serve(
         self,
@@ -236,7 +243,7 @@ class ConnectionLimiter:
         try:
             try:
                 host = str(stream.socket.getpeername()[0])
-            except OSError:  # disconnected already
+            except OSError:  # This error means that the client has already disconnected.
                 return
             slot = self.enter(host)
             if slot is None:
@@ -248,7 +255,7 @@ class ConnectionLimiter:
             finally:
                 self.leave(slot)
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the client is gone
+            pass  # Ignore the error, which only means that the client has disconnected.
         except* Exception:  # noqa: BLE001 - one connection's failure is not another's
             _log.exception("a connection failed", port=self.what)
         finally:

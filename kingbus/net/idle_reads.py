@@ -41,8 +41,8 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
 
     def __init__(self, watch: trio.abc.Instrument) -> None:
         self._watch = watch
-        # A random offset, as in trio's clock. It also keeps the nodes of one machine from polling
-        # at the same moments.
+        # Add a random offset to the clock, as trio does. The offset also keeps the nodes on one
+        # machine from polling at the same moments.
         self._offset = random.SystemRandom().uniform(10_000, 200_000)
         self._readers: dict[int, _IdleReader] = {}
         self._poll = select.poll()
@@ -85,15 +85,22 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
                         reader.error = error
                         reader.scope.cancel()
                     if self._has_task:
-                        return 0  # let the task run; it may belong to a cancelled reader
+                        # Return to trio, so that the task that has become ready can run. It may be
+                        # the task of a cancelled reader.
+                        return 0
             if reads == before:
                 break
         return 0
 
     async def wait_readable(self, descriptor: int, read: Callable[[], bool]) -> bool:
-        """Wait until a socket is readable; see the module's function `wait_readable`."""
+        """Wait until a socket is readable, and return True.
+
+        While the event loop is idle, `read` is called instead of waking the task. Returns False
+        once `read` has returned False.
+        """
         if descriptor in self._readers:
-            # The socket was closed and its number is in use again before its task has run.
+            # Use trio's ordinary wait, because this descriptor number is still registered for a
+            # closed socket whose task has not run yet.
             await trio.lowlevel.wait_readable(descriptor)
             return True
         reader = _IdleReader(read, trio.lowlevel.current_task().context, trio.CancelScope())

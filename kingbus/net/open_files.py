@@ -24,7 +24,9 @@ log, and the rest for connections to peers, source and archive.
 
 REPLICAS_MAX = 4096
 """The most replica connections: four times the largest known setup. Each needs about 100 KiB."""
-PEERS_MAX = 1024  # far more than 64 members need for two lanes and some calls
+# The peer port accepts this many connections, far more than the largest cluster of 64 members
+# needs.
+PEERS_MAX = 1024
 ADMIN_MAX = 1024
 METRICS_MAX = 256
 
@@ -75,7 +77,9 @@ def raise_limit() -> int:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
             soft = hard
-        except (OSError, ValueError):  # some systems refuse what they report as the maximum
+        # Keep the current limit, because some systems refuse the value that they report as the
+        # maximum.
+        except (OSError, ValueError):
             pass
     return _finite_limit(soft)
 

@@ -30,7 +30,7 @@ from kingbus.storage.errors import NoRoomError
 from kingbus.storage.log import LogWrite
 
 IDLE_SECONDS = 1.0
-"""After this time without a write, `Log.note_idle` is called, which marks the log's end."""
+"""After this many seconds without a write, the Raft log marks its end on disk (`Log.note_idle`)."""
 
 
 _T = TypeVar("_T")
@@ -43,7 +43,9 @@ second argument to replace the log.
 
 @dataclass(slots=True)
 class _LateWrite:
-    """A write of the steady path that the event loop has stopped waiting for."""
+    """A write of a single Raft entry that took too long for the event loop to wait for, and
+    continues in the writer thread.
+    """
 
     entry: Entry
     hard_state: HardState
@@ -72,7 +74,7 @@ class AppendTask:
         writer: Writer | None = None,
     ) -> None:
         self.is_idle = False
-        """Whether the task is waiting and has nothing left to do."""
+        """Whether the task that writes the Raft log is waiting and has nothing left to write."""
         self._writer = writer
         self._log = log
         self._compaction = compaction
@@ -86,12 +88,17 @@ class AppendTask:
         self._queue: deque[Message] = deque()
         self._work = trio.Event()
         self._late: _LateWrite | None = None
-        self._is_waiting = False  # the task waits for work; a late write may be running
-        self._failure: Exception | None = None  # raised by the callbacks after a late write
+        # This is true while the task waits for work, even if the writer thread is still busy.
+        self._is_waiting = False
+        # This holds an error from the callback of a slow write, until the task raises it.
+        self._failure: Exception | None = None
         self._idle_at = math.inf
-        self._steady_seconds: list[float] = []  # steady write durations since the last tick
-        self._writing_since: float | None = None  # set by the thread that writes
-        self._write_began: float | None = None  # the write's start by the event loop's clock
+        # These are the durations of the fast-path writes since the last Raft tick.
+        self._steady_seconds: list[float] = []
+        # The writing thread sets this to the time at which its current write began.
+        self._writing_since: float | None = None
+        # This is the time at which the current write began, by the event loop's clock.
+        self._write_began: float | None = None
         self._write_seconds = 0.0
 
     @property
@@ -102,8 +109,8 @@ class AppendTask:
 
     @property
     def write_seconds(self) -> float:
-        """The duration so far of the latest write, or 0 if the event loop waited for it in
-        place.
+        """The duration so far of the latest Raft log write, or 0 if that write was quick enough for
+        the event loop to block on it.
         """
         began = self._write_began
         return self._write_seconds if began is None else trio.current_time() - began
@@ -112,12 +119,14 @@ class AppendTask:
         self._write_seconds, self._write_began = self.write_seconds, None
 
     def put(self, message: Message) -> None:
-        """Queue a message to be written."""
+        """Queue a message of the Raft core whose entries, vote or snapshot must be written to the
+        log.
+        """
         if self._is_waiting and not self._work.is_set() and self._adds_nothing(message):
             hard_state = HardState(message.term, message.vote, message.commit)
             if (hard_state.term, hard_state.vote) == (self._saved.term, self._saved.vote):
-                # Only the commit index changed, as at most ticks of the steady path. The next write
-                # will store it.
+                # Only the commit index has changed, which is the usual case at a tick. Keep the
+                # index in memory, and let the next write store it.
                 self._latest = hard_state
                 if hard_state == self._saved or self._idle_at != math.inf:
                     return
@@ -125,9 +134,10 @@ class AppendTask:
         self._wake()
 
     def _adds_nothing(self, message: Message) -> bool:
-        """Return whether `message` has nothing to write or deliver apart from a hard state.
+        """Return whether `message` carries nothing but Raft's term, vote and commit index.
 
-        During a late write the core repeats that write's response, which does not count as new.
+        While a slow write is running, the Raft core repeats that write's response. Such a repeated
+        response does not count as new content.
         """
         promised = () if self._late is None else self._late.responses
         return not (message.entries or message.snapshot) and all(
@@ -165,7 +175,8 @@ class AppendTask:
         return True
 
     def _complete_late_write(self, late: _LateWrite) -> None:
-        """Complete a late write as if it had been in time, unless the task has to take over.
+        """Publish a slow log write that has just ended, and send its responses. If the write failed
+        or other work is waiting, leave that to the append task.
 
         This is a callback of the event loop, and runs in no task.
         """
@@ -192,14 +203,18 @@ class AppendTask:
         self._steady_seconds.append(self._writer.seconds)
 
     def tick(self) -> None:
-        """Export the durations of the steady path's writes, and restart the idle timer."""
+        """Export the durations of the recent single-entry writes as metrics, and restart the timer
+        that detects an idle log.
+        """
         if not self._steady_seconds:
             return
         for seconds in self._steady_seconds:
             metrics.STORAGE_FSYNC_SECONDS.observe(seconds)
         self._steady_seconds.clear()
         if self._idle_at == math.inf:
-            self._wake()  # make the task wait again, this time with a deadline
+            # Wake the task, which is waiting without a deadline, so that it picks up the new idle
+            # deadline.
+            self._wake()
         self._idle_at = trio.current_time() + IDLE_SECONDS
 
     def recheck_room(self) -> None:
@@ -208,8 +223,8 @@ class AppendTask:
         self._wake()
 
     def cut(self) -> None:
-        """Request a cut of the log's start after the current write; see
-        `LogCompaction.note_purge`.
+        """Wake the task so that it removes purged entries from the start of the Raft log, after the
+        current write.
         """
         self._wake()
 
@@ -228,13 +243,17 @@ class AppendTask:
                     await self._append()
                 if self._compaction.is_to_be_cut:
                     await self._retry_on_full_disk(self._compaction.cut)
-                if self._rechecks_room:  # checked here because a busy follower is never idle
+                # Check the free disk space here, because a busy follower never reaches the idle
+                # check.
+                if self._rechecks_room:
                     self._rechecks_room = False
                     await self._write_idle()
         finally:
             self.is_idle = self._is_waiting = False
             if self._late is not None and self._late.is_running:
-                with trio.CancelScope(shield=True):  # the log must not be closed during a write
+                # Wait for the running write even when cancelled, because the log must not be closed
+                # during a write.
+                with trio.CancelScope(shield=True):
                     await self._wait_for_writer(self._late)
 
     async def _wait_for_work(self) -> None:
@@ -266,7 +285,7 @@ class AppendTask:
             await self._install(gathered.snapshot, lambda: self._write(write))
         elif gathered.needs_write:
             await self._write(write)
-        # The write is durable now.
+        # Send the responses only now, because they promise that the write is on disk.
         self._deliver(gathered.responses)
 
     async def _finish(self, late: _LateWrite) -> None:

@@ -51,7 +51,7 @@ class ApplyTask:
         self._queue: deque[Message] = deque()
         self._work = trio.Event()
         self.is_idle = True
-        """Whether nothing is left for the task to do."""
+        """Whether the task has applied all committed Raft entries that were queued for it."""
 
     def put(self, message: Message) -> None:
         """Queue a message with committed entries."""

@@ -217,8 +217,8 @@ async def prepare(
     decision = decide(
         config,
         identity=identity,
-        # After a torn first write, a member that joined restarts from its incomplete log. A member
-        # of a new cluster bootstraps again.
+        # If the first log write was incomplete, a member that joined restarts from that log,
+        # whereas a member of a new cluster bootstraps again.
         has_log=directory.has_log or (torn and (joined is not None or not config.is_new)),
         is_removed=is_marked_removed(directory),
         joined=joined,
@@ -236,7 +236,8 @@ async def prepare(
         case Start():
             prepared = await _start(config, decision, ask, answers, torn=torn)
         case Join():
-            if joined is not None:  # with a token, initial-cluster may lack this node
+            # Do not compare with initial-cluster, which may lack a node that joined with a token.
+            if joined is not None:
                 config = replace(config, lists_all=False)
             prepared = await _join(config, decision, ask, identity)
             assert prepared.foreseen is not None
@@ -356,7 +357,9 @@ async def _join(
                         requires_tls=newest.requires_tls,
                     )
                 if member is not None:
-                    break  # waiting would not make the configuration right
+                    # Stop retrying, because the cluster knows this member and only the
+                    # configuration is wrong.
+                    break
             await trio.sleep(_JOIN_PAUSE_SECONDS)
     raise BootstrapError(f"cannot join: {problem}")
 
@@ -579,13 +582,17 @@ def _replace_command(name: str) -> str:
 
 
 def mark_forgotten(directory: DataDirectory) -> None:
-    """Mark the directory as that of a member which lost its log and began an empty one. Blocks."""
+    """Mark the data directory of a member that has lost its Raft log, so that it refuses to start
+    until it is replaced. Blocks.
+    """
     note = {"found": datetime.now(tz=UTC).isoformat(timespec="seconds")}
     directory.write_file(FORGOT_FILE, (json.dumps(note) + "\n").encode())
 
 
 def mark_removed(directory: DataDirectory, *, told_by: int) -> None:
-    """Mark the directory, so that its member is never started again. Blocks."""
+    """Mark the data directory of a member that was removed from the cluster, so that it never
+    starts again. Blocks.
+    """
     note = {
         "removed": datetime.now(tz=UTC).isoformat(timespec="seconds"),
         "told_by": f"{told_by:x}",

@@ -42,10 +42,13 @@ class LogCompaction:
         self._log = log
         self._snapshots = snapshots
         self._runner = runner
-        self._cut_to = 0  # the first entry to keep, while the log still holds more
-        self._installing = 0  # the index of the snapshot that is being installed
+        # This is the first Raft index to keep while a truncation is pending, and 0 otherwise.
+        self._cut_to = 0
+        # This is the index of the snapshot that is being installed, or 0 if there is none.
+        self._installing = 0
         self._installed = Broadcast()
-        self._began_at = 0  # the index of the installed snapshot, until caught up
+        # This is the index of the last installed snapshot, until the member has caught up.
+        self._began_at = 0
         self._heard_commit = 0
 
     # --- making snapshots ---
@@ -72,9 +75,10 @@ class LogCompaction:
     # --- cutting the start of the log ---
 
     def note_purge(self, applied: int) -> bool:
-        """Schedule a cut if the state machine no longer needs the log's start; return whether so.
+        """Schedule the removal of purged entries from the start of the Raft log, and return whether
+        any are to be removed.
 
-        The log is cut at most up to `applied`, the index that the core knows to be applied.
+        No entry after `applied` is removed, the index that the Raft core knows to be applied.
         """
         if self._snapshots is None or self._installing or self._cut_to:
             return False
@@ -84,26 +88,28 @@ class LogCompaction:
         try:
             self._log.term(first - 1)
         except CorruptRecordError:
-            return False  # the cut needs this entry's term, so it waits for the repair
+            # Postpone the truncation until the damaged entry is repaired, because the truncation
+            # needs that entry's term.
+            return False
         self._cut_to = first
         return True
 
     @property
     def is_to_be_cut(self) -> bool:
-        """Whether a cut is pending: from `note_purge` until `cut`, or until a snapshot is
-        installed.
-        """
+        """Whether purged entries are waiting to be removed from the start of the Raft log."""
         return self._cut_to != 0
 
     @property
     def holds_purged(self) -> bool:
-        """Whether the log still holds purged entries, even if `note_purge` has not run yet."""
+        """Whether the Raft log still contains entries that a purge has freed, whether or not their
+        removal is scheduled yet.
+        """
         snapshots = self._snapshots
         is_due = snapshots is not None and self._log.first_index() < snapshots.first_index
         return is_due or self.is_to_be_cut
 
     async def cut(self) -> None:
-        """Remove the entries that are no longer needed."""
+        """Remove the purged entries from the start of the Raft log."""
         assert self._snapshots is not None
         first = self._cut_to
         # First make the applied state durable, because these entries can no longer be replayed.
@@ -119,7 +125,8 @@ class LogCompaction:
         reason = "this node's log is never cut"
         if self._snapshots is not None:
             if message.snapshot is None:
-                return True  # the core reports the error
+                # Pass on a message without a snapshot, so that the Raft core reports the error.
+                return True
             try:
                 self._snapshots.check(message.snapshot)
                 return True

@@ -20,15 +20,17 @@ class CopyGate:
     def __init__(self, last_index: Callable[[], int]) -> None:
         self._last_index = last_index
         self.entries_min = 0
-        """Appends are declined while the log lacks this many committed entries. 0 turns that
-        off.
+        """While this member lacks at least this many committed entries, it declines the leader's
+        appends and copies a peer's files instead. 0 turns that off.
         """
         self.committed = 0
         """The highest commit index that a leader has reported."""
         self.declined = Broadcast()
         self.is_copying = False
         self.is_engaged = False
-        """Whether every message has to pass `admits` and `outgoing`."""
+        """Whether Raft messages must be filtered, because this member is copying a peer's files or
+        is about to.
+        """
         self._copy_ended = Broadcast()
 
     @property
@@ -47,7 +49,9 @@ class CopyGate:
         return not (self.is_copying and message.type is MessageType.TIMEOUT_NOW)
 
     def outgoing(self, messages: list[Message]) -> list[Message]:
-        """Filter the core's outgoing messages. A copying member votes, but seeks no votes."""
+        """Filter the outgoing Raft messages. A member that is copying a peer's files still votes,
+        but does not stand for election.
+        """
         for message in messages:
             if message.type is MessageType.HEARTBEAT_RESP:
                 # Tell the leader that appends are declined, or it would read and send the same
@@ -59,7 +63,9 @@ class CopyGate:
 
     @contextmanager
     def copying(self) -> Iterator[None]:
-        """Suspend applying entries during the block, because a copy will replace the index."""
+        """Suspend applying Raft entries during the block, in which a peer's files are copied to
+        replace the local database.
+        """
         self.is_copying = self.is_engaged = True
         try:
             yield
@@ -68,6 +74,8 @@ class CopyGate:
             self._copy_ended.notify()
 
     async def wait_to_apply(self) -> None:
-        """Wait while a copy runs."""
+        """Wait until this member is no longer copying a peer's files, so that Raft entries may be
+        applied again.
+        """
         while self.is_copying:
             await self._copy_ended.wait()

@@ -19,13 +19,18 @@ from kingbus.storage.errors import CorruptRecordError
 
 
 class CoreLogger:
-    """Logs the Raft core's messages one level lower. etcd's test data fixes their text."""
+    """Forwards the Raft library's log messages, one level lower.
+
+    Their wording cannot be changed, because etcd's test data checks it.
+    """
 
     def __init__(self) -> None:
         self._logger = logging.getLogger("kingbus.raft")
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Drop the line, because the core logs details of every message at this level."""
+        """Discard a debug message, because the Raft core logs details of every peer message at this
+        level.
+        """
 
     def info(self, msg: str, /, *args: object) -> None:
         self._logger.debug(msg, *args)
@@ -38,7 +43,9 @@ class CoreLogger:
 
 
 class CoreStorage:
-    """The log as the core sees it, with the node's initial state."""
+    """Adapts the log on disk to the storage interface of the Raft algorithm, and supplies the
+    node's initial Raft state.
+    """
 
     def __init__(self, log: Log, hard_state: HardState, conf_state: ConfState) -> None:
         self._initial = hard_state, conf_state
@@ -64,7 +71,11 @@ class CoreStorage:
 
 
 def conf_state_of(cluster: Cluster) -> ConfState:
-    """Convert a membership to a Raft configuration. The leader leaves a joint one by itself."""
+    """Convert the cluster's membership to Raft's lists of voters and learners.
+
+    A joint configuration, which exists during a replacement, is marked so that the leader ends it
+    automatically.
+    """
     return ConfState(
         voters=cluster.voters,
         learners=cluster.learners,

@@ -28,7 +28,8 @@ from kingbus.transport.errors import CallRefusedError, TransportError
 from kingbus.transport.security import Security
 from kingbus.transport.transport import Transport
 
-TOKEN_BYTES = 16  # cannot be guessed in the few seconds for which it is valid
+# A token of this length cannot be guessed in the few seconds for which it is valid.
+TOKEN_BYTES = 16
 
 
 async def answer_dial_back(
@@ -89,7 +90,8 @@ def is_successor(member: Member, cluster: Cluster) -> bool:
 
 
 def token_of(secret: bytes) -> str:
-    """Return the dial-back token for a request that contains `secret`.
+    """Return the token with which a new node proves that it listens at its peer URL, for a request
+    that contains `secret`.
 
     The token is a hash, because anybody can ask the peer port for it.
     """
@@ -107,7 +109,8 @@ async def check_successor(
         return
     for url in member.peer_urls if secret else ():
         with suppress(DialBackError):
-            # The caller waits ASK_SECONDS_MAX for the answer.
+            # Use half of ASK_SECONDS_MAX, because the caller waits only that long for the whole
+            # answer.
             await dial_back(
                 url,
                 name=member.name,

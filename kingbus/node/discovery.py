@@ -24,7 +24,7 @@ from kingbus.transport.transport import Transport
 
 CLUSTER = "cluster"
 HEALTH = "health"
-ASK_SECONDS_MAX = 3.0  # a live member answers in milliseconds
+ASK_SECONDS_MAX = 3.0  # This timeout is generous, because a running member answers in milliseconds.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,7 +78,9 @@ class ClusterAnswer:
 
     @classmethod
     def decode(cls, data: bytes) -> "ClusterAnswer":
-        """Parse an answer. Raises ValueError."""
+        """Parse a member's JSON description of its cluster. Raises ValueError if the description is
+        malformed.
+        """
         try:
             found: dict[str, Any] = json.loads(data)
             members = tuple(

@@ -43,7 +43,7 @@ class ProposalLostError(NodeError):
 
 
 class EntryTooLargeError(NodeError):
-    """The entry does not fit into a frame between members."""
+    """A Raft log entry is larger than the largest message that members can exchange."""
 
 
 class DialBackError(NodeError):

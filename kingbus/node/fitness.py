@@ -17,7 +17,9 @@ HANGING_SECONDS: Final = 1.5
 LATE: Final = 0.5
 """A voter whose writes take this long may not store its vote before the election is over."""
 GIVE_UP_SECONDS: Final = 10.0
-"""Once a write of the leader has hung this long, even a voter with a LATE disk is worth a try."""
+"""Once a disk write of the leader has hung this long, leadership is offered even to a voter whose
+own disk is slow.
+"""
 
 
 class Access(IntEnum):
@@ -97,7 +99,8 @@ def successors(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]
 
 def rank(voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]) -> tuple[int, ...]:
     """Return the sort key by which a successor is chosen among `others`. The lowest key wins."""
-    # At any tick an entry may be in flight, which is measured as a delay of SLOW.
+    # Ignore delays up to SLOW, because an entry that is merely in flight at a tick is measured as
+    # that much delay.
     is_slow = voter.delay > SLOW and any(_is_slower(voter, each) for each in others.values())
     faults = Faults(
         bool(voter.is_full) or voter.waiting >= LATE,
@@ -119,6 +122,8 @@ def _missing_source_access(voter: Fitness, leader: Fitness) -> tuple[int, int]:
     for name, own in leader.access.items():
         access = voter.access.get(name, Access.NONE)
         if (own, access) == (Access.GREETING, Access.LOGIN):
-            access = own  # if the source is short of connections, a login was only luck
+            # Do not count the voter's login as an advantage. A source that is short of connections
+            # admits one client and refuses the next by chance.
+            access = own
         steps[name] = max(0, Access.LOGIN - access)
     return sum(steps.get(name, 0) for name in leader.semi_sync), sum(steps.values())

@@ -83,9 +83,10 @@ class Handover:
         self._survey_at = 0.0
 
     def tick(self, *, written: int) -> None:
-        """Time the voters' writes, and request a survey if this leader has a problem.
+        """Measure the voters' disk write delays, and start looking for a better leader if this
+        leader has a problem.
 
-        `written` is the last index on the leader's own disk.
+        `written` is the last Raft index on the leader's own disk.
         """
         driver, raw = self._driver, self._raw
         if len(driver.cluster.voters) < 2:

@@ -22,10 +22,11 @@ RECORD_BYTES: Final = 128
 
 
 class Intake:
-    """A queue of delayed appends, all from one leader and without a gap.
+    """Delays the leader's Raft appends while this member catches up, so that it does not store
+    entries faster than it can apply them.
 
-    `backlog` returns how many committed entries are not applied yet. `written` returns the last
-    index on the disk.
+    The queued appends are all from one leader, and have no gap. `backlog` returns how many
+    committed entries are not applied yet. `written` returns the last index on the disk.
     """
 
     def __init__(
@@ -41,14 +42,19 @@ class Intake:
         self._backlog = backlog
         self._written = written
         self._is_learner = is_learner
-        self._unwritten: deque[tuple[int, int]] = deque()  # last index and size
+        # Each item is the last index and the size of an append that is not on disk yet.
+        self._unwritten: deque[tuple[int, int]] = deque()
         self._unwritten_bytes = 0
 
     def put(self, message: Message) -> bool:
-        """Queue an append of the current leader. Return False if the core should get it at once."""
+        """Delay an append from the leader if this member is catching up. Return False if the Raft
+        core should process the append at once.
+        """
         waiting, entries = self.waiting, message.entries
         if waiting and message.index != waiting[-1].entries[-1].index:
-            self.clear()  # the leader has begun anew, or something was lost
+            # Drop the delayed appends, because the new one does not follow them: the leader has
+            # started over, or a message was lost.
+            self.clear()
         if not waiting:
             is_old = bool(entries) and entries[0].index <= message.commit
             if not (is_old or (entries and self._backlog() > FAR_ENTRIES)):

@@ -33,7 +33,8 @@ from kingbus.transport.transport import Transport
 
 INVITE: Final = "invite"
 INTERVAL_SECONDS: Final = 0.5
-_PEEK_BYTES: Final = 4096  # more than the first message of TLS
+# Peeking at this many bytes is enough to see the whole first message of a TLS client.
+_PEEK_BYTES: Final = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +51,9 @@ class Invitation:
 
     @classmethod
     def decode(cls, body: bytes) -> "Invitation":
-        """Parse the body of a call. Raises CallRefusedError."""
+        """Parse an invitation from the JSON body of a peer's request. Raises CallRefusedError if
+        the body is malformed.
+        """
         try:
             found = json.loads(body)
             return cls(
@@ -127,7 +130,9 @@ class InvitationListener:
         return has_dialled and not self._is_for_another
 
     async def wait_invited(self, listener: trio.SocketListener) -> None:
-        """Answer on the listener until there is an `invitation`."""
+        """Accept connections on the peer port until a cluster invites this empty node to join, and
+        store that in `invitation`.
+        """
         transport = Transport(
             member_id=0,
             cluster=Cluster(cluster_id=0),

@@ -24,7 +24,9 @@ the only limit.
 EVIDENCE_SECONDS: Final = 10.0
 """After this long without an answer from a leader, a member no longer counts as caught up."""
 FAR_ENTRIES: Final = 2048
-"""A member with more unapplied entries than this is catching up. They take a third of a second."""
+"""A member with more unapplied Raft entries than this counts as catching up. Applying this many
+takes a third of a second.
+"""
 ASK_SECONDS: Final = 2.0
 ASK_AGAIN_SECONDS: Final = 0.1
 """The pause between requests for the leader's commit index while this member is behind."""

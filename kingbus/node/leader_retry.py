@@ -33,7 +33,7 @@ class Driver(Protocol):
     def leadership(self) -> Leadership: ...
     @property
     def cluster(self) -> Cluster:
-        """The membership as applied here."""
+        """The cluster's membership, as of the last Raft entry that this node has applied."""
         ...
 
     def check_leader(self) -> None:
@@ -53,7 +53,9 @@ class Driver(Protocol):
         ...
 
     async def next_round(self) -> None:
-        """Wait until the node's loop has run once more; anything may have changed."""
+        """Wait until the Raft driver has processed its inputs once more, after which any Raft state
+        may have changed.
+        """
         ...
 
 
@@ -80,7 +82,7 @@ class LeaderRetry:
                 except (MembershipBusyError, JointConfigurationError):
                     pass
                 except LaggingVoterError:
-                    pass  # the voter may catch up in a moment
+                    pass  # Retry, because the lagging voter may catch up in a moment.
                 except (UnhealthyClusterError, NotCaughtUpError, TransferError):
                     if self._peers.can_judge:
                         raise

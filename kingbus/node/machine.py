@@ -41,7 +41,8 @@ class StateMachine(Protocol):
         ...
 
     def apply(self, batch: AppliedBatch) -> None:
-        """Apply a batch, on the event loop: it must not block.
+        """Apply committed Raft entries to the state. This runs on the event loop, and must not
+        block.
 
         The first entry's index is `applied_index + 1`. An exception ends the node.
         """
@@ -53,15 +54,21 @@ class StateMachine(Protocol):
         ...
 
     def do_postponed(self) -> None:
-        """Do one part of the postponed work, if any is left."""
+        """Do one part of the work that `apply` has postponed to keep the event loop responsive, if
+        any is left.
+        """
         ...
 
 
 class SteadyMachine(Protocol):
-    """The state machine's part of the steady path."""
+    """The methods that the state machine offers to the fast path, which commits one small Raft
+    entry at a time without switching tasks.
+    """
 
     def apply_steady(self, entry: Entry) -> bool:
-        """Apply the next entry in memory. Return False, with nothing changed, if it is unusual."""
+        """Apply the next Raft entry in memory, on the fast path. Return False, with nothing
+        changed, if the entry needs the general `apply`.
+        """
         ...
 
     def serve_steady(self) -> None:
@@ -87,7 +94,9 @@ class NodeTransport(Protocol):
 
 
 class DiskSpace(Protocol):
-    """Waits for free disk space. Without this object a full disk ends the node."""
+    """Lets Raft's writers wait for free disk space. If no such object is given, a full disk ends
+    the node.
+    """
 
     async def for_log(self, error: NoRoomError) -> None:
         """Wait until a log write that failed for lack of space, changing nothing, may be
@@ -106,8 +115,8 @@ class DiskSpace(Protocol):
 
 
 class Log(Storage, Protocol):
-    """The log on disk. It has the reads of `raft.Storage`, and writes in two steps: write,
-    publish.
+    """The Raft log on disk. It offers the reads of `raft.Storage`. A change is first made durable
+    (`write`), and then visible (`publish`).
     """
 
     def write(self, write: LogWrite) -> None:
@@ -122,7 +131,9 @@ class Log(Storage, Protocol):
         ...
 
     def write_steady(self, entry: Entry, hard_state: HardState) -> None:
-        """Make one entry at the end of the log durable, like `write`."""
+        """Append one entry to the Raft log and sync it to disk. This is the fast-path form of
+        `write`.
+        """
         ...
 
     def publish_steady(self, entry: Entry, hard_state: HardState) -> None:
@@ -151,11 +162,12 @@ class Log(Storage, Protocol):
 
 
 class Snapshots(Protocol):
-    """The state machine's part in snapshots; needed if the log is ever cut.
+    """The methods that the state machine needs for Raft snapshots, which are required once old log
+    entries are removed.
 
-    A snapshot replaces the entries before the first one held; `snapshot_files.pack_snapshot`
-    makes its data. To install one, the node calls `begin`, writes the log and calls `finish`, with
-    nothing else written or applied in between.
+    A snapshot replaces the entries before the first stored one; `snapshot_files.pack_snapshot`
+    makes its data. To install a snapshot, the node calls `begin`, writes the log and calls
+    `finish`, with nothing else written or applied in between.
     """
 
     @property
@@ -200,11 +212,15 @@ class Writer(Protocol):
         ...
 
     def when_ended(self, callback: Callable[[], None]) -> None:
-        """Call `callback` on the event loop when the write of an unsuccessful `run` has ended."""
+        """Call `callback` on the event loop when a log write has ended that `run` stopped waiting
+        for.
+        """
         ...
 
     def finish(self) -> Exception | None:
-        """Block until the write has ended; returns its error."""
+        """Block until the running log write has ended, and return its error, or None if it
+        succeeded.
+        """
         ...
 
 

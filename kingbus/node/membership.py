@@ -93,7 +93,9 @@ class Membership:
         )
 
     async def promote(self, member_id: int) -> None:
-        """Make a learner a voter. Raises NotCaughtUpError, and otherwise as `add`."""
+        """Promote a learner to a voter. Raises NotCaughtUpError if the learner lags, and the same
+        errors as `add`.
+        """
 
         def change() -> MemberChange:
             member = self._driver.cluster.require(member_id)
@@ -162,7 +164,8 @@ class Membership:
         if not is_added and member_id == driver.member_id:
             await self._hand_over_to_be_changed(replaced, change)
         if urls and self._is_log_long:
-            if not is_added:  # an interrupted attempt may have added it already
+            # Add the new member only if an interrupted earlier attempt has not added it already.
+            if not is_added:
                 await self._retry.until_possible(lambda: self._check(change()))
                 await self.add(name, urls, admin_urls)
             await self.remove(member_id)
@@ -246,7 +249,8 @@ class Membership:
         driver.check_leader()
         driver.cluster.check(change)
         if not driver.leadership.is_ready or self._raw.may_have_pending_change:
-            # The core would replace the change with an empty entry, so refuse it here.
+            # Refuse the change here, because the Raft core would silently replace it with an empty
+            # entry.
             raise MembershipBusyError("another membership change may be in progress")
         if self._raw.lead_transferee:
             raise MembershipBusyError("leadership is being transferred")

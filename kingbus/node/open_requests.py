@@ -25,7 +25,9 @@ class OpenRequests:
         self._sent: dict[int, Message] = {}
 
     def sent(self, request: Message) -> None:
-        """Remember a message that the core has sent, whose type is in REPEATED."""
+        """Remember a vote request or a leadership transfer request that was sent, so that it can be
+        repeated if it is lost.
+        """
         self._sent[request.to] = request
 
     def answered(self, response: Message) -> None:

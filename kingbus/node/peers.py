@@ -64,7 +64,8 @@ class Peers:
         self._marks: deque[int] = deque(maxlen=LACKING_BYTES_MAX // _MARK_BYTES + 1)
         """The applied index after each of the most recent megabytes of entries."""
         self._unmarked_bytes = 0
-        self._last_answer = (0, 0, 0)  # term, index, and the commit index at that time
+        # These are the term and index that this node last acknowledged, and its commit index then.
+        self._last_answer = (0, 0, 0)
 
     # --- called by the driver ---
 

@@ -103,7 +103,9 @@ _HEARTBEAT_RESP = MessageType.HEARTBEAT_RESP
 LATE_LOG_SECONDS = 10.0
 """Late heartbeats are logged at most this often."""
 CATCH_UP_TICKS_DIVISOR = 2
-"""After a stall, at most the election ticks divided by this number are made up for at once."""
+"""After a stall of the process, the missed Raft ticks that are replayed at once are limited to the
+election timeout divided by this number.
+"""
 
 
 class RaftDriver:
@@ -208,7 +210,8 @@ class RaftDriver:
         self._seen: tuple[Role, int, int] = (Role.FOLLOWER, 0, 0)
         self._succession = Succession(member_id)
         self._open_requests = OpenRequests(self._raw)
-        self._change_index = 0  # the index of the last membership change proposed here
+        # This is the Raft index of the last membership change that this node proposed.
+        self._change_index = 0
         self._next_tick = 0.0
         self._ticks = 0
         self._late_logged = float("-inf")
@@ -327,7 +330,9 @@ class RaftDriver:
         self._process_ready()
 
     async def _wait_for_work(self) -> None:
-        """Wait for work or the next tick. The steady path is open meanwhile."""
+        """Wait for new input or the next Raft tick. While the loop waits, small entries may be
+        committed on the fast (steady) path.
+        """
         steady = self._steady
         try:
             self._open_steady_path()
@@ -347,14 +352,16 @@ class RaftDriver:
                 steady.release()
 
     def _reopen(self) -> bool:
-        """Run the loop's pending iteration right now, and return whether the steady path is open.
+        """Run the Raft loop's pending iteration at once, and return whether the fast (steady) path
+        may be used afterwards.
 
-        This applies if the loop was woken and has not run yet.
+        The fast path is closed from the moment when the loop is woken until the loop has run.
         """
         assert self._steady is not None
         if not self._is_resting or self._failure is not None or self._removed is not None:
             return False
-        self._is_resting = False  # until the loop's own task has run
+        # Prevent a second early iteration until the loop's own task has run.
+        self._is_resting = False
         try:
             self._run_iteration()
             self._open_steady_path()
@@ -365,7 +372,9 @@ class RaftDriver:
     def _process_ready(self) -> None:
         """Process all output of the Raft core: messages, log writes and committed entries."""
         while self._raw.has_ready():
-            self._handle_role_change()  # leader tasks stop before a message to a new leader is sent
+            # Handle a role change first, so that the leader's tasks stop before a message goes to a
+            # new leader.
+            self._handle_role_change()
             self._handle(self._raw.ready())
         if self._compaction.note_purge(self._raw.applied):
             self._append.cut()
@@ -380,7 +389,8 @@ class RaftDriver:
         for message in self._take_messages():
             self.peers.heard(message.from_, now)
             if message.type is MessageType.HEARTBEAT and message.commit > raw.last_index:
-                # A heartbeat's commit index is at most what the leader knows to be durable here.
+                # The local log has lost entries, because a heartbeat's commit index never exceeds
+                # what this member has acknowledged as durable.
                 raise StaleDirectoryError(
                     f"the log here ends at index {raw.last_index}, but the leader knows that this"
                     f" member had everything up to {message.commit}"
@@ -420,13 +430,16 @@ class RaftDriver:
     def _step_delayed_appends(self) -> None:
         first = self.intake.waiting[0]
         if not self._is_leaders_append(first) or first.from_ not in self.peers.active():
-            # stale appends would look like a live leader and delay the election
+            # Drop the delayed appends of a former or silent leader. They would look like signs of a
+            # live leader, and delay the election.
             self.intake.clear()
         for message in self.intake.take(lambda: self._raw.last_index):
             self._step(message)
 
     def _take_messages(self) -> deque[Message]:
-        """Take the messages from the inbox, preceded by appends that the steady path gives up."""
+        """Take all waiting Raft messages from the inbox. Older appends that the fast (steady) path
+        held back and cannot process come first.
+        """
         messages, steady = self._inbox.take(), self._steady
         if steady is not None and steady.held and (messages or steady.is_refused):
             messages.extendleft(reversed(steady.held))
@@ -437,7 +450,8 @@ class RaftDriver:
         try:
             self._raw.step(message)
         except RaftError as error:
-            # The message came from a peer with another configuration, or after this node's removal.
+            # Ignore the message, which came from a peer with another membership, or arrived after
+            # this node's removal.
             _log.debug("message ignored", type=str(message.type), reason=str(error))
 
     def _forget_if_down(self, member_id: int, now: float) -> None:
@@ -599,7 +613,8 @@ class RaftDriver:
                     errors[entry.index] = MembershipBusyError("the membership change had no effect")
                 continue
             if entry.index <= cluster.index:
-                # The membership came from a snapshot that is newer than this change.
+                # Skip this change, because the current membership came from a snapshot that already
+                # includes it.
                 members[entry.index] = cluster.to_record()
                 continue
             change, cluster, refusal = taken(entry, cluster)
@@ -651,7 +666,9 @@ class RaftDriver:
         """Receive messages from a peer. Messages beyond the inbox's limit are dropped."""
         steady = None if self.gate.is_engaged else self._steady
         if messages[1:] and sum(1 for message in messages if message.entries) > 1:
-            steady = None  # a follower that is behind catches up with one sync, not one for each
+            # Use the general path for several appends, so that a lagging follower stores them all
+            # with one disk sync.
+            steady = None
         for message in messages:
             if message.type is _HEARTBEAT_RESP:
                 self.peers.answered_heartbeat(message)
@@ -664,7 +681,9 @@ class RaftDriver:
             if not self.gate.admits(message):
                 continue
             if message.type is MessageType.SNAP and not self._compaction.can_install(message):
-                continue  # the sender gets no answer and sends another one later
+                # Drop a snapshot that cannot be installed. The sender gets no answer, and sends
+                # another snapshot later.
+                continue
             if self._inbox.put(message):
                 self.peers.arrived(message)
             self._wake()
@@ -695,7 +714,9 @@ class RaftDriver:
     # --- proposing ---
 
     def propose_steady(self, data: bytes, settled: Settled) -> Proposal | None:
-        """Append an entry by the steady path. Return None, with nothing changed, if it cannot."""
+        """Propose a small Raft entry on the fast (steady) path. Return None, with nothing changed,
+        if the caller must use `propose` instead.
+        """
         return None if self._steady is None else self._steady.propose(data, settled)
 
     def propose_now(
@@ -712,7 +733,9 @@ class RaftDriver:
             )
         self.check_leader()
         if checksum is None:
-            checksum = crc32(data)  # computed once, for the log and for every peer
+            # Compute the checksum once here, so that the log and the messages to all peers can
+            # share it.
+            checksum = crc32(data)
         try:
             index = self._raw.propose(data, checksum)
         except ProposalDroppedError:
@@ -772,24 +795,24 @@ class RaftDriver:
         self._append.recheck_room()
 
     async def next_round(self) -> None:
-        """Wait until the loop has run once more."""
+        """Wait until the Raft driver's loop has processed its inputs once more."""
         await self._round_done.wait()
 
     # --- reading ---
 
     @property
     def cluster(self) -> Cluster:
-        """The membership as applied here."""
+        """The cluster's membership, as of the last Raft entry that this node has applied."""
         return self._cluster
 
     @property
     def applied(self) -> int:
-        """The last index applied here."""
+        """The index of the last Raft log entry that this node has applied."""
         return self._applied
 
     @property
     def backlog(self) -> int:
-        """How many committed entries of the log here are not applied yet."""
+        """The number of committed entries in this node's Raft log that are not applied yet."""
         return self._raw.committed - self._applied
 
     @property
@@ -804,7 +827,9 @@ class RaftDriver:
 
     @property
     def uncommitted_bytes(self) -> int:
-        """Bytes that were proposed here and are not committed yet."""
+        """The size of the Raft entries that this leader has proposed and that are not committed
+        yet.
+        """
         return self._raw.uncommitted_size
 
     @property
@@ -814,13 +839,13 @@ class RaftDriver:
 
     @property
     def write_seconds(self) -> float:
-        """The duration so far of the latest write, or 0 if the event loop waited for it in
-        place.
+        """The duration so far of the latest Raft log write, or 0 if that write was quick enough for
+        the event loop to block on it.
         """
         return self._append.write_seconds
 
     async def wait_applied(self, index: int) -> None:
-        """Wait until this index is applied here."""
+        """Wait until this node has applied the Raft log up to `index`."""
         while self._applied < index:
             await self._progressed.wait()
 

@@ -49,10 +49,14 @@ class Reads:
         self._progressed = progressed
         self._wake = wake
         self._waiting: dict[bytes, _Read] = {}
-        self._number = random.getrandbits(63)  # so that no answer from before a restart matches
+        # Start at a random number, so that an answer to a request from before a restart matches no
+        # new request.
+        self._number = random.getrandbits(63)
 
     def answered(self, state: ReadState) -> None:
-        """Pass the core's answer to the request that waits for it, if that request still waits."""
+        """Pass the leader's confirmed commit index to the linearizable read that asked for it, if
+        that read still waits.
+        """
         read = self._waiting.pop(state.context, None)
         if read is not None:
             read.index = state.index

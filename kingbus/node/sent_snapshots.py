@@ -58,8 +58,10 @@ class SentSnapshots:
         self._known.clear()
 
     def take(self, now: float) -> list[tuple[int, bool]]:
-        """Remove and return the outcomes for the core: each peer, and whether its snapshot
-        arrived.
+        """Return and forget the known outcomes of sent snapshots, as pairs of a peer's id and
+        whether its snapshot arrived.
+
+        A snapshot that was not acknowledged in time counts as lost.
         """
         for peer, sent in list(self._sent.items()):
             if now >= sent.at + SNAPSHOT_SECONDS_MAX:

@@ -55,7 +55,9 @@ class CatchUpProgress:
 
     @property
     def share(self) -> float:
-        """The applied part of what the leader has committed, from 0 to 1."""
+        """The progress of the catch-up after a snapshot, from 0 (at the snapshot) to 1 (at the
+        leader's commit index).
+        """
         if self.installing or self.end <= self.begin:
             return 0.0
         return min(1.0, max(0, self.applied - self.begin) / (self.end - self.begin))

@@ -9,14 +9,16 @@ on how a member finds out that a process has ended.
 from collections.abc import Collection
 
 NOTICE_SECONDS = 0.015
-"""The delay before the first voter stands, so that the other members can notice the failure too."""
+"""The delay between the end of the leader's process and the first candidacy, so that the other
+members can notice the failure too.
+"""
 STAGGER_SECONDS = 0.05
 """The interval between one voter's candidacy and the next voter's. It is longer than an
 election.
 """
 ROUNDS = 3
-"""How often each voter stands. After that the election timeout applies: a majority may be
-missing.
+"""How often each voter stands for election right after the leader's process has ended. Afterwards
+the normal election timeout applies, because a majority may be missing.
 """
 
 
@@ -30,7 +32,9 @@ class Succession:
 
     @property
     def next_turn(self) -> float:
-        """The time at which this member stands next, or infinity if nothing is scheduled."""
+        """The time at which this member next stands for election, or infinity if nothing is
+        scheduled.
+        """
         return self._turns[0] if self._turns else float("inf")
 
     def begin(self, *, voters: Collection[int], leader_id: int, term: int, now: float) -> None:

@@ -94,7 +94,9 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
 def _open_log(
     directory: DataDirectory, identity: Identity, keys: Keyring, form: AtRest = PLAIN_AT_REST
 ) -> LogStore:
-    """Open the log with its existing segment size and form, since a new segment may not fit."""
+    """Open the Raft log with its existing segment size, compression and encryption, since a new
+    segment may not fit on the disk.
+    """
     files = LocalFileSystem()
     newest = max(
         (files.file_bytes(path) for path in directory.log_path.glob("*-*.segment")),
@@ -154,7 +156,9 @@ def _summary(
 
 
 def _apply_rest(state: RelayState, log: LogStore) -> None:
-    """Apply the rest of the log, which the new cluster commits."""
+    """Apply the Raft entries that this member has not applied yet, because forcing a new cluster
+    will commit them all.
+    """
     last = log.last_index()
     while state.index < last:
         for entry in log.read(state.index + 1, last + 1, READ_BYTES):

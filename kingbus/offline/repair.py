@@ -113,7 +113,8 @@ def _database_error(path: Path, log: LogStore, *, compares: bool) -> StorageErro
         database = StateStore.open_for_reading(path)
         try:
             database.verify()
-            # Comparing applies the whole log, so it is only for damage that no checksum shows.
+            # Compare the database with the log only if no other damage was found, because the
+            # comparison replays the whole log.
             for _ in check_state(database, log) if compares else ():
                 pass
         finally:

@@ -78,7 +78,9 @@ def prepare_restore(
 
 
 def _log_capacity(config: Config) -> int:
-    """Return how many bytes of log the reserve holds without a purge; see `retention.Usage`."""
+    """Return how many bytes of log fit into `reserve-data-size` without a purge, after the space
+    for the index and for three segments.
+    """
     reserve = config.reserve_data_size
     return reserve - index_share(reserve) - 3 * segment_bytes_within(reserve, config.segment_size)
 

@@ -55,7 +55,8 @@ _BOTH_ENDS: Final = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_
 _CURVE: Final = ec.SECP256R1()
 _SIGNATURE: Final = ec.ECDSA(hashes.SHA256())
 _ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-_KEY_BYTES: Final = 48  # 128 bits more than the curve's order, to avoid modulo bias
+# A CA key is derived from 128 more bits than the curve's order has, to avoid modulo bias.
+_KEY_BYTES: Final = 48
 _BEGIN: Final = datetime(2024, 1, 1, tzinfo=UTC)
 _END: Final = datetime(2124, 1, 1, tzinfo=UTC)
 
@@ -224,13 +225,18 @@ class Authority:
         return True
 
     def vouch(self, member: Identity, fingerprint: bytes) -> bytes:
-        """Sign a statement that another CA's certificate, given by fingerprint, is this
-        member's.
+        """Sign a statement that the operator-provided certificate with this fingerprint belongs to
+        `member`.
+
+        Such a certificate names only a host, so peers need the statement to know which member
+        answers.
         """
         return self.key.sign(_statement_to_sign(member, fingerprint), _SIGNATURE)
 
     def has_vouched(self, member: Identity, fingerprint: bytes, signature: bytes) -> bool:
-        """Return whether `signature` was made by `vouch` of this generation."""
+        """Return whether this authority made `signature`, which states that the certificate with
+        this fingerprint belongs to `member`.
+        """
         try:
             self.key.public_key().verify(
                 signature, _statement_to_sign(member, fingerprint), _SIGNATURE
@@ -343,15 +349,18 @@ class Trust:
         return trusted(self.secret, self.generation) + coming
 
     def after_seeing(self, certificate: bytes) -> "Trust":
-        """Return the trust to use after another member has shown this certificate (DER).
+        """Return the trusted authorities, updated for a certificate (DER) that another member has
+        presented.
 
-        If a later generation issued the certificate, the cluster changed to that generation while
-        this member was away, and no longer accepts earlier generations.
+        If a later generation of the cluster's CA issued the certificate, the cluster changed to
+        that generation while this member was away, and no longer accepts earlier generations.
         """
         return self._issuer(certificate, GENERATIONS_MAX) or self
 
     def precedes(self, other: "Trust") -> bool:
-        """Return whether `other` has a later generation or cluster key than this trust."""
+        """Return whether `other` trusts a newer generation of the cluster's CA, or the CA of the
+        next cluster key.
+        """
         if other.secret == self.secret:
             return other.generation > self.generation
         return other.secret == self.next_secret
@@ -427,7 +436,8 @@ def is_or_follows(
             signer = x509.load_der_x509_certificate(each.certificate)
             successor = x509.load_der_x509_certificate(each.successor)
             successor.verify_directly_issued_by(signer)
-            # The same key signs members' certificates, so the signature alone proves nothing.
+            # Check that the successor is a CA certificate. The same key also signs members'
+            # certificates, so the signature alone proves nothing.
             limits = successor.extensions.get_extension_for_class(x509.BasicConstraints).value
         except (*UNREADABLE, TypeError, InvalidSignature, x509.ExtensionNotFound):
             return False

@@ -228,12 +228,16 @@ def read_authorities(path: Path) -> Authorities:
     if not _has_certificate(text):
         raise CertificateError("ca", f"{path} holds {_describe_content(text)}, not a certificate")
     try:
-        with _in_memory(text) as (file,):  # a pipe can be read only once
+        # Load the text that was already read instead of the path, because a pipe can be read only
+        # once.
+        with _in_memory(text) as (file,):
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)
     except OSError as error:
         _check_complete(path, text, "ca")
         for each in _LIST.findall(text):
-            _parse_revocation_list(path, each)  # OpenSSL does not say what is damaged
+            # Parse each revocation list to find a damaged one, because OpenSSL does not say which
+            # part is damaged.
+            _parse_revocation_list(path, each)
         raise CertificateError("ca", f"{path} cannot be used: {_reason(error)}") from None
     return Authorities(path=path, chain=_parse_certificates(text), text=text)
 
@@ -289,7 +293,9 @@ def _read(path: Path, part: str) -> bytes:
             text = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise CertificateError(part, f"{path}: {error.strerror}") from None
-    except ValueError as error:  # a path with a NUL, which the log may have for a source
+    # This error means that the path contains a NUL character, which a source's stored TLS options
+    # may have.
+    except ValueError as error:
         raise CertificateError(part, f"{path}: {error}") from None
     if len(text) > FILE_BYTES_MAX:
         raise CertificateError(part, f"{path} is larger than {FILE_BYTES_MAX} bytes")
@@ -334,7 +340,9 @@ def _parse_certificates(text: bytes) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(x509.load_pem_x509_certificates(text))
     except UNREADABLE:
-        return ()  # leave the verdict to OpenSSL, which is less strict
+        # Return no parsed certificates and let OpenSSL judge the file, because OpenSSL is less
+        # strict.
+        return ()
 
 
 def _parse_revocation_list(path: Path, text: bytes) -> x509.CertificateRevocationList:
@@ -418,7 +426,8 @@ def _names(certificate: x509.Certificate) -> list[object]:
 
 def _name_matches_host(name: object, host: str) -> bool:
     try:
-        return ipaddress.ip_address(host) == name  # clients want it as an IP address
+        # Compare an IP address only with the certificate's IP entries, as TLS clients do.
+        return ipaddress.ip_address(host) == name
     except ValueError:
         pass
     known, host = str(name).lower().rstrip("."), host.lower().rstrip(".")

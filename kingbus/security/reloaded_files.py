@@ -51,7 +51,10 @@ class ReloadedFiles(Generic[T]):
         read: Callable[[], T],
         outdated: Callable[[T, datetime], str],
     ) -> None:
-        """Read the files. Raises CertificateError, but `outdated` content only causes a warning."""
+        """Read the certificate files for the first time.
+
+        Raises CertificateError if they are unusable. An expired certificate only causes a warning.
+        """
         self.key = key
         self._files = tuple(files)
         self._read = read
@@ -61,12 +64,14 @@ class ReloadedFiles(Generic[T]):
         self._failed: Stamps | None = None
         self.value = read()
         self.newest = self.value
-        """The last valid content of the files, even if it was not taken because of an objection."""
+        """The last valid content of the files, even if the check passed to `refresh` kept it from
+        being used.
+        """
         self.problem = ""
 
     @property
     def is_outdated(self) -> bool:
-        """Whether `value` is not valid now. Does not block."""
+        """Whether the certificates in use have expired or are not valid yet. Does not block."""
         return bool(self.problem and self._outdated(self.value, datetime.now(UTC)))
 
     def refresh(self, objection: Callable[[T], str] = lambda _: "") -> bool:

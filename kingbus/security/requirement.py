@@ -20,7 +20,9 @@ _SHORT: Final = {
     "surname": "SN",
     "userId": "UID",
 }
-"""OpenSSL's short names where they differ from the long ones."""
+"""Maps the long names of X.509 attributes to OpenSSL's short names, such as `CN`, where they
+differ.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,7 +147,9 @@ class Requirement:
                     and self.issuer in {"", by.issuer}
                     and self.cipher in {"", by.cipher}
                 )
-            case _:  # an unknown kind, written by a later version
+            # Refuse the login for an unknown kind of requirement, which a later version may have
+            # written.
+            case _:
                 return False
 
     def __str__(self) -> str:

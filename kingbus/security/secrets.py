@@ -24,14 +24,17 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.text_files import TextFileError, read_text
 from kingbus.texts import shell_word
 
-if TYPE_CHECKING:  # protobuf and cryptography are slow to import, and `Secret` needs neither
+# Import protobuf and cryptography only when needed, because they load slowly and `Secret` needs
+# neither.
+if TYPE_CHECKING:
     from kingbus.pb import command_pb2
 
 KEY_BYTES = 32
 KEYS_MAX = 50
 """The maximum number of keys in one file."""
 NONCE_BYTES = 12
-TEXT_BYTES_MAX = 4096  # MySQL accepts no password longer than a few hundred bytes
+# This limit is generous, because MySQL accepts no password longer than a few hundred bytes.
+TEXT_BYTES_MAX = 4096
 FILE_BYTES_MAX = 4096
 
 SOURCE_PASSWORD = "source-password"
@@ -46,7 +49,9 @@ class SecretError(KingbusError):
 
 
 class WrongKeyError(SecretError):
-    """The text was sealed with another key or for another purpose, or it was changed."""
+    """An encrypted text cannot be decrypted: it was encrypted with another key or for another
+    purpose, or it was changed.
+    """
 
     hint = "every member must have the cluster's key: the same cluster-key-file, or none at all"
 
@@ -155,7 +160,9 @@ class ClusterSecret:
 
     @property
     def key_ids(self) -> list[str]:
-        """The ids of this key and the others."""
+        """The ids of the current cluster key, and of the other keys that are kept for
+        decryption.
+        """
         return [each.key_id for each in (self, *self.others)]
 
     def chosen(self, key_id: str) -> ClusterSecret | None:
@@ -166,7 +173,9 @@ class ClusterSecret:
         return self.followed_by(found) if found is not None else None
 
     def with_other_key(self, key: ClusterSecret) -> ClusterSecret:
-        """Return this secret with `key` added to its `others`."""
+        """Return a copy that also knows `key`, for decryption only. The current key stays the
+        same.
+        """
         return replace(self, others=(replace(key, others=()), *self.others)[: KEYS_MAX - 1])
 
     def followed_by(self, key: ClusterSecret) -> ClusterSecret:
@@ -261,7 +270,9 @@ class ClusterSecret:
         return found
 
     def verify(self, announced: command_pb2.ClusterKey) -> None:
-        """Raise WrongKeyError unless this key opens the announced text."""
+        """Raise WrongKeyError unless this is the cluster's key, by decrypting the test text that
+        was published with the key's id.
+        """
         if self.open(announced.check, _CHECK_PURPOSE) != _CHECK_TEXT:
             raise WrongKeyError(f"cluster key {self.key_id} opens the announcement to another text")
 

@@ -33,8 +33,10 @@ from kingbus.transport.errors import (
 )
 from kingbus.transport.hello import Lane, Refusal
 
-BODY_BYTES_MAX = 1 << 20  # the admin API's limit; its requests are forwarded this way
-DIAL_SECONDS_MAX = 2.0  # in a cluster's network a connection takes milliseconds
+# This equals the admin API's limit, because members forward its requests as calls.
+BODY_BYTES_MAX = 1 << 20
+# This timeout is generous, because connecting takes milliseconds in a cluster's network.
+DIAL_SECONDS_MAX = 2.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +49,9 @@ class CallReply:
 
 
 def stranger_hello() -> peer_pb2.Hello:
-    """Build the hello of a node that belongs to no cluster yet."""
+    """Build the opening message (hello) of a peer connection, for a node that belongs to no cluster
+    yet.
+    """
     return peer_pb2.Hello(protocol=PROTOCOL, lane=Lane.CALL.value, version=__version__)
 
 
@@ -104,8 +108,10 @@ async def call_url(
 async def greet(
     connection: Connection, hello: peer_pb2.Hello, timeout_seconds: float
 ) -> peer_pb2.HelloReply:
-    """Send the hello and wait for the reply. Raises HelloRefusedError with the reason, also if the
-    other side's certificate is not that of the receiver.
+    """Send the opening message (hello) of a peer connection, and return the reply.
+
+    Raises HelloRefusedError if the peer refuses the connection, or if its certificate is not that
+    of the intended member.
     """
     await connection.send([encode_frame(FrameType.HELLO, hello)], stall_seconds=timeout_seconds)
     with trio.fail_after(timeout_seconds):
@@ -128,7 +134,7 @@ async def greet(
 async def ask(
     connection: Connection, method: str, body: bytes, timeout_seconds: float
 ) -> CallReply:
-    """Send one call and wait for the reply, on a connection after its hello."""
+    """Send one request on a peer connection whose handshake is complete, and return the reply."""
     if len(body) > BODY_BYTES_MAX:
         return CallReply(status=413, message=f"the body of {len(body)} bytes exceeds 1 MiB")
     question = encode_frame(FrameType.CALL, peer_pb2.Call(method=method, body=body))

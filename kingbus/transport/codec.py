@@ -30,7 +30,8 @@ PROTOCOL = 1
 _FRAME = struct.Struct("<IBI")
 _CHECKED_PART = struct.Struct("<IB")
 _LENGTH = struct.Struct("<I")
-_MESSAGE_HEAD = struct.Struct("<IBII")  # a frame's header, then its message header's length
+# A message begins with the frame's header, followed by the length of its protobuf header.
+_MESSAGE_HEAD = struct.Struct("<IBII")
 _CHECKED_HEAD = struct.Struct("<IBI")
 FRAME_HEADER_BYTES = _FRAME.size
 
@@ -41,18 +42,24 @@ APPEND_BYTES_MAX = ENTRY_BYTES_MAX + (1 << 20)
 entries.
 """
 URGENT_BYTES_MAX = 1 << 20
-"""The largest frame on the urgent lane. Votes, heartbeats and responses are far below a kilobyte,
-so this only limits a faulty peer.
+"""The largest frame on the peer connection that carries votes, heartbeats and responses. These are
+far below a kilobyte, so the limit only restricts a faulty peer.
 """
 CALL_BYTES_MAX = (1 << 20) + 4096
 """The largest call frame: a body of 1 MiB, as the admin API allows, with its envelope."""
 HELLO_BYTES_MAX = 16 << 10
 PROBE_BYTES_MAX = 256
 
-_BUFFER_BYTES = 256 << 10  # a few frames of small messages; larger frames get a larger buffer
-_BUFFER_BYTES_KEPT = 4 << 20  # a buffer that grew larger for one huge frame is released
-_ROOM_BYTES = 64 << 10  # with less space after a frame, data moves to the front
-_SMALL_BYTES = 4 << 10  # smaller buffers are joined, which is cheaper than sending each
+# The receive buffer starts at this size, which holds several small frames. It grows for a larger
+# frame.
+_BUFFER_BYTES = 256 << 10
+# A receive buffer that grew beyond this size for one huge frame is released afterwards.
+_BUFFER_BYTES_KEPT = 4 << 20
+# When less space than this is left at the end of the receive buffer, its data is moved to the
+# front.
+_ROOM_BYTES = 64 << 10
+# Buffers below this size are joined before sending, which is cheaper than sending each one.
+_SMALL_BYTES = 4 << 10
 
 Buffer = bytes | bytearray | memoryview
 P = TypeVar("P", bound=ProtobufMessage)
@@ -86,7 +93,9 @@ _STEADY_TYPES = {
 _ENTRY_TYPES = {kind.value: kind for kind in EntryType}
 
 HELLO_LIMITS = {FrameType.HELLO: HELLO_BYTES_MAX, FrameType.HELLO_REPLY: HELLO_BYTES_MAX}
-"""The frame types, with their largest sizes, that are allowed before the hello is accepted."""
+"""The frame types, with their largest sizes, that a peer may send before its opening message
+(hello) is accepted.
+"""
 URGENT_LIMITS = {
     FrameType.MESSAGE: URGENT_BYTES_MAX,
     FrameType.PROBE: PROBE_BYTES_MAX,
@@ -117,7 +126,8 @@ class FrameBuffer:
         self._is_huge = False
         self._start = 0
         self._end = 0
-        self._needed = FRAME_HEADER_BYTES  # bytes needed of the frame at _start, as far as known
+        # This many bytes of the frame at `_start` must arrive before parsing can continue.
+        self._needed = FRAME_HEADER_BYTES
 
     @property
     def pending_bytes(self) -> int:
@@ -277,7 +287,7 @@ def decode_message(body: memoryview) -> Message:
     if kind in LOCAL_MESSAGES or kind is MessageType.FORGET_LEADER:
         raise FrameError(f"{kind} never comes from a peer")
     if header.entries and kind is not MessageType.APP:
-        # Proposals are never forwarded here, so no other kind carries entries.
+        # Refuse entries in any message but an append, because kingbus never forwards proposals.
         raise FrameError(f"{kind} with entries")
     return Message(
         type=kind,
@@ -320,7 +330,9 @@ def decode_steady(frame: bytes) -> Message | None:
         return None
     kind, index, data = _STEADY_TYPES[header.type], header.index, frame[head_end:]
     entries: list[Entry] = []
-    for described in header.entries[:]:  # a slice avoids the exception that ends an iteration
+    # Iterate over a slice, which is faster because it avoids the exception that ends protobuf's
+    # iteration.
+    for described in header.entries[:]:
         if (
             entries
             or kind is not MessageType.APP

@@ -27,7 +27,8 @@ from kingbus.transport.errors import (
 )
 from kingbus.transport.tls import CLUSTER_NAME, TlsStream
 
-IOV_MAX = 512  # Linux takes 1024 buffers in one sendmsg
+# This many buffers are passed to one `sendmsg`, which is within Linux's limit of 1024.
+IOV_MAX = 512
 
 HANDSHAKE_SECONDS_MAX = 5.0
 
@@ -175,7 +176,8 @@ async def dial(
             stream = await trio.open_tcp_stream(address.host, address.port)
         if ssl_context is None:
             return Connection(stream)
-        # The system accepts a connection immediately, but a busy member may take long to answer.
+        # Allow more time for the TLS handshake. The kernel accepts a connection at once, but a busy
+        # member may take long to answer.
         what, timeout_seconds = "TLS handshake", max(timeout_seconds, HANDSHAKE_SECONDS_MAX)
         try:
             with trio.fail_after(timeout_seconds):
@@ -206,7 +208,7 @@ def _innermost(error: BaseException) -> BaseException:
 def _reason(error: BaseException) -> str:
     inner = _innermost(error)
     text = getattr(inner, "strerror", None) or str(inner) or type(inner).__name__
-    # trio repeats the address, which is already in the message.
+    # Remove trio's prefix with the address, because the caller's message already names the address.
     return text.rpartition("): ")[2] if text.startswith("Error connecting to") else text
 
 
@@ -223,6 +225,7 @@ async def open_listener(host: str, port: int) -> trio.SocketListener:
         raise AddressInUseError(str(error)) from None
     except sockets.ListenError as error:
         raise TransportError(str(error)) from None
-    for extra in listeners[1:]:  # a name with several addresses: use the first
+    # If the host name has several addresses, listen on the first and close the other listeners.
+    for extra in listeners[1:]:
         await extra.aclose()
     return listeners[0]

@@ -49,7 +49,7 @@ class TlsError(PeerUnreachableError):
 
 
 class CallRefusedError(TransportError):
-    """Raised by a handler to reply with another status than 200."""
+    """The handler of a peer's request raises this error to reply with a status other than 200."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)

@@ -15,18 +15,20 @@ from kingbus.membership.member import normalize_url
 from kingbus.pb import peer_pb2
 from kingbus.transport.codec import PROTOCOL
 
-PEER_URLS_MAX = 16  # far more addresses than a machine has
+PEER_URLS_MAX = 16  # This limit is far above the number of addresses that a machine has.
 
 
 class Lane(Enum):
     """The purpose of a peer connection. Each lane has a connection of its own."""
 
     URGENT = "urgent"
-    """The lane for votes, heartbeats and responses, none of which takes long to send."""
+    """The peer connection for votes, heartbeats and responses, none of which takes long to send."""
     APPEND = "append"
-    """The lane for entries and snapshots, which must arrive in order."""
+    """The peer connection for Raft entries and snapshots, which must arrive in order."""
     CALL = "call"
-    """The lane for requests with a reply. Only members may send several on one connection."""
+    """A peer connection for requests with a reply. Only members may send several requests on one
+    connection.
+    """
 
 
 class Refusal:
@@ -63,12 +65,12 @@ class Verdict:
 
     @property
     def accepted(self) -> bool:
-        """True if the connection continues."""
+        """Whether the peer's opening message was accepted, so that the connection stays open."""
         return not self.code
 
     @property
     def takes_calls(self) -> bool:
-        """True if the connection stays open after the first call."""
+        """Whether the peer may send further requests on this connection after its first one."""
         return self.lane is Lane.CALL and self.is_member
 
     def reply(self) -> peer_pb2.HelloReply:

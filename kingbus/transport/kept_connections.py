@@ -24,7 +24,9 @@ ANSWERING_SECONDS_MAX: Final = 60.0
 rarely closes a connection while a call is being sent.
 """
 CONNECTIONS_MAX: Final = 16
-"""The most connections that are kept to one member: one for each read that a copy has in flight."""
+"""The most idle connections that are kept to one member. A bulk copy of that member's files uses
+this many at once.
+"""
 
 
 @dataclass(slots=True, eq=False)

@@ -23,7 +23,8 @@ from kingbus.transport.errors import FrameError
 from kingbus.transport.hello import Lane
 from kingbus.transport.peer import Link, Peer
 
-_SLACK = 1.02  # lengthens the read timeout a little, so that not every message resets a timer
+# The read timeout is lengthened by this factor, so that not every message has to reset the timer.
+_SLACK = 1.02
 _FORWARDED = frozenset({MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
 """The message types that a former leader may forward with another member's id as the sender.
 
@@ -52,7 +53,8 @@ class LaneReceiver:
         self._link = link
         self._peers = peers
         self._buffer = FrameBuffer(APPEND_LIMITS if lane is Lane.APPEND else URGENT_LIMITS)
-        self._undecoded = 0  # bytes that `_read_record` has left in the buffer
+        # This counts the bytes that `_read_record` has left undecoded in the buffer.
+        self._undecoded = 0
         self._clock = trio.lowlevel.current_clock().current_time
         self._silence = link.timings.read
         self._deadline = self._clock() + self._silence
@@ -67,8 +69,8 @@ class LaneReceiver:
         with self._scope:
             while True:
                 if tls is not None and tls.is_empty and not buffer.pending_bytes:
-                    # An idle event loop has emptied the inbox, so these reads need not wait for
-                    # space in it.
+                    # Read without waiting for space in the Raft inbox, because this read happens
+                    # only when the event loop is idle and has emptied the inbox.
                     if await idle_reads.wait_readable(tls.socket.fileno(), self._read_record):
                         self._read_record()
                     count, self._undecoded = self._undecoded, 0
@@ -85,7 +87,8 @@ class LaneReceiver:
         raise trio.TooSlowError
 
     def _read_record(self) -> bool:
-        """Read one TLS record, and deliver it at once if it is a single steady-path message.
+        """Read one TLS record, and deliver it at once if it is a single small append, a heartbeat
+        or an answer to either.
 
         Any other record is left in the buffer. Returns True if nothing remains to be handled.
         """

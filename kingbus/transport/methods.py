@@ -15,7 +15,8 @@ from kingbus.transport.connection import Connection
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.hello import Verdict
 
-CALL_SECONDS_MAX = 60.0  # a little more than the longest wait of an admin request
+# This timeout is a little longer than the longest wait of an admin API request.
+CALL_SECONDS_MAX = 60.0
 _log = get_logger("transport")
 
 CallHandler = Callable[[int, bytes], Awaitable[bytes]]
@@ -99,7 +100,7 @@ async def _handle(
     except trio.TooSlowError:
         return peer_pb2.CallReply(status=503, message=f"{call.method}: timed out")
     except Exception:  # noqa: BLE001  # whatever a handler does wrong
-        # An error of a handler ends only that call.
+        # Answer with status 500, so that a bug in a handler fails only this request.
         _log.exception("call failed", method=call.method, caller=f"{caller:x}")
         return peer_pb2.CallReply(status=500, message=f"{call.method}: internal error")
     if len(body) > BODY_BYTES_MAX:

@@ -44,7 +44,9 @@ from kingbus.transport.queues import (
 SEND_BYTES = 4 << 20
 """The most bytes of messages that are encoded and passed to the kernel at once."""
 SEND_NOW_BYTES = 68 << 10
-"""Up to this size, a message for an idle lane is sent by the task that made it."""
+"""A Raft message up to this size is written to an idle connection directly, without waking the
+sending task.
+"""
 REDIAL_SECONDS = 0.01
 """The longest pause before redialling when a long-lived connection has ended. If the peer's process
 has ended, the next attempt shows that; the kernel needs a moment to close all of its sockets.
@@ -102,19 +104,19 @@ class SilentEvents:
     """Ignores all events: a placeholder, and a base class for hosts that need only some of them."""
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Drop the messages."""
+        """Discard the Raft messages that a peer has sent."""
 
     async def wait_room(self) -> None:
-        """Return at once."""
+        """Return at once, because messages are discarded and so never wait for space."""
 
     def report_unreachable(self, member_id: int) -> None:
-        """Ignore the report."""
+        """Ignore the report that a member is unreachable."""
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """Ignore the report."""
+        """Ignore the report of whether a snapshot was sent."""
 
     def removed_by_peer(self, member_id: int) -> None:
-        """Ignore the report."""
+        """Ignore a peer's report that this member was removed from the cluster."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -130,11 +132,13 @@ class PeerFacts:
     connected_since: float | None = None
     last_error: str = ""
     is_down: bool = False
-    """Whether the peer's process has ended: all its addresses refuse, and no lane from it is
-    open.
+    """Whether the peer's process has ended: all its addresses refuse connections, and no connection
+    from the peer is open.
     """
     last_accepted: float | None = None
-    """When the peer's urgent lane was last accepted here. Earlier answers may have been lost."""
+    """When this node last accepted the peer's connection for votes and responses. Responses that
+    the peer sent earlier may have been lost.
+    """
     is_reconnecting: bool = False
     """Whether a connection to the peer ended a moment ago, and is being opened again."""
 
@@ -178,7 +182,9 @@ _Work = Callable[[Connection, _Probes], Awaitable[None]]
 
 
 class LaneSender:
-    """One lane to one member: a queue, and a task that dials, greets and sends."""
+    """Sends one kind of Raft traffic (a lane) to one member, with a queue and a task that keeps a
+    connection open.
+    """
 
     def __init__(self, peer: "Peer", lane: Lane, link: Link) -> None:
         self._peer = peer
@@ -191,8 +197,10 @@ class LaneSender:
         self._rested = trio.Event()
         self._in_flight: Sequence[Message] = ()
         self._unproven: trio.CancelScope | None = None
-        self._idle: Connection | None = None  # the connection, while nothing is being sent on it
-        self._unsent = b""  # the rest of a message that `push` began to send
+        # This is the open connection while nothing is being sent on it, and None otherwise.
+        self._idle: Connection | None = None
+        # These are the remaining bytes of a message that `push` could send only in part.
+        self._unsent = b""
 
     def push(self, message: Message) -> bool:
         """Send or queue a message; False if it was dropped: no connection, or the queue is full."""
@@ -213,7 +221,7 @@ class LaneSender:
             self._unproven.cancel()
 
     def wake(self) -> None:
-        """End the pause between connection attempts, so that the lane dials at once."""
+        """End the pause between connection attempts, so that the member is dialled at once."""
         self._rested.set()
 
     async def run(self) -> None:
@@ -302,7 +310,8 @@ class LaneSender:
                 buffers += encode_message(message)
             if buffers:
                 await connection.send(gather(buffers), stall_seconds=timings.write)
-            # Sent does not mean received. The core repeats a message that gets no answer.
+            # Forget the sent messages, although they may not arrive. Raft repeats a message that
+            # gets no answer.
             self._in_flight = ()
 
     def _encode_probe(self, number: int) -> bytes:
@@ -326,7 +335,8 @@ class LaneSender:
         """Wait up to this many seconds before dialling again, or until the peer connects."""
         self._rested = trio.Event()
         self._resting = True
-        # Jitter, so that two members that lost each other do not dial at the same moment.
+        # Randomize the pause, so that two members that lost each other do not dial at the same
+        # moment.
         with trio.move_on_after(longest * self._link.random.uniform(0.5, 1.0)):
             await self._rested.wait()
         self._resting = False
@@ -348,7 +358,8 @@ class LaneSender:
                 events.report_snapshot(member_id, ok=False)
         if lost:
             self._peer.count_dropped(len(lost))
-        # Either lane may be the first to find that all addresses refuse connections.
+        # Report the peer as unreachable if appends may be lost, or if all its addresses refuse
+        # connections, which either of its two connections may notice first.
         if self._lane is Lane.APPEND or not self._peer.listens:
             events.report_unreachable(member_id)
         if error is not None:
@@ -434,7 +445,9 @@ class Peer:
             lane.renew()
 
     async def run(self) -> None:
-        """Run both lanes until closed."""
+        """Keep both outgoing connections to this member open, and send its queued messages, until
+        `close` is called.
+        """
         with self._scope:
             async with trio.open_nursery() as nursery:
                 for lane in self._lanes.values():
@@ -448,11 +461,13 @@ class Peer:
                 gauge.remove(self.name)
 
     def close(self) -> None:
-        """Stop the lanes; queued messages are lost."""
+        """Close the outgoing connections to this member. Queued messages are lost."""
         self._scope.cancel()
 
     def send(self, message: Message) -> None:
-        """Queue a message on its lane, or drop and report it."""
+        """Queue a Raft message for this member. If that is impossible, drop the message and tell
+        Raft about a lost append or snapshot.
+        """
         if (self._appends if message.type in APPEND_LANE_TYPES else self._urgent).push(message):
             return
         self.count_dropped(1)
@@ -497,7 +512,9 @@ class Peer:
         self._link.log.warning("peer not reached", peer=self.name, reason=reason)
 
     def connection_changed(self) -> None:
-        """Update the peer's state and metrics after a lane was connected or disconnected."""
+        """Update the peer's state and metrics after one of its two connections was opened or
+        closed.
+        """
         connected = all(lane.connected for lane in self._lanes.values())
         if connected and self.facts.last_error:
             self.facts.last_error = ""
@@ -519,7 +536,7 @@ class Peer:
         self.facts.last_contact = trio.current_time()
         if lane is not Lane.URGENT:
             return
-        # The reply was written half a round trip ago, as far as is known.
+        # Assume that the peer read its clock half a round trip ago.
         now_ns = self._link.wall_ns() - int(rtt_seconds * 5e8)
         difference = (reply.replied_ns - now_ns) / 1e9
         self.facts.rtt_seconds = rtt_seconds

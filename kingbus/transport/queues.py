@@ -14,8 +14,8 @@ from kingbus.raft.types import Message, MessageType
 from kingbus.transport.hello import Lane
 
 APPEND_QUEUE_BYTES_MAX = 40 << 20
-"""The byte limit of the append queue. The core keeps 16 MiB and one more entry in flight to a peer;
-the limit is twice as much, to leave space for probes.
+"""The byte limit of the queue of Raft appends to one peer. Raft keeps 16 MiB and one more entry in
+flight to a peer; the limit is twice as much, to leave space for probes.
 """
 URGENT_QUEUE_BYTES_MAX = 4 << 20
 QUEUE_MESSAGES_MAX = 4096
@@ -34,7 +34,9 @@ def message_bytes(message: Message) -> int:
 
 
 def lane_of(message: Message) -> Lane:
-    """Return the lane of a message. All appends share one lane, so that none overtakes another."""
+    """Return which of the two connections to a peer carries `message`. All appends share one
+    connection, so that none overtakes another.
+    """
     return Lane.APPEND if message.type in APPEND_LANE_TYPES else Lane.URGENT
 
 
@@ -57,7 +59,9 @@ def coalesce(messages: Sequence[Message]) -> list[Message]:
 
 
 class LaneQueue:
-    """Messages that wait for a lane, limited in number and bytes; one always fits."""
+    """A queue of Raft messages for one peer connection, limited in number and bytes. An empty queue
+    accepts a message of any size.
+    """
 
     def __init__(self, *, bytes_max: int, messages_max: int = QUEUE_MESSAGES_MAX) -> None:
         self._bytes_max = bytes_max
@@ -100,5 +104,5 @@ class LaneQueue:
         self._filled.set()
 
     async def wait(self) -> None:
-        """Wait until there is something to take."""
+        """Wait until the queue contains a message, or until `wake` is called."""
         await self._filled.wait()

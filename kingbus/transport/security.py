@@ -64,7 +64,9 @@ class AsGiven:
     def judge(
         self, _hello: peer_pb2.Hello, verdict: Verdict, _connection: Connection, _cluster: Cluster
     ) -> Verdict:
-        """Accept the hello as it is; the TLS context has checked the sender."""
+        """Return `verdict` unchanged, because the TLS context has already checked the connecting
+        peer.
+        """
         return verdict
 
     def prove(self, _connection: Connection) -> None:
@@ -126,9 +128,11 @@ def judge_unproven(
 
 
 def doubt_receiver(hello: peer_pb2.Hello, identity: Identity | None) -> str:
-    """Return why the dialled member is not the hello's receiver, or "" if it is.
+    """Return why the certificate of a dialled server is not that of the intended member, or "" if
+    it is.
 
-    An id of 0 in the hello means that the caller does not know the id, and matches any member.
+    An id of 0 in the opening message (`hello`) means that the caller does not know the id, and
+    matches any member.
     """
     if identity is None or identity.role != MEMBER:
         return "the certificate there is not a member's"

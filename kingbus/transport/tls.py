@@ -40,7 +40,9 @@ _ALERTS: Final = {
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it is not valid there",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it is missing",
 }
-"""How the other side's alerts about this member's certificate are explained."""
+"""Maps each TLS alert with which a peer rejects this member's certificate to an explanation for the
+log.
+"""
 _UNTRUSTED_AUTHORITY: Final = "its authority is not trusted here"
 _VERIFY_ERRORS: Final = {
     9: "it is not valid yet; compare the clocks",
@@ -78,7 +80,7 @@ def server_context(authorities: str) -> ssl.SSLContext:
     """Build the TLS context for incoming peers. A client certificate is optional, but verified."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.num_tickets = 0  # sessions are never resumed
+    context.num_tickets = 0  # Send no session tickets, because members never resume TLS sessions.
     if authorities:
         context.load_verify_locations(cadata=authorities)
         context.verify_mode = ssl.CERT_OPTIONAL
@@ -117,7 +119,7 @@ class TlsStream(trio.abc.Stream):
         self._received = memoryview(bytearray(RECEIVE_BYTES_FIRST))
         self._is_drained = False
         self.is_empty = False
-        """Whether the socket was drained, and OpenSSL has nothing to read."""
+        """Whether no received data is waiting, neither in the socket nor in OpenSSL's buffers."""
         self._has_ended = False
         self._unsent = memoryview(b"")
         self._unsent_plain = 0
@@ -224,7 +226,11 @@ class TlsStream(trio.abc.Stream):
         return record
 
     def _receive(self, space: memoryview) -> int:
-        """Receive available bytes; 0 means that the stream `_has_ended` or has none yet."""
+        """Decrypt the bytes that have arrived into `space`, without waiting, and return their
+        number.
+
+        0 means that nothing has arrived yet, or that the stream has ended.
+        """
         count, room = 0, len(space)
         # OpenSSL can hold decrypted bytes only if the previous read filled its space.
         is_held, self.is_empty = not self.is_empty and self._tls.pending() > 0, False
@@ -233,10 +239,13 @@ class TlsStream(trio.abc.Stream):
                 if is_held or self._came.pending:
                     is_held = False
                     try:
-                        # typeshed only has the form that returns the bytes.
+                        # Ignore the type error, because typeshed lacks the form of `read` that
+                        # fills a buffer.
                         received: int = self._tls.read(room - count, space[count:])  # type: ignore[assignment]
                     except ssl.SSLWantReadError:
-                        continue  # only part of a record has arrived
+                        # Read more from the socket, because only a part of a TLS record has
+                        # arrived.
+                        continue
                     if not received:
                         self._has_ended = True
                         break
@@ -265,13 +274,16 @@ class TlsStream(trio.abc.Stream):
         return received
 
     def _send_alert(self) -> None:
-        """Send the alert to a member that will be disconnected, if possible without waiting."""
+        """Send OpenSSL's pending TLS alert to a peer that is about to be disconnected, if that is
+        possible without waiting.
+        """
         if not self._unsent:
             with suppress(OSError):
                 self.socket.send(self._leaves.read())
 
     async def send_some(self, buffers: Sequence[Buffer]) -> int:
-        """Send some bytes; returns how many are completely sent, which may be none.
+        """Encrypt and send the start of `buffers`, and return how many of their bytes were
+        completely sent, which may be 0.
 
         The next call must continue with the rest. After a cancellation nothing more can be sent.
         """
@@ -302,7 +314,11 @@ class TlsStream(trio.abc.Stream):
         return count
 
     def send_small(self, data: bytes) -> int:
-        """Send a few records without waiting, all or none, while nothing else is being sent."""
+        """Encrypt and send a small message without waiting. Return its length, or 0 if the socket
+        did not accept all of it.
+
+        Call this only while nothing else is being sent.
+        """
         try:
             size = self._tls.write(data)
         except ssl.SSLError as error:

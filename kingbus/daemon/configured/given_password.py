@@ -125,7 +125,9 @@ class GivenPassword:
             self._refusal, known = error.explain(), self._refusal
             self._is_refused = status_of(error) != UnavailableError.status
             if not self._is_refused:
-                return  # a temporary failure, such as no leader: the next step retries
+                # The failure is temporary, such as a missing leader, so leave the retry to the next
+                # call.
+                return
             if self._refusal != known:
                 _log.warning(self.warning())
             self._next_try = max(self._next_try, trio.current_time() + RETRY_SECONDS_MIN)
@@ -147,7 +149,8 @@ class GivenPassword:
         if not is_due and not held:
             await self._runner(self._memory.keep, self._name, given)
         if given is not self._given:
-            return  # the given password has changed meanwhile
+            # Discard the result, because the configured password changed during the comparison.
+            return
         self._compared, self._differs, self._is_due, self._refusal = stored, differs, is_due, ""
         if warning := self.warning():
             _log.warning(warning)

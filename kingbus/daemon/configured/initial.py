@@ -104,7 +104,8 @@ def _password_origin(
 
 
 class SourcePassword:
-    """The source's password in the log. Implements `given_password.Stored`.
+    """Gives access to the replicated password with which the relay logs in to its source.
+    Implements `StoredPassword`.
 
     The password file may change on any member. The leader then logs in to the source with the new
     password, and stores the password.
@@ -150,7 +151,9 @@ class SourcePassword:
 
 
 class ListenerPassword:
-    """The password of a listener's own user in the log. Implements `given_password.Stored`."""
+    """Gives access to the replicated password with which replicas log in to this node. Implements
+    `StoredPassword`.
+    """
 
     def __init__(self, user: str, listener: ListenerControl, runner: Runner) -> None:
         self._user = user
@@ -168,7 +171,8 @@ class ListenerPassword:
         if user is None or not await self._runner(has_password, user, password.reveal()):
             return False
         if fast_digest_of(user) is None:
-            # A verifier from an earlier version has no digest for fast logins yet.
+            # Store the password again, because an earlier version saved no digest for fast
+            # `caching_sha2_password` logins.
             await self.replace(password)
         return True
 

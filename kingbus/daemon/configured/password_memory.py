@@ -74,7 +74,8 @@ class PasswordMemory:
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, TypeError, AttributeError) as error:
-            # Without digests no password counts as changed, and differences are only reported.
+            # Continue without the digests. No password then counts as changed, so a password that
+            # differs from the replicated one only causes a warning.
             _log.warning(
                 "a file cannot be read and will be replaced", file=str(path), reason=str(error)
             )

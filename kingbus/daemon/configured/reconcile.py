@@ -16,7 +16,7 @@ from kingbus.security.secrets import SecretError
 
 _log = log.get_logger("daemon")
 
-INTERVAL_SECONDS = 1.0  # catches the changes that set no event
+INTERVAL_SECONDS = 1.0  # The steps also run at this interval, because some changes set no event.
 
 Step = Callable[[], Awaitable[None]]
 
@@ -39,7 +39,9 @@ async def reconcile(
                 try:
                     await step()
                 except SecretError:
-                    raise  # with the wrong cluster key, this node cannot work
+                    # Let the error end the node, because a node with the wrong cluster key cannot
+                    # work.
+                    raise
                 except KingbusError as error:
                     _log.info("postponed", what=what, reason=error.explain())
         with trio.move_on_at(next_beat(INTERVAL_SECONDS)):

@@ -24,7 +24,9 @@ UNKNOWN_STATUS: Final = 404
 """The status from a member that is too old to know these methods."""
 UNFIT_STATUS: Final = 409
 STALE_STATUS: Final = 410
-"""The status that means that the offer has ended, but that the donor may make another."""
+"""The reply status when the donor has released the files that it offered for copying. The recipient
+may ask for a new offer.
+"""
 
 CHUNK_BYTES: Final = (1 << 20) - 4096
 """The largest read that a donor answers: as many whole pages as fit into a reply."""

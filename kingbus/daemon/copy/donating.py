@@ -110,7 +110,8 @@ class DonorService:
     async def _charge_reserve(self) -> None:
         held = sum(each.held_bytes for each in self._gifts.values())
         if held:
-            with suppress(OSError):  # a write will report the problem with the disk
+            # Ignore a disk error here, because the next write to the log reports it.
+            with suppress(OSError):
                 await self._runner(partial(self._store.lend_room, held, to="offers"))
         else:
             self._store.lend_room(0, to="offers")
@@ -123,7 +124,9 @@ class DonorService:
     def _refusal(self) -> str:
         node = self._node
         if self._lowest_version() < COPY_VERSION:
-            return "a member runs an older version"  # the recipient may still be downgraded
+            # Refuse during an upgrade, because the recipient may still be downgraded to a version
+            # that cannot read the copied files.
+            return "a member runs an older version"
         if self._store.damage or self._database.damage:
             return "its files are damaged"
         if node.gate.is_copying or node.is_behind_members or node.status().is_installing:
@@ -162,8 +165,10 @@ class DonorService:
         length = min(asked["length"], calls.BUSY_CHUNK_BYTES if is_busy else calls.CHUNK_BYTES)
         async with gift.reading:
             donor = self._open_offer(
-                caller, asked["token"]
-            ).donor  # the offer may have ended meanwhile
+                caller,
+                asked["token"],
+                # Look up the offer again, because it may have ended during the wait for the lock.
+            ).donor
             with _as_refusal():
                 data = await self._runner(donor.read, asked["name"], asked["offset"], length)
         return (calls.BUSY if is_busy else calls.QUIET) + data

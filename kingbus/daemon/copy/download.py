@@ -34,9 +34,11 @@ REPORT_SECONDS: Final = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StagedCopy:
-    """The result of a download, which is acted on once the node is closed.
+    """A peer's files that were downloaded into the staging directory and can be installed once the
+    node is closed.
 
-    The offer is then installed or, with `needs_trim`, the log is first trimmed to make space.
+    With `needs_trim`, nothing was downloaded yet, because the local log must first be trimmed to
+    make space.
     """
 
     offer: Offer
@@ -111,14 +113,18 @@ class Download:
             try:
                 await self._store_files(staging, reads)
             except (StorageError, TransportError) as error:
-                failure = error  # raised below, because the nursery would wrap it in a group
+                # Raise the error after the nursery has ended, because the nursery would wrap it in
+                # an exception group.
+                failure = error
                 nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
 
     async def _store_files(self, staging: Staging, reads: ReadAhead) -> None:
         while (wanted := await self._runner(staging.wanted)) is not None:
-            self._note_progress(staging)  # a part of this file may have been staged before
+            # Update the progress now, because an earlier attempt may have downloaded a part of this
+            # file.
+            self._note_progress(staging)
             reads.plan([wanted, *await self._runner(staging.upcoming, BUFFERED_READS_MAX)])
             offset, end = wanted.offset, wanted.offset + wanted.length
             while offset < end:

@@ -156,7 +156,9 @@ class ReadAhead:
     async def _run(self, read: _Read) -> None:
         part = read.part
         try:
-            while (held := len(read.data)) < part.length:  # a donor may send less than was asked
+            # Repeat the request until the range is complete, because the donor may send fewer bytes
+            # than requested.
+            while (held := len(read.data)) < part.length:
                 missing = MissingRange(part.name, part.offset + held, part.length - held)
                 read.data += await self._fetch(missing)
         except (StorageError, TransportError) as error:

@@ -44,7 +44,9 @@ The first call may have to open a connection, and any call may find the peer bus
 """
 RETRY_SECONDS: Final = 0.25
 DONOR_WAIT_SECONDS: Final = 5.0
-"""How long a leader's appends are declined while no donor answers."""
+"""How long a lagging member declines the leader's Raft entries while it looks for a peer whose
+files it can copy.
+"""
 FAILED_ATTEMPTS_MAX: Final = 5
 """A donor is abandoned after this many failed attempts that made no progress."""
 AGAIN_SECONDS_MIN, AGAIN_SECONDS_MAX = 10.0, 600.0
@@ -154,7 +156,9 @@ class Recipient:
                 continue
             leader_id = self._node.status().leader_id
             if not leader_id:
-                waits_since = trio.current_time()  # without a leader, Raft cannot help either
+                # Restart the timeout, because without a leader the member cannot catch up through
+                # Raft either.
+                waits_since = trio.current_time()
             elif leader_id in peers or trio.current_time() > waits_since + DONOR_WAIT_SECONDS:
                 if refusals := sorted({each.refusal for each in peers.values()} - {""}):
                     _log.info("no peer gives its files", reason="; ".join(refusals))

@@ -87,7 +87,7 @@ class PeerQuestions:
                 _log.warning("the key in the data directory is ignored", reason=str(error))
 
     async def cluster(self, url: str) -> ClusterAnswer:
-        """Ask the member at a URL about the cluster; see `node.bootstrap.Ask`."""
+        """Ask the member at `url` for its cluster's id and membership."""
         return await ask_cluster(url, name=self._name, dial=self._security.dial)
 
     async def admit(self, prepared: BootstrapResult) -> None:
@@ -161,7 +161,8 @@ class PeerQuestions:
                 await nursery.start(answer, listener)
                 try:
                     problem = await self._fetch_key(prepared, secret)
-                except KingbusError as error:  # the key cannot be stored
+                # This error means that the received cluster key could not be written to disk.
+                except KingbusError as error:
                     problem = str(error)
                 nursery.cancel_scope.cancel()
         return problem
@@ -190,13 +191,17 @@ class PeerQuestions:
                         if reply.status == 200:
                             await self._take(ClusterSecret.received(reply.body))
                             with suppress(TransportError):
-                                await self.cluster(url)  # to see the member's certificate
+                                # Make one more request, only to learn the authority that signed the
+                                # member's certificate.
+                                await self.cluster(url)
                             return ""
                         problem = f"{url}: {reply.message}"
                     except (TransportError, SecretError) as error:
                         problem = str(error)
                 if not prepared.requires_tls:
-                    break  # the node can start without the key, and ask again later
+                    # Give up after one round, because the node can start without the key and ask
+                    # again later.
+                    break
                 await trio.sleep(_PAUSE_SECONDS)
         return problem
 

@@ -46,7 +46,8 @@ from kingbus.texts import shell_arguments
 
 _log = log.get_logger("daemon")
 
-GREET_SECONDS_MAX = 5.0  # a live member answers in milliseconds
+# This timeout is generous, because a running member answers in milliseconds.
+GREET_SECONDS_MAX = 5.0
 
 
 class JoinRefusedError(KingbusError):

@@ -25,7 +25,7 @@ def cleanup_of(path: Path) -> Callable[[], None]:
                 shutil.rmtree(each, ignore_errors=True)
             else:
                 each.unlink(missing_ok=True)
-        with suppress(OSError):  # the directory is not empty, so keep it
+        with suppress(OSError):  # Keep a directory that is not empty, for which `rmdir` fails.
             for directory in missing:
                 directory.rmdir()
 

@@ -128,7 +128,8 @@ def removed_hint(config: Config) -> str:
     then = f"empty {config.data_dir} and start it again"
     labels = address.host.split(".")
     if "KUBERNETES_SERVICE_HOST" in os.environ and labels[3:4] == ["svc"]:
-        # Files cannot be deleted in a pod that does not start. Names as in conf/kubernetes.yaml.
+        # Advise deleting the volume, because files cannot be deleted in a pod that does not start.
+        # The names follow conf/kubernetes.yaml.
         pod, _, namespace = labels[:3]
         then = f"give it an empty volume: kubectl -n {namespace} delete pvc/data-{pod} pod/{pod}"
     command = f"kingbus member replace {shell_arguments(config.name, peer_url=url)}"

@@ -40,7 +40,8 @@ class Sockets:
 
     def _refuse_peers(self) -> None:
         if self.peer is not None:
-            with suppress(OSError):  # the socket has never listened
+            # Ignore the error that `shutdown` raises if the socket has never listened.
+            with suppress(OSError):
                 self.peer.shutdown(socket.SHUT_RD)
 
 

@@ -243,7 +243,7 @@ def _open_database(config: Config, directory: DataDirectory, ballast: Ballast) -
 
 
 def _open_archive(options: Options) -> "EncryptingStore":
-    # Imported only if an archive is configured.
+    # Import the archive's modules here, so that a node without an archive never loads them.
     from kingbus.daemon.startup.archive import open_store
 
     return open_store(options)
@@ -255,7 +255,7 @@ async def _join_if_requested(options: Options, directory: DataDirectory, key_id:
     """
     if options.joining is None:
         return options
-    # Imported only by a node that joins, because it loads an HTTP client.
+    # Import the join module here, because it loads an HTTP client that only a joining node needs.
     from kingbus.daemon.startup.join import joined
 
     assert options.peer_listen is not None, "a member has a peer port"

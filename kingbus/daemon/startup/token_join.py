@@ -32,7 +32,9 @@ from kingbus.transport.tls import client_context
 
 _log = log.get_logger("daemon")
 
-ANSWER_SECONDS_MAX: Final = 40.0  # the time limit of every change to the cluster
+# A joining node waits this long for an answer, which is the time limit of every change to the
+# cluster.
+ANSWER_SECONDS_MAX: Final = 40.0
 ROUNDS: Final = 3
 """The maximum number of times that each member is asked to admit this node."""
 PAUSE_SECONDS: Final = 0.1
@@ -90,7 +92,11 @@ class Introduction:
             raise AdminApiError(f"{api.url} did not answer like a kingbus admin API") from None
 
     def verified(self, token: TokenText) -> Self:
-        """Keep only the authority that the token names, or its successor. Raises AdmissionError."""
+        """Verify the cluster's certificate authority against the fingerprint in the join token.
+
+        Return a copy that trusts only that authority. A successor of the token's authority is
+        accepted too. Raises AdmissionError for any other authority.
+        """
         try:
             named = x509.load_pem_x509_certificate(self.authority.encode())
         except UNREADABLE:
@@ -107,7 +113,9 @@ class Introduction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Admission:
-    """The members after this node was added, and the cluster's key."""
+    """The cluster's answer to a successful join: the members, including the new node, and the
+    cluster key.
+    """
 
     members: list[dict[str, Any]]
     secret: ClusterSecret
@@ -151,7 +159,8 @@ async def ask_for_admission(
                 url, CALL_METHOD, body, timeout_seconds=ANSWER_SECONDS_MAX, dial=member_only
             )
         except TransportError as error:
-            # Repeating is safe, because the token belongs to this node.
+            # Try the next member. Repeating the request is safe, because the join token belongs to
+            # this node.
             problem = str(error)
             _log.debug("a member cannot be reached", reason=problem)
             continue

@@ -57,7 +57,9 @@ class AdminTls:
         self._use()
 
     async def refresh(self) -> None:
-        """Load changed files, or issue a new certificate if the present one is due."""
+        """Reload changed certificate files of the admin API, and renew a cluster-issued certificate
+        that expires soon or whose authority has changed.
+        """
         for kept in (self._pair, self._clients):
             if kept is not None:
                 await self._runner(kept.refresh)

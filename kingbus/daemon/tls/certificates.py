@@ -70,7 +70,8 @@ class Certificates:
         for use in self._uses:
             try:
                 await use.refresh()
-            except OSError as error:  # for instance because no file can be opened now
+            # This error occurs, for instance, when the process has reached its limit of open files.
+            except OSError as error:
                 raise CertificateError("", f"certificates: {error.strerror or error}") from error
 
     def states(self) -> list[CertificateState]:
@@ -130,15 +131,21 @@ class AuthorityNote:
         self._noted: Lineage | None = None
 
     async def refresh(self) -> None:
-        """Write the note if the certificate authority has changed."""
+        """Record the cluster's certificate authority in the data directory, if a key rotation has
+        changed the authority.
+        """
         lineage = self._issuer.lineage()
         if lineage is not None and lineage.former and lineage != self._noted:
-            with suppress(OSError):  # a full disk must not stop the node; the next refresh retries
+            # Ignore a write error, because a full disk must not stop the node. The next refresh
+            # tries again.
+            with suppress(OSError):
                 await self._runner(note_trust, self._path, lineage.trust)
                 self._noted = lineage
 
     def states(self) -> Iterable[CertificateState]:
-        """Return no states, because the note is not a certificate."""
+        """Return no certificate states, because this object only records the cluster's authority in
+        a file and serves no certificate.
+        """
         return ()
 
 

@@ -63,7 +63,11 @@ class ListenerTls:
         return self._issuer.revoked().with_lists(clients.value.lists if clients is not None else ())
 
     async def show(self, made: GeneratedCertificate) -> None:
-        """Use the cluster's certificate unless one is configured; always use its login key."""
+        """Adopt the certificate and the RSA login key that the cluster has generated for its MySQL
+        listeners.
+
+        A certificate from the configuration file has precedence, but the login key is always used.
+        """
         await self._runner(self.login_key.replace, made.login_key)
         self._made = made
         await self._renew()

@@ -25,9 +25,10 @@ class PeerSecrets(Protocol):
 
 
 class PeerPolicy:
-    """Answers the questions of `PeerTls` about keys and required certificates.
+    """Gives the TLS layer between members the current cluster key, the trusted authorities, and
+    whether certificates are required.
 
-    `first_key` is used until the log has announced the cluster key.
+    `first_key` is used until the Raft log has announced the cluster key.
     """
 
     def __init__(self, secrets: Callable[[], PeerSecrets], first_key: ClusterSecret | None) -> None:

@@ -114,7 +114,8 @@ class PeerTls:
                     raise
                 return await dial(url, timeout_seconds=timeout_seconds)
         if self._adopt_newer_authority(connection.shown):
-            # The other side no longer accepts the certificate that this member has just shown.
+            # Connect again with a new certificate, because the peer uses a newer authority and no
+            # longer accepts the old one.
             await connection.aclose()
             return await self.dial(url, timeout_seconds=timeout_seconds)
         return connection
@@ -132,8 +133,8 @@ class PeerTls:
     def judge(
         self, hello: peer_pb2.Hello, verdict: Verdict, connection: Connection, cluster: Cluster
     ) -> Verdict:
-        """Decide whether to accept a hello, whose sender must match its certificate; see
-        `Security`.
+        """Decide whether to accept a peer's opening message (hello), by checking the sender's
+        claimed id against its TLS certificate.
         """
         if connection.certificate:
             return judge_identity(hello, verdict, Identity.of(connection.certificate), cluster)
@@ -250,7 +251,9 @@ class PeerFiles:
 
         has_changed = refresh_pair()
         if authorities.refresh(lambda new: objection(new, pair.newest, pair.value)):
-            refresh_pair()  # a new certificate may have waited for these authorities
+            # Reload the certificate once more, because a new certificate may have been rejected
+            # until its CA file was loaded.
+            refresh_pair()
             has_changed = True
         if has_changed or self._refusal != "":
             self._refusal = authorities.value.refusal(pair.value)
@@ -319,7 +322,8 @@ class _Contexts:
     def doubt(
         self, certificate: bytes, url: str, hello: peer_pb2.Hello, reply: peer_pb2.HelloReply
     ) -> str:
-        """Return why the dialled server is not the member that the hello addresses, or else "".
+        """Return why the server at `url` is not the member that this node meant to reach, or "" if
+        it is.
 
         The cluster's own certificates name a member. An operator's certificate names only a host,
         so the reply has to prove which member is answering.

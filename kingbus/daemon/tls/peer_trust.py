@@ -63,7 +63,9 @@ class PeerTrust:
         """
         known, cluster = self._view.state(), self._view.cluster()
         if self._view.applied() < cluster.index:
-            return ()  # after a snapshot, the state lags behind the membership
+            # Treat no member as new, because after a snapshot the applied state does not yet show
+            # who has taken part.
+            return ()
         has_key = {token.used_by for token in known.join_tokens.values()}
         return {
             each.id
@@ -106,8 +108,10 @@ class PeerTrust:
             yield Problem(code="not-encrypted", text=text)
 
     async def step(self) -> None:
-        """Propose the rule once all members have certificates, and enforce it once it is
-        applied.
+        """Make TLS certificates mandatory between members once every member has one.
+
+        The leader proposes that rule. Once the rule is applied, each member reopens its connections
+        that have no certificate.
         """
         metrics.PEER_TLS_REQUIRED.set(self.is_required)
         if self.is_required:

@@ -57,7 +57,9 @@ class Consensus:
             machine=relays,
             transport=self.transport,
             random=generator,
-            runner=Threads(4),  # appends never wait behind readers for a thread
+            # Give Raft its own threads, so that a log write never waits for a thread that a reader
+            # is using.
+            runner=Threads(4),
             settings=NodeSettings(
                 heartbeat_seconds=config.heartbeat_interval,
                 election_seconds=config.election_timeout,

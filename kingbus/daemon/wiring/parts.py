@@ -171,9 +171,10 @@ class NodeComponents:
         }
 
     async def _reconcile_key(self) -> None:
-        """Draw the cluster's random identity, then distribute the cluster key.
+        """Choose the random number behind the cluster's server id and UUID, then distribute the
+        cluster key.
 
-        The identity comes first, because it cannot be changed once the key is announced.
+        The number comes first, because it cannot be changed once the key is announced.
         """
         if await self._identity.step(needs_key=self.security.keys.is_needed):
             await self.security.keys.step()

@@ -32,7 +32,9 @@ from kingbus.threads import Threads
 
 
 class Security:
-    """The objects that hold the cluster key and the certificates. They are built unloaded."""
+    """Builds the objects that hold the cluster key and the TLS certificates.
+    `NodeProcess.load_keys` loads their contents later.
+    """
 
     def __init__(
         self,
