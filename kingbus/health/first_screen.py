@@ -1,4 +1,6 @@
-"""The first screen of `kingbus status`: the verdict, the problems and the sites. Pure."""
+"""Formats the first screen of `kingbus status`: the overall verdict, the problems, and a summary of
+each channel's database servers. This module does no I/O.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
@@ -80,7 +82,9 @@ def problem_lines(findings: Sequence[Finding]) -> Iterator[str]:
 
 
 def worst_sites_first(sites: Sequence[Site]) -> list[Site]:
-    """Sort the sites so that a troubled channel is on the first screen."""
+    """Sort the channel summaries by their worst severity, so that a channel with a problem appears
+    on the first screen.
+    """
 
     def badness(site: Site) -> int:
         parts = (site["primary"], site["commits"], site["successor"], site["guards"])
@@ -130,13 +134,15 @@ def _successor_text(site: Site, above: Sequence[Finding]) -> str:
 
 
 def instance_columns(sites: Sequence[Site]) -> dict[str, str]:
-    """Return the columns of the table of instances. Only named channels need their column."""
+    """Return the columns of the table of database servers. The channel column appears only if some
+    channel has a name.
+    """
     is_named = any(site["channel"] for site in sites)
     return {key: name for key, name in _INSTANCE_COLUMNS.items() if is_named or key != "channel"}
 
 
 def instance_rows(sites: Sequence[Site], now: float) -> list[dict[str, Any]]:
-    """Return the instances of all sites as the rows of one table."""
+    """Return the database servers of all channels as the rows of one table for `kingbus status`."""
     return [
         {
             **row,

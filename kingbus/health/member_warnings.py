@@ -1,4 +1,4 @@
-"""Warnings about the members. Pure."""
+"""Builds the warnings that a node raises about the cluster's members. This module does no I/O."""
 
 from collections.abc import Mapping
 from typing import Final

@@ -86,8 +86,8 @@ def code_of_journal_warning(subject: str, text: str) -> str:
 
 
 def kind_of_difference(reason: str) -> str:
-    """Derive the `kind` of a HistoryDiffers record that was stored without a kind from its
-    reason.
+    """Derive the kind of divergence between a server and the relay from the record's message, for
+    old HistoryDiffers records that have no `kind`.
     """
     return _code(_DIFFERENCES, reason, "lost")
 

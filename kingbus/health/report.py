@@ -48,7 +48,7 @@ class Report(TypedDict):
     earlier version.
     """
     failed: dict[str, str]
-    """The errors of requests, by path."""
+    """The error message of each admin API request that failed, by request path."""
     named_sources: dict[str, SourceStatus]
     admin_ports: NotRequired[dict[str, AdminPort]]
     """The result of probing the admin port of each member that counts as down, by member name."""

@@ -20,7 +20,7 @@ from kingbus.state.identity import identity_of
 from kingbus.texts import for_channel
 
 RECENT_SECONDS: Final = 3600
-"""A failover is mentioned for this long."""
+"""How long after a failover `kingbus status` still mentions it."""
 
 Severity: TypeAlias = Literal["ok", "warning", "degraded", "down"]
 SEVERITIES: Final[Sequence[Severity]] = get_args(Severity)
@@ -33,8 +33,8 @@ _OPEN_PROMOTION: Final = frozenset({"begun", "switched", "calling-off"})
 
 
 class Answer(TypedDict):
-    """One line of a channel's summary, about its primary, its commits, its successor or its
-    guards.
+    """One line of a channel's summary in `kingbus status`, about the primary, the safety of
+    commits, the failover candidate or the guards.
     """
 
     text: str
@@ -42,11 +42,13 @@ class Answer(TypedDict):
 
 
 class InstanceRow(TypedDict):
-    """A recorded database server."""
+    """One database server that the cluster has recorded, as a row of the table in `kingbus
+    status`.
+    """
 
     address: str
     role: str
-    """`primary`, `replica`, `former primary` or `seeding`."""
+    """The server's role: `primary`, `replica`, `former primary` or `seeding`."""
     state: str
     """The server's state: `up`, `replicating`, `not replicating`, `not rejoined`, `read-only`,
     `suspect`, `lost`, `down` or `unknown`. A `lost` server has not answered since it was replaced.
@@ -63,11 +65,13 @@ class InstanceRow(TypedDict):
     verified_at: str | None
     severity: Severity
     member: str | None
-    """The member that the server replicates from."""
+    """The name of the cluster node from which the server replicates."""
 
 
 class GuardRow(TypedDict):
-    """A guard that is `running`, or one without a name that is expected but `missing`."""
+    """One failover guard process in `kingbus status`. Its state is `running`, or `missing` for an
+    expected guard, which then has no name.
+    """
 
     name: str | None
     state: str
@@ -93,9 +97,10 @@ class Site(TypedDict):
 
 
 def sites_of(report: Report, findings: Sequence[Finding], now: float) -> list[Site]:
-    """Describe each channel that has recorded instances. `now` is in seconds since 1970.
+    """Summarize the database servers of each channel that has recorded servers. `now` is a Unix
+    time.
 
-    Only the leader reports instances, so a channel whose source is unknown has no site.
+    Only the leader reports these servers, so a channel whose source is unknown is left out.
     """
     return [
         _site(report, channel, source, findings, now)
@@ -212,7 +217,8 @@ def _primary(source: SyncerStatusData) -> Answer:
 
 def _commits(source: SyncerStatusData) -> Answer:
     is_pulled = source["status"] == "running"
-    # Commits also wait for a full disk, or for a semi-sync that the relay has not asked for.
+    # Report waiting commits even while replicating or without semi-sync, because a full disk or a
+    # source's own semi-sync setting also blocks them.
     if "commits-wait" in _codes(source) and (is_pulled or not source.get("semi_sync")):
         return _answer(_WAITING, "down")
     if not source.get("semi_sync"):
@@ -247,7 +253,9 @@ def _commits_without_receiver(source: SyncerStatusData) -> Answer:
 
 
 def _candidate(source: SyncerStatusData) -> str | None:
-    """Return the server that a guard has named, unless the record has ruled it out since."""
+    """Return the server that a guard would promote, or None if that server has since become
+    unreachable or may have lost rows.
+    """
     failover = source.get("failover")
     named = failover["candidate"] if failover else None
     is_ruled_out = any(

@@ -157,8 +157,8 @@ def _semi_sync(source: SyncerStatusData) -> str:
 
 
 def replica_rows(report: Report) -> list[dict[str, Any]]:
-    """Return one table row for each known replica, sorted by state and then by how soon it will be
-    cut off.
+    """Return one table row for each known replica, sorted by state and then by how soon a binlog
+    file that it needs will be purged.
     """
     status = report["cluster_status"]
     rows: list[dict[str, Any]] = [
@@ -185,7 +185,7 @@ def replica_rows(report: Report) -> list[dict[str, Any]]:
 
 
 def _sent(replica: ClusterReplicaData) -> str:
-    """Describe how far a replica lags in receiving its member's transactions."""
+    """Describe how far a replica lags in receiving transactions from the node that serves it."""
     if replica["lag_bytes"] == 0:
         return "all"
     behind = duration(replica["lag_seconds"])

@@ -1,4 +1,6 @@
-"""Words and thresholds that `kingbus status`, the checks and the page share. Pure."""
+"""Defines the wording and thresholds that `kingbus status`, the health checks and the web page
+share. This module does no I/O.
+"""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -86,13 +88,17 @@ def _identity(replica: Replica) -> str:
 
 
 def urgency(replica: ClusterReplicaData | SeenReplicaData) -> tuple[float, str]:
-    """Return a sort key that puts first the replica that will be cut off soonest."""
+    """Return a sort key that puts first the replica whose next binlog file will be purged
+    soonest.
+    """
     seconds = replica.get("seconds_until_cut_off")
     return (float("inf") if seconds is None else seconds), replica["uuid"]
 
 
 def cut_off_in(seconds: float) -> str:
-    """Describe when a replica will be cut off, worded to follow its name."""
+    """Describe when a binlog file that a replica needs will be purged, worded to follow the
+    replica's name.
+    """
     if seconds < 1:
         return "can be cut off at any moment"
     return f"will be cut off in {duration(seconds)}"

@@ -38,7 +38,9 @@ class ProblemKind:
     """What `doctor` prints in place of `action`; commands are in backticks."""
     cause: str = ""
     is_broken: bool = False
-    """Whether something does not work now, for which `doctor` exits with 2."""
+    """Whether this problem means that something does not work now, so that `kingbus doctor` exits
+    with status 2.
+    """
     mild_if: str = ""
     """The condition under which this problem is only a warning, in words."""
 

@@ -45,7 +45,7 @@ def move_statements(dialect: Dialect, channel: str, node: Address) -> tuple[str,
 
     They are meant for a channel that has no failover source list. The channel must use GTIDs.
     """
-    # MySQL keeps its relay log if only the I/O thread stops
+    # On MySQL, stop only the I/O thread, so that the replica keeps its relay log.
     thread = "" if dialect.is_mariadb else "IO_THREAD"
     place = f"TO MASTER_HOST={quoted(node.host)}, MASTER_PORT={node.port}"
     return (

@@ -51,9 +51,8 @@ def still_lacking(copy: Server, source: Server, found: Mapping[Table, object]) -
     for table, row in found.items():
         own = _first_row(copy, table)
         differs = own != row if row else own is None
-        if (
-            differs and own is not _LOCKED and _first_row(source, table) == row
-        ):  # otherwise the source's table has changed meanwhile
+        # Report the table only if its first row at the source has not changed in the meantime.
+        if differs and own is not _LOCKED and _first_row(source, table) == row:
             lacking.append(table)
     return lacking
 

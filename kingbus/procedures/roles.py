@@ -1,5 +1,5 @@
-"""Looks up a server in the relay's record of instances, and refuses servers that must not become
-replicas.
+"""Looks up a database server in the cluster's list of known servers, and refuses servers that must
+not become replicas.
 """
 
 from contextlib import closing, suppress
@@ -22,8 +22,8 @@ from kingbus.texts import shell_word
 
 
 def entries(member: Member, channel: str) -> list[Instance]:
-    """List the recorded instances. The list is empty if the member or its leader runs a version
-    that does not record instances.
+    """List the database servers that the cluster has recorded for a channel. The list is empty if
+    the node or its leader runs a version that does not record servers.
     """
     try:
         return [Instance.of(e) for e in member.api.get_instances(channel=channel, compare=False)]
@@ -34,8 +34,8 @@ def entries(member: Member, channel: str) -> list[Instance]:
 
 
 def entry_at(member: Member, channel: str, address: str) -> Instance:
-    """Return the recorded instance at `address`, or a blank instance if the address is not
-    recorded.
+    """Return the cluster's record of the database server at `address`, or a blank record if the
+    address is unknown.
     """
     found = (each for each in entries(member, channel) if each.address == address)
     return next(found, Instance(address=address))
@@ -76,7 +76,7 @@ def check_newcomer(
     if not facts.dialect.is_mariadb and server.rows("SELECT @@GLOBAL.gtid_mode")[0][0] != "ON":
         hint = "restart it with gtid_mode=ON and enforce_gtid_consistency=ON"
         raise KingbusError(f"{address} has no GTIDs", hint=hint)
-    # A replica silently skips the events that have its own server id.
+    # Require a unique server id, because a replica silently skips the events that have its own.
     ids = {status["syncer_id"]: "the relay"}
     for entry in entries(member, channel):
         if entry.address == address:
@@ -98,7 +98,9 @@ def check_newcomer(
             hint="restart the server with a unique server_id",
         )
     _check_source_does_not_wait(status, server, account)
-    if not status.get("keeps_instances"):  # the leader would refuse only after the work is done
+    # Refuse now if the cluster cannot record servers, because the leader would refuse only after
+    # the work is done.
+    if not status.get("keeps_instances"):
         raise KingbusError(
             f"{address} cannot be recorded: the relay has not pulled from a source yet, "
             "or a member is too old for this",

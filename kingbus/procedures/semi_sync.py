@@ -80,7 +80,8 @@ def switch_on(
 
     def safe() -> str | None:
         now = status()
-        # The relay may last have seen the short timeout of the trial.
+        # Wait for the final timeout to be reported, because the relay may last have seen the short
+        # timeout of the acknowledgement test.
         timeout = (now.get("source_semi_sync") or SAFE_SETTINGS).get("timeout")
         is_stored = timeout == SAFE_SETTINGS["timeout"] and not is_safety_pending(now)
         if now.get("commits_are_safe") and is_stored and not now.get("known_loss"):
@@ -100,7 +101,8 @@ def switch_on(
         raise KingbusError(
             "the receiver is stopped, so commits would wait", hint="kingbus source start"
         )
-    if "commits_are_safe" not in before:  # an older leader would never report safe commits
+    # Refuse a leader of an older version, which would never report that commits are safe.
+    if "commits_are_safe" not in before:
         raise KingbusError(
             "this needs a later version of kingbus than the leader runs",
             hint="upgrade every member first",
@@ -144,7 +146,7 @@ def switch_on(
 
 def _record_start_time(member: Member, channel: str, source: Facts) -> None:
     """Record the source's start time, so that a guard that starts later recognizes a restart."""
-    with suppress(AdminApiError):  # a guard also records the start time
+    with suppress(AdminApiError):  # Ignore errors, because a guard also records the start time.
         body: EditInstance = {"address": source.address, "started": source.started}
         member.api.put_instances(body, channel=channel)
 

@@ -75,7 +75,9 @@ def switch_off(
         server.attempt(f"DO GET_LOCK('{exit_notice.LOCK}', 0)")
         notice_until = time.monotonic() + exit_notice.NOTICE_SECONDS
         is_stuck = _is_stuck(server)
-        if not is_stuck:  # there is time to ask if the server is still the source
+        # No commit is stuck, so wait briefly for the relay to say whether this server is still the
+        # source.
+        if not is_stuck:
             wait([asked], timeout=STUCK_SECONDS)
             is_stuck = _is_stuck(server)
         known = asked.result() if asked.done() and not asked.exception() else None
@@ -87,7 +89,9 @@ def switch_off(
             is_told = known is not None and _warn_relay(member, channel, known, state)
         except AdminApiError as error:
             raise _was_replaced(address, rejoin) from error
-        if not is_told:  # warn guards even if semi-sync is off: writes resume next
+        # If the relay was not told, hold the warning lock long enough for the guards to see it. Do
+        # so even if semi-sync is already off, because writes resume next.
+        if not is_told:
             time.sleep(max(0.0, notice_until - time.monotonic()))
             is_stuck = is_stuck or _is_stuck(server)
         _disable_semi_sync(server, state, is_stuck=is_stuck)
@@ -121,7 +125,8 @@ def _check_is_no_replica(server: Server, state: Facts) -> None:
     """Refuse a read-only server that replicates. A source is read-only too after a restart."""
     links = []
     if state.guards:
-        with suppress(ServerRefusedError):  # the user may lack the privilege to list channels
+        # Ignore a refusal, because the user may lack the privilege to list replication channels.
+        with suppress(ServerRefusedError):
             links = [link for link in server.replica_status() if link.applies]
     # A source may have a leftover channel running too, but such a channel has not connected since
     # the server started.
@@ -218,7 +223,8 @@ def _disable_semi_sync(server: Server, state: Facts, *, is_stuck: bool) -> None:
             server.ask(f"SET GLOBAL {marker} = @@GLOBAL.{marker} | {OFF_BY_HAND}")
         server.perform(statements.switching_off(state))
     except ServerRefusedError:
-        with suppress(ServerLostError):  # to name the privileges that the user lacks
+        # Check the grants, so that the error names the privileges that the user lacks.
+        with suppress(ServerLostError):
             server.require(needs + (rights.END_SESSIONS if is_stuck else ()))
         raise
 

@@ -66,7 +66,9 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
     before = state.semi_sync
     assert before is not None, "the plugin is installed"
     if before.is_enabled and not before.is_waiting:
-        state.require(_MAY_COMMIT)  # only a timed-out commit restores the asynchronous state
+        # Require the privilege for a test commit, because only a commit that times out can return
+        # the source to asynchronous mode.
+        state.require(_MAY_COMMIT)
     if not (before.is_enabled and before.is_waiting):
         trial, back = _trial_statements(state, before)
         undo_after_failure(undo, lambda: server.perform(back), "the source", report)
@@ -102,7 +104,8 @@ def _trial_statements(state: Facts, before: SemiSync) -> tuple[list[str], list[s
     timeout, off = f"SET GLOBAL {before.variable('timeout')} =", statements.switch(before, "OFF")
     trial = [
         *statements.marker_statements(state),
-        off,  # after a timeout the source would not wait
+        # Switch semi-sync off and on, because a source that has timed out would not wait otherwise.
+        off,
         f"{timeout} {TIMEOUT_MILLISECONDS}",
         statements.switch(before, "ON"),
     ]

@@ -39,8 +39,8 @@ class SafetyRecorder:
         self._clock = clock
         self._holds_since = trio.current_time() if is_on else None
         self._incident = ""
-        """The incident that this object stored last. An operator may have cleared it from the log
-        since.
+        """The binlog INCIDENT event that this object stored last. An operator may have cleared it
+        from the Raft log since.
         """
 
     async def note(self) -> None:

@@ -75,7 +75,8 @@ from kingbus.texts import for_channel
 
 _log = log.get_logger("receiver")
 
-POLL_SECONDS: Final = 0.5  # for changes without an event
+# This is how often the receiver checks for changes that trigger no event.
+POLL_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,13 +89,17 @@ class Timings:
     fatal_retry_max: float = 600.0
     full_retry: float = 1.0
     full_wait: float = 5.0
-    """How long a session waits while the reserve is full."""
+    """How long a replication session pauses for free space while the relay's reserved disk space is
+    full, before it ends with an error.
+    """
     stable: float = 10.0
     """The session length after which the retry delay returns to its minimum. A session that stored
     something also resets the delay.
     """
     silent: float = 3.0
-    """A source that has not answered the login, or sent a heartbeat, for so long is silent."""
+    """The time without an answer to the login, or without a heartbeat, after which the source is
+    reported as not responding.
+    """
     pace: PollIntervals = field(default_factory=PollIntervals)
 
 
@@ -186,18 +191,20 @@ class Receiver:
         )
         self._outcome = Outcome()
         self._failures = 0
-        """Consecutive attempts that did not lead to a session."""
+        """The number of consecutive connection attempts that did not lead to a replication
+        session.
+        """
         self._unanswered = 0
         """How many of the most recent connection attempts in a row got no answer."""
         self._has_run = False
-        """Whether events have arrived in this attempt."""
+        """Whether binlog events have arrived since the current connection attempt began."""
         self._heard_at = -math.inf
         self._pulling = trio.CancelScope()
         self._pausing = trio.CancelScope()
         self._holds = 0
         self._expected: SourceConfig | None = None
         self._halted = trio.Event()
-        """Set while the receiver pulls nothing."""
+        """An event that is set while the receiver does not replicate from any source."""
         self._halted.set()
         self._looking = trio.CancelScope()
         self._set_status("stopped")
@@ -227,7 +234,8 @@ class Receiver:
         session, is_running = self._sessions.facts(), self._outcome.is_running
         dump = session.dump
         quiet = dump.quiet_seconds if dump is not None and is_running else None
-        # A source that has answered and now searches its files is slow, not gone.
+        # Do not count silence while a source that has answered is still searching its binlog files
+        # for the start position.
         is_searching = not self._has_run and (dump is not None or self.inquiry.comparing > 0)
         return SessionState(
             is_running=is_running,
@@ -284,7 +292,8 @@ class Receiver:
     def _set_status(self, status: str, error: str = "", stop: Problem | None = None) -> None:
         source = self._relay.state.source
         if status in {"connecting", "stopped"} and source is not None:
-            # An operator has to know what the source lost, even while it does not answer.
+            # Keep reporting a diverged history while the source does not answer, because the
+            # operator has to know what it lost.
             differs = self.records.differing().get(source.source_uuid)
             if differs is not None and self._is_chosen(source.source_uuid):
                 status = "error" if status == "connecting" else status
@@ -293,7 +302,9 @@ class Receiver:
         if (status, error) != (self._outcome.status, self._outcome.error):
             if error:
                 _log.warning(status, reason=error, source=self._sessions.address, **self._named)
-            elif self._sessions.address:  # without an address, the first session logs this itself
+            # Log the new status only once the source's address is known. Before that, the first
+            # session logs it.
+            elif self._sessions.address:
                 _log.info(status, source=self._sessions.address, **self._named)
         self._outcome = replace(self._outcome, status=status, error=error, stop=stop)
         for state in metrics.RECEIVER_STATES:
@@ -329,8 +340,8 @@ class Receiver:
             self._pausing.cancel()
 
     async def halted(self) -> None:
-        """Wait, inside `held`, until the receiver proposes nothing more. Earlier proposals may
-        still be applied later.
+        """Wait until the receiver, suspended by `held`, has stopped proposing Raft log entries.
+        Earlier proposals may still be applied later.
         """
         await self._halted.wait()
 
@@ -382,7 +393,9 @@ class Receiver:
                 self._halted.set()
 
     async def _wait_for_change(self, config: SourceConfig | None) -> None:
-        """Wait until a configuration is applied, even an equal one, or `held` starts or ends."""
+        """Wait until a source configuration is stored, even an equal one, or until replication is
+        suspended or resumed by `held`.
+        """
         is_held = self._holds > 0
         while (self._holds > 0) == is_held:
             present = self._relay.state.source_config
@@ -470,7 +483,8 @@ class Receiver:
                 await self._note_error()
                 await trio.sleep(fatal_backoff.next())
                 continue
-            # A server that lacks transactions needs an operator only if it does not get them.
+            # Keep retrying a server that lacks transactions, because it may still get them without
+            # an operator.
             is_behind = decision is not None and decision.code in {Code.LAGGING, Code.STRAY}
             stops = isinstance(error, SourceRefusedError | SourceUnfitError) or (
                 decision is not None and decision.action == "stop"
@@ -483,13 +497,17 @@ class Receiver:
                 await trio.sleep(timings.operator_retry)
                 continue
             if config.semi_sync and self._unanswered:
-                backoff.reset()  # commits wait from the moment that the source is back
-            # Jitter: clusters that lost the same source should not all reconnect at once.
+                # Retry quickly, because commits wait for the relay from the moment that a semi-sync
+                # source is back.
+                backoff.reset()
+            # Randomize the delay, so that clusters that lost the same source do not all reconnect
+            # at once.
             with trio.CancelScope() as self._pausing:
                 await trio.sleep(backoff.next() * self._random.uniform(0.75, 1.25))
 
     async def _note_error(self) -> None:
-        with contextlib.suppress(KingbusError):  # the next attempt stores it
+        # Ignore a failure to store the record, because the next attempt stores it again.
+        with contextlib.suppress(KingbusError):
             await note_error(self.records)
 
     async def _attempt(self, config: SourceConfig) -> KingbusError:
@@ -497,7 +515,8 @@ class Receiver:
         self._has_run = False
         if self._is_full():
             return ReserveFullError(RESERVE_FULL)
-        if self._outcome.is_running:  # left over from the last session
+        # Reset a `running` status that is left over from the last session.
+        if self._outcome.is_running:
             self._set_status("connecting")
         try:
             await self._sessions.run(config)
@@ -506,7 +525,9 @@ class Receiver:
             if isinstance(error, NotPulledError):
                 differs = error.decision.differs
             if differs is not None:
-                with contextlib.suppress(KingbusError):  # the next leader finds it again
+                # Ignore a failure to record the divergence, because the next leader detects it
+                # again.
+                with contextlib.suppress(KingbusError):
                     await self.records.remember(differs)
             return error
         raise AssertionError("a session ends with an error")
@@ -554,7 +575,8 @@ class Receiver:
         if isinstance(error, ChecksumMismatchError):
             self._metrics.checksum_mismatches.inc()
         if isinstance(error, ReplacedAtSourceError):
-            # Another node may lead now. Asking a majority shows that, which cancels this task.
+            # Confirm leadership with a majority, because another node may have replaced this dump.
+            # Losing leadership cancels this task.
             with contextlib.suppress(KingbusError):
                 await self._node.read_index()
         return False

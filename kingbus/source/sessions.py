@@ -85,8 +85,8 @@ from kingbus.state.records import RECEIVED_VERSION
 _log = log.get_logger("receiver")
 
 REGISTER_SECONDS_MAX: Final = 0.5
-"""The timeout for registering as a replica at the source. It applies only if a spare connection is
-ready for the next attempt.
+"""The timeout for registering as a replica at the source, which a waiting commit can block. It
+applies only if an already logged-in spare connection is ready for the next attempt.
 """
 
 
@@ -105,15 +105,17 @@ class RetryPlan:
     """What the next session must do differently because of the previous session's error."""
 
     new_epoch: bool = False
-    """Whether to begin a new epoch, because the source has a different file under a name that the
-    relay already stores.
+    """Whether to begin a new series of binlog files (an epoch), because the source has a different
+    file under a name that the relay already stores.
     """
     by_gtid: bool = False
     """Whether to request the dump by GTID set, because the source no longer has the relay's last
     file or cannot read further in it.
     """
     broken_at: VisibleEnd | None = None
-    """The relay's visible end at the time when the source could not read further in its file."""
+    """The end of the relay's last complete transaction at the time when the source could not read
+    further in its binlog file.
+    """
     head_of: str = ""
     """The name of the last binlog file whose header events the relay lacked."""
     needs_head: bool = False
@@ -145,7 +147,9 @@ class RetryPlan:
         return False
 
     def events_came(self) -> None:
-        """Stop requesting by GTID set, because the source has accepted the dump."""
+        """Record that the source has accepted the dump, so that the next session may resume by file
+        and position again.
+        """
         self.by_gtid = False
 
 
@@ -207,7 +211,7 @@ class Sessions:
         continuously.
         """
         self._server: AddressMonitor | None = None
-        """The monitor of the latest session's address."""
+        """The record of logins and polls for the address of the latest replication session."""
         self._asked_at: float | None = None
         """The time since which the session has been waiting for the source to answer its login and
         first queries.
@@ -217,12 +221,14 @@ class Sessions:
 
     @property
     def address(self) -> str:
-        """The address in use or tried last."""
+        """The address of the source that the receiver is using, or tried last."""
         return self._facts.address
 
     @property
     def silent_seconds(self) -> float:
-        """For how long the source has not answered a login, or sent anything in a dump."""
+        """The seconds for which the source has not answered a login, or has sent nothing in a
+        binlog dump.
+        """
         since = self._asked_at if self._pump is None else self._pump.waiting_since
         return 0.0 if since is None else trio.current_time() - since
 
@@ -244,7 +250,9 @@ class Sessions:
         return None if self._pump is None else self._pump.stream.skipped
 
     def facts(self) -> SessionFacts:
-        """Describe the session as it is now."""
+        """Return a snapshot of the current replication session, including its latest polls and the
+        progress of its dump.
+        """
         server, state = self._server, self._relay.state
         unsent = GtidSet()
         if server is not None and server.pulses and state.source and state.source.mode != POSITION:
@@ -272,7 +280,8 @@ class Sessions:
             _log.info("connecting", source=address)
 
         def context() -> Context:
-            # If the address leads to another server, the chosen one cannot be reached.
+            # Never assume that the source is working here, because a different server at its
+            # address means that the source cannot be reached.
             now = self._monitor.health(config)
             return Context(health="doubtful" if now == "working" else now, resumes=self._resumes())
 
@@ -311,7 +320,9 @@ class Sessions:
             session = await self._begin_session(config, info)
             await note_start(self._records, config, info)
             self._decide_again(login, examined, context())
-            if word and info.flavor == MARIADB:  # the logged session proves that this node leads
+            # End the previous leader's dump at MariaDB. This is safe now, because the session's
+            # Raft log entry proves that this node is the leader.
+            if word and info.flavor == MARIADB:
                 await connection.end_former_dump(self._identity_at_source(config)[0])
             self._metrics.sessions.inc()
             await self._dump(config, connection, info, session, first_file)
@@ -327,7 +338,8 @@ class Sessions:
     def _close(self, connection: SourceConnection) -> None:
         acknowledger = self._pump.acknowledger if self._pump is not None else None
         has_semi_sync = acknowledger is not None and acknowledger.is_active
-        # MariaDB starts the next dump only after this one has ended.
+        # Keep the connection open for the next leader only on MySQL, because MariaDB starts the
+        # next dump only after this one has ended.
         is_mysql = self._relay.state.flavor != MARIADB
         if has_semi_sync and is_mysql and not self._node.leadership.is_ready:
             self.handoff.begin(connection)
@@ -375,9 +387,10 @@ class Sessions:
         return self._identity.server_id_of(config), self._identity.server_uuid_of(config)
 
     def _decide_again(self, login: Login, examined: ExaminationResult, context: Context) -> None:
-        """Repeat the decision to pull if the relay has more transactions by now.
+        """Decide again whether to replicate from the server, if the relay has gained transactions
+        since the first decision.
 
-        Batches of an earlier session may have been applied since the decision.
+        That happens when Raft log entries of an earlier session are applied in between.
         """
         if examined.known.is_empty or self._inquiry.needed() == examined.known.needed:
             return
@@ -394,7 +407,8 @@ class Sessions:
         """
         needed = version_needed(Command(receiver_session=ReceiverSession(flavor=MARIADB)))
         if not config.flavor and info.flavor == MARIADB and self._lowest_version() < needed:
-            # A flavor that is given has passed this check when the source was stored.
+            # Refuse a detected MariaDB source while some node is too old for it. A configured
+            # flavor was already checked when the source was stored.
             raise SourceBusyError(
                 f"not every member is known to support a {info.flavor} source",
                 hint="start every member, and upgrade those of an earlier version",
@@ -402,7 +416,8 @@ class Sessions:
         known = self._relay.state.source
         plan = plan_session(self._relay.state, config, info, new_epoch=self.retry.new_epoch)
         kept = kept_settings(self._relay.state, config, lowest_version=self._lowest_version())
-        # A source that an operator has chosen replaces the group that the log knows.
+        # Forget the recorded replication group if an operator has named this source, because its
+        # group replaces the old one.
         choice = self._records.choice(config)
         is_named = choice.is_new and choice.reason in {NAMED, FAILOVER}
         replaces_group = info.group is not None and is_named
@@ -474,7 +489,8 @@ class Sessions:
             command, body = head_command(self.retry.head_of, server_id=server_id)
         else:
             had = mariadb_position(point) if info.flavor == MARIADB else None
-            # With a position, MariaDB ignores the file's name and skips its empty files.
+            # Send no GTID position when starting at a named file, because MariaDB would then ignore
+            # the file name and skip empty files.
             if had is not None and (first_file is None or config.mode == POSITION):
                 await connection.set_gtid_start_position(had)
             command, body = dump_command(
@@ -531,7 +547,8 @@ class Sessions:
         except SourceLostTailError as error:
             if not point.gtid_mode or not point.by_position:
                 raise
-            # The GTID sets fit, but the file differs. The next session compares the transactions.
+            # The GTID sets match but the binlog file differs, so let the next session compare the
+            # transactions.
             raise DifferentFileError(str(error)) from error
         except (BrokenFileError, HalfTransactionError) as error:
             reached = self._relay.state.visible

@@ -38,7 +38,9 @@ from kingbus.source.monitor.restarts import RestartDetector, ServerProcess
 _log = log.get_logger("receiver")
 
 SPARES: Final = 2
-"""Spare connections per voter: one for the dump, and one to compare the last transaction first."""
+"""The number of idle, logged-in connections that each voting node keeps at a semi-sync source: one
+for the binlog dump, and one to compare the last transaction first.
+"""
 LEADER_CONNECTIONS: Final = 3
 """The number of connections that the leader needs at the source: for the dump, for `SourceWatch`,
 and for the monitor's polls.
@@ -52,7 +54,7 @@ RETRY_SECONDS: Final = 1.0
 REFUSED_SECONDS: Final = 60.0
 ENDED_SECONDS: Final = 10.0
 REPORT_SECONDS: Final = 10.0
-"""Missing connections are reported after this time.
+"""How long a node may lack its spare connections to the source before that is reported.
 
 A shorter lack is normal after a start, or a change of leader or source.
 """
@@ -75,7 +77,7 @@ class _SpareConnection:
     account: SpareAccount
     process: ServerProcess
     asked_at: float | None = None
-    """When the ping that is under way was sent."""
+    """The time at which the unanswered ping was sent, or None if no ping is pending."""
 
     @property
     def is_silent(self) -> bool:
@@ -239,7 +241,9 @@ class SpareConnections:
     async def _fill(
         self, nursery: trio.Nursery, voters: Callable[[], int], has_caught_up: Callable[[], bool]
     ) -> None:
-        """Log in whenever a connection is missing or unfit."""
+        """Open a new spare connection to the source whenever one is missing or does not answer, or
+        its privileges need to be checked again.
+        """
         while (config := self._relay.state.source_config) is not None:
             check = LoginCheck(retry_seconds=REFUSED_SECONDS, privilege_at=math.inf)
             renew_at = trio.current_time()

@@ -46,7 +46,7 @@ class ReceiverStatus:
     status: str
     error: str = ""
     error_code: str = ""
-    """The code of `error` in `health.table`."""
+    """The problem code for `error`, as listed in `health.table`."""
     address: str = ""
     seconds_behind_source: int | None = None
     semi_sync_active: bool = False
@@ -74,7 +74,9 @@ class Outcome:
     """The code of the last decision about the chosen source."""
     hint: str = ""
     fault: str = ""
-    """The error's code in `health.table`, if it has one of its own."""
+    """The specific problem code of the error, as listed in `health.table`, or "" if the error has
+    none.
+    """
     stop: Problem | None = None
     """How the source has diverged from the relay, if that is the error."""
 
@@ -117,22 +119,26 @@ class SessionFacts:
     """
 
     address: str = ""
-    """The address in use or tried last."""
+    """The address of the source that the receiver is using, or tried last."""
     semi_sync_word: str = ""
-    """What the source calls its semi-sync plugin; "" without one."""
+    """The word in the names of the source's semi-sync variables, `master` or `source`. It is ""
+    without the plugin.
+    """
     is_in_group: bool = False
     is_encrypted: bool = False
     clock_difference: float = 0.0
-    """How many seconds the source's clock is ahead."""
+    """The seconds by which the source's clock is ahead of this node's."""
     source_keeps_seconds: int = 0
     """How long the source keeps closed binlog files. 0 means forever or unknown."""
     warnings: tuple[str, ...] = ()
-    """The source's settings that keep transactions from the relay."""
+    """A warning for each setting of the source that keeps transactions from reaching the relay."""
     role_problem: str = ""
     """Why the relay pulls from a replication group member that does not have the role to follow."""
     lapse: Lapse | None = None
     lockout: Problem | None = None
-    """Set if the relay's account may not use the source's reserved connection."""
+    """The problem to report if the relay's MySQL account may not use the connection that the source
+    reserves for administrators, or None.
+    """
     pulses: tuple[SourcePoll, ...] = ()
     """The last few polls of the source's semi-sync and read-only state, the newest last."""
     unsent: GtidSet = field(default_factory=GtidSet)
@@ -141,7 +147,9 @@ class SessionFacts:
     """
     read_only: bool = False
     silent_seconds: float = 0.0
-    """For how long the source has not answered a login, or sent anything in a dump."""
+    """The seconds for which the source has not answered a login, or has sent nothing in a binlog
+    dump.
+    """
     dump: DumpFacts | None = None
 
 
@@ -151,18 +159,20 @@ class StatusContext:
 
     now: float
     silent_seconds_max: float
-    """A source that has sent nothing for so long is reported as silent."""
+    """The seconds without any data after which the source is reported as not answering."""
     channel: str = ""
     choice: SourceChoice | None = None
     wants_semi_sync: bool = False
     problems: Sequence[Problem] = ()
-    """What the monitor has found at the servers."""
+    """The problems that polling has found at the source and the other known database servers."""
     reasons: Sequence[str] = ()
     """Why the relay does not pull from each of the other servers that answer."""
 
 
 def status_of(outcome: Outcome, session: SessionFacts, around: StatusContext) -> ReceiverStatus:
-    """Derive the status that operators see."""
+    """Build the receiver's status for `kingbus source status` from its last connection attempt and
+    its current session.
+    """
     choice, channel, is_running = around.choice, around.channel, outcome.is_running
     if is_running and choice is not None and choice.address != session.address:
         return ReceiverStatus(status="connecting", address=choice.address, choice=choice)
@@ -242,7 +252,9 @@ def lag_of(session: SessionFacts, now: float) -> int | None:
     if not dump.is_behind or not dump.last_event_time:
         return 0
     age = now + session.clock_difference - dump.last_event_time
-    if dump.quiet_seconds is not None:  # anything missing is newer than the last heartbeat
+    # Cap the lag at the age of the last idle heartbeat, because any missing transaction is newer
+    # than that.
+    if dump.quiet_seconds is not None:
         age = min(age, dump.quiet_seconds)
     return max(0, math.floor(age))
 
@@ -327,27 +339,32 @@ def semi_sync_guarantee(session: SessionFacts) -> tuple[bool | None, Problem | N
     if dump is None or dump.acknowledged is None:
         return False, None
     if session.read_only:
-        return None, None  # a read-only server confirms no commits
+        # Report the guarantee as unknown, because a read-only server confirms no commits.
+        return None, None
     if not pulses:
         if dump.acknowledged.is_used:
             return None, None
         word = session.semi_sync_word
         switched_off = SemiSync(word=word, settings={}) if word else None
         return False, unsafe_commits_problem(address, switched_off, others=0)
-    # The dump of the last leader counts as a replica for a moment.
+    # Take the lower count of semi-sync replicas from two polls, because the previous leader's dump
+    # counts as a replica for a moment.
     clients = min(pulse.semi_sync.clients if pulse.semi_sync else 0 for pulse in pulses)
     others = clients - 1 if len(pulses) > 1 else 0
     broken = unsafe_commits_problem(address, pulses[-1].semi_sync, others=others)
     if _is_quiet(session) and dump.acknowledged.position:
         broken = lost_acknowledgements(address, session.pulses) or broken
-    # Commits that wait, while none is released, may be waiting for a lost acknowledgement.
+    # Report the guarantee as unknown while commits are stuck, because an acknowledgement may have
+    # been lost.
     if broken is None and ((len(pulses) == 1 and clients > 1) or are_commits_stuck(pulses)):
         return None, None
     return broken is None and dump.acknowledged.is_used, broken
 
 
 def _lockout(session: SessionFacts) -> Problem | None:
-    """Report the risk of a lockout, if commits would wait so long that an operator must end it."""
+    """Report that the relay could not log in if waiting commits used up the source's connections.
+    This matters only if the semi-sync timeout is too long to end the wait by itself.
+    """
     semi_sync = session.pulses[-1].semi_sync if session.pulses else None
     if semi_sync is None or not semi_sync.is_enabled or session.read_only:
         return None

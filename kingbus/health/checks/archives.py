@@ -40,7 +40,8 @@ def check_archive_lag(report: Report) -> Iterator[Finding]:
     if archive is None or not archive["files_behind"] or not archive["recoverable_until"]:
         return
     if report["source"].get("status") != "running":
-        return  # a stopped receiver leaves nothing new to archive
+        # Report no lag while the receiver is not running, because there is nothing new to archive.
+        return
     if any(each["code"] == "archive-behind" for _, each in member_problems(report)):
         return
     late = report["now"] - parse_time(archive["recoverable_until"])

@@ -84,7 +84,8 @@ def _links_of_source(
 
     unready, readiness = _find_finding(findings, name, "failover-unready"), source.get("failover")
     if unready is None or not (readiness and readiness["guards"]):
-        return  # A missing guard is a fault of its own.
+        # Link nothing if no guard is running, because a missing guard is a fault of its own.
+        return
     yield unready, stopped, ""
     if unready.action.startswith(LIST_INSTANCES):
         causes = [
@@ -106,8 +107,8 @@ def _links_of_source(
 def _links_of_servers(
     report: Report, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
 ) -> Iterator[_Link]:
-    """Link findings that describe the same fault of a recorded server, such as a server that is
-    down and its absent replica.
+    """Link problems that describe the same fault of a database server, such as the server being
+    down and its replica connection being absent.
     """
     status, names = report["cluster_status"], replica_names(report)
     absent = status["away"] if status else ()

@@ -22,7 +22,8 @@ def unknown_sources(report: Report) -> Iterator[Finding]:
     allowed to see it.
     """
     if not Quorum(report["cluster"]).has_leader:
-        return  # `members.majority` reports the cause
+        # Report nothing without a leader, because `members.check_majority` reports that cause.
+        return
     for channel, source in {"": report["source"], **report["named_sources"]}.items():
         if source.get("status") is None and not source.get("forbidden"):
             yield finding(

@@ -15,11 +15,12 @@ from kingbus.health.table import TABLE
 from kingbus.problems import OTHER, Severity
 from kingbus.texts import for_channel
 
-# The values of doctor's `--json`, and its exit codes. People are shown only the severity.
+# These levels appear in `kingbus doctor --json` and decide its exit code. The text output shows
+# only the severity.
 OK: Final = "OK"
 WARNING: Final = "WARNING"
-"""The level of a finding where everything still works, but something will fail or has too little in
-reserve.
+"""The `kingbus doctor` level of a problem where everything still works, but something will fail or
+has too little safety margin.
 """
 BROKEN: Final = "BROKEN"
 """The level of a finding where something does not work now."""
@@ -54,9 +55,11 @@ class Finding:
     is_broken: bool
     subject: str
     problem: str
-    """What is wrong, worded to follow the subject."""
+    """The description of what is wrong, worded to follow the name of the affected node or
+    server.
+    """
     text: str
-    """Subject and problem as a sentence that stands alone."""
+    """The affected node or server and its problem, as one complete sentence."""
     cause: str
     action: str
     """What to do, as a complete command or one short sentence."""
@@ -65,7 +68,9 @@ class Finding:
     headline: str = ""
     """The text for the one-line verdict. If it is empty, the verdict uses `text`."""
     leaves_no_spare: bool = False
-    """Whether the verdict adds that one more failure stops the cluster."""
+    """Whether this problem leaves the cluster without fault tolerance, so that the status line
+    warns that one more failure stops it.
+    """
     plural: str = ""
     """The wording for several replicas with this problem, such as "are cut off"."""
     follows: Consequence | None = None
@@ -110,7 +115,9 @@ class Finding:
         def completed(command: str) -> str:
             try:
                 return complete(command)
-            except (ValueError, IndexError):  # another member's text may be anything
+            # Leave a command unchanged if it cannot be parsed, because its text may come from
+            # another node.
+            except (ValueError, IndexError):
                 return command
 
         def in_sentences(text: str) -> str:
@@ -190,7 +197,9 @@ def _with_consequence(cause: Finding, consequence: Finding) -> Finding:
     assert consequence.follows is not None
     effect = consequence.follows.effect and f"; {consequence.follows.effect}"
     worse, advice = worst_first([cause, consequence])[0], cause.advice
-    if consequence.severity == "down":  # its advice has a way out, or warns of a wrong one
+    # Include the advice of a consequence that is an outage, because it names a way out or warns of
+    # a wrong one.
+    if consequence.severity == "down":
         own = advice.removesuffix(".")
         advice = consequence.advice if own in consequence.advice else f"{own}. {consequence.advice}"
     return replace(

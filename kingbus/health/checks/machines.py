@@ -1,4 +1,6 @@
-"""Findings about the members' machines: their disks, the reserve and open files. Pure."""
+"""Finds problems with the machines of the cluster's nodes: disks, reserved disk space and open
+files. This module does no I/O.
+"""
 
 from collections.abc import Iterator
 from typing import Final

@@ -86,7 +86,9 @@ def check_majority(report: Report) -> Iterator[Finding]:
 def absent(report: Report) -> Iterator[Finding]:
     """Report members that are down, or that run but do not answer."""
     if _members_with_leader(report):
-        return  # the fault is this node's
+        # Do not blame the other nodes, because they have a leader and only this node is
+        # disconnected.
+        return
     rows = member_rows(report)
     silent = [each["name"] for each in rows if each["state"] == "no answer"]
     quorum = Quorum(report["cluster"], silent)
@@ -129,7 +131,9 @@ def _for_member_down(
         action = f"check the machine of {name}, and the network to it"
         start = "check its machine and the network to it. If it does not run"
     advice = f"{start}: `kingbus run --config FILE`"
-    if quorum.has_leader:  # membership changes need a leader
+    # Advise replacing or removing the node only if there is a leader, which membership changes
+    # need.
+    if quorum.has_leader:
         argument = shell_arguments(name)
         advice += (
             f". If its disk is lost: `kingbus member replace {argument}`, then start it with an "

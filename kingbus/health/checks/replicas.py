@@ -81,8 +81,8 @@ def lost(report: Report) -> Iterator[Finding]:
 
 
 def away(report: Report) -> Iterator[Finding]:
-    """Report absent replicas that are neither refused nor cut off. This is only a warning unless
-    most replicas are absent.
+    """Report disconnected replicas that could still resume replication. This is only a warning
+    unless most replicas are disconnected.
     """
     names, most, unlisted = replica_names(report), _most_are_away(report), _unlisted_cause(report)
     for replica in _absent_replicas(report):
@@ -123,7 +123,8 @@ def _with_move(found: Finding, report: Report, replica: SeenReplicaData) -> Find
     command = add_command(row["address"]) + ("" if row["may_promote"] else " --no-promote")
     command = for_channel(command, channel)
     advice = f"if it knows only {down}, move it: `{command}`. Otherwise, {found.advice}"
-    return replace(found, action=command, advice=advice, plural="")  # each has its own command
+    # Keep this finding from being merged with others, because each replica needs its own command.
+    return replace(found, action=command, advice=advice, plural="")
 
 
 def _most_are_away(report: Report) -> str:
@@ -169,7 +170,9 @@ def _rebuild_advice(replica: SeenReplicaData) -> str:
 
 
 def _absent_replicas(report: Report) -> list[SeenReplicaData]:
-    """List the absent replicas that were not refused, those that will be cut off soonest first."""
+    """List the disconnected replicas that the relay did not refuse. Those whose binlog files will
+    be purged soonest come first.
+    """
     status = report["cluster_status"]
     found = status["away"] if status else ()
     return sorted((each for each in found if not each.get("refusal")), key=urgency)

@@ -60,14 +60,14 @@ def check_receivers(report: Report) -> Iterator[Finding]:
         if source["status"] == "running":
             continue
         if lacks_room and error_code_of(source) == "reserve-full":
-            continue  # another finding has the cause
+            continue  # Skip the source, because another finding already reports the full disk.
         of_source = (
             problem
             for problem in source.get("problems") or ()
             if problem["subject"] == source.get("current_addr")
         )
         if any(problem["code"] == error_code_of(source) for problem in of_source):
-            continue  # `servers` reports this problem
+            continue  # Skip the source, because `servers` already reports this problem.
         yield _not_pulled(source, _name(source, channel)).of_channel(channel)
 
 
@@ -121,7 +121,9 @@ def _with_outage(found: Finding, source: SyncerStatusData) -> Finding:
     if found.code in {"source-stopped", "source-password", "source-privilege"}:
         address = source.get("current_addr") or source["mysql_addr"]
         advice = f"{advice.removesuffix('.')}. {release(address)}"
-    if holds_commits(source):  # `waiting` reports the waiting commits
+    # Leave the text unchanged, because `waiting` reports long-waiting commits as a finding of their
+    # own.
+    if holds_commits(source):
         return replace(found, is_broken=True, advice=advice)
     headline = f"{found.headline}; {COMMITS_WAIT}"
     if found.code == "source-unreachable":
@@ -148,13 +150,14 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
         action = "wait for the receiver to connect; only if that fails, bring the source back"
         found = finding("source-unreachable", name, problem, headline=headline, action=action)
         return replace(found, is_broken=False)
-    # The leader's hint is more specific than the table: it names the sets and addresses.
+    # Prefer the leader's hint to the general advice, because it names the GTID sets and addresses.
     hint = source.get("hint", "") if source.get("code") not in {None, "refused"} else ""
     code = code if code in _FAILURES else "source-error"
     problem = _FAILURES.get(code, "the relay receives nothing from it")
     cause = error.removesuffix(f" ({hint})")
     what = f"source {status}"
-    # Trying again does not help where an operator has to decide.
+    # Point to the status instead of advising a retry, which does not help where an operator has to
+    # decide.
     action = "kingbus source status" if hint and code == "source-error" else ""
     if code == "source-unreachable":
         is_waiting = source.get("code") not in {None, "unreachable", "source"}
@@ -239,7 +242,9 @@ def _keep_longer(source: SyncerStatusData, lacks: float) -> str:
     """Advise a longer binlog retention: 30 days, or a week more than the relay's lag if that is
     longer.
     """
-    if not source.get("source_keeps_seconds"):  # only a provider deletes files at once
+    # Refer to the cloud provider's settings, because only a managed server deletes binlog files at
+    # once.
+    if not source.get("source_keeps_seconds"):
         return "raise the binlog retention in the settings of the source's provider"
     days, version = max(30, int(lacks // 86400) + 8), source.get("source_version") or ""
     if version_of(version).is_mariadb_or_before(8):

@@ -42,11 +42,16 @@ def check_member_problems(report: Report) -> Iterator[Finding]:
     for name, problem in found:
         code = problem["code"]
         if code == "disk-small" and name in dict(measures_of(report)):
-            continue  # raised at startup; `machines.room` checks the present state
+            # Skip this warning from the node's start, because `machines.check_disk_space` checks
+            # the present state.
+            continue
         if code == "no-redundancy":
-            continue  # `members.redundancy` reports this with better advice
+            # Skip this problem, because `members.check_redundancy` reports it with better advice.
+            continue
         if code == NO_TAKEOVER and is_source_away:
-            continue  # every voter would repeat the receiver's problem
+            # Skip this problem while the source is unreachable, because every voting node would
+            # repeat that failure.
+            continue
         names = ", ".join(dict.fromkeys(name for name, each in found if each["code"] == code))
         yield finding_from_member(
             problem,

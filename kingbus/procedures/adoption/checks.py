@@ -269,9 +269,10 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
     """
     facts, applied = survey.facts, _applied_gtids(survey)
     if must_drain(survey, channel):
-        return  # the move checks again, once the position is known
+        return  # Skip this check for now. The move repeats it once the GTID position is known.
     if lost := gtids_beyond(facts, written_by(facts.uuid, survey.relay.executed), applied):
-        # A replica skips events with its own server id, so it would never get these.
+        # Require a new copy, because a replica skips events with its own server id and would never
+        # get these transactions back.
         raise InexactRewindError(f"it has lost transactions that it wrote: {short(lost)}")
     missing = gtids_beyond(facts, survey.purged, applied)
     if channel is None:

@@ -69,21 +69,23 @@ class Move:
         self._run_on_channel(self._dialect.start, link.name)
 
     def halt(self, plan: Plan) -> None:
-        """Stop only those threads of the planned channel that must stop before its source can
-        change.
+        """Stop the replication threads that must not run while the channel is pointed at the relay.
+        The SQL thread keeps running where possible, so that the relay log is kept.
         """
         if plan.channel is None:
             return
         link = plan.channel.link
         deadline = time.monotonic() + LOCK_SECONDS_MAX
-        while blocks_applier(self._server, seconds=0):  # STOP REPLICA would wait for that lock
+        # Wait until no session blocks the applier, because STOP REPLICA would hang on that lock.
+        while blocks_applier(self._server, seconds=0):
             if time.monotonic() > deadline:
                 raise applier_is_blocked(self._server.address)
             time.sleep(10 * _POLL_SECONDS)
         self.stop(link, "IO_THREAD")
         if plan.drains:
             self._drain(link.name)
-        # MySQL keeps the relay log, and with it a delayed backlog, while the applier runs.
+        # Stop the applier only where necessary, because MySQL keeps the relay log, and with it a
+        # delayed replica's backlog, only while the applier runs.
         if self._dialect.is_mariadb or not link.is_by_gtid:
             self._run_on_channel(self._dialect.stop, link.name)
 
@@ -109,7 +111,7 @@ class Move:
         ours = {domain: end for domain, end in wanted.last.items() if domain in domains}
         if ours.items() <= present().last.items():
             return
-        # MariaDB sets the position only while no channel runs.
+        # Pause all replication channels, because MariaDB sets gtid_slave_pos only while none runs.
         with ExitStack() as resume:
             for link in (each for each in self._server.replica_status() if not each.is_stopped):
                 if link.delay or link.seconds_behind > DRAIN_SECONDS_MAX:
@@ -137,7 +139,8 @@ class Move:
         new = settings.to_relay(dialect, old, route.node, login, tls=route.tls, moves=moves)
         if halted.applies and settings.FAILOVER in new:
             self._postponed = {each: new.pop(each) for each in (settings.FAILOVER, "RETRY_COUNT")}
-            # until `finish`, the channel has no other node to fail over to
+            # Keep retrying this node, because automatic failover is not enabled until `finish`
+            # runs.
             new["RETRY_COUNT"] = "86400"
         password = settings.password_of(server, name) if old and login else None
         if moves:
@@ -186,7 +189,9 @@ class Move:
         channel = quoted(name)
         listed: list[tuple[object, ...]] = []
         groups: list[tuple[object, ...]] = []
-        with suppress(ServerRefusedError):  # the user may not see the lists
+        # Ignore a refusal, because the MySQL user may lack the privilege to read the failover
+        # lists.
+        with suppress(ServerRefusedError):
             listed = server.rows(_LISTED, (name,))
             groups = server.rows(_MANAGED, (name,)) if halted.address else []
         for host, port, namespace, weight in listed:

@@ -28,7 +28,9 @@ class Step(Enum):
     """The kinds of changes, in the order in which they are made."""
 
     REJOIN = auto()
-    """Treat the server as `source rejoin` does, because clients may still write there."""
+    """Make the server read-only and attach it as `kingbus source rejoin` does, because it is a
+    former source where clients may still write.
+    """
     SEMI_SYNC_OFF = auto()
     READ_ONLY = auto()
     STOP_DUPLICATES = auto()

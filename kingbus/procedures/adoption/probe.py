@@ -32,7 +32,9 @@ from kingbus.source.choice.fitness import leads_to
 
 CONNECT_SECONDS_MAX: Final = 10.0
 NEW_USER_SECONDS: Final = 2.5
-"""How long a refused login is retried, because a follower may not know a new user yet."""
+"""How long a refused replication login is retried, because a newly created relay user may not have
+reached every cluster node yet.
+"""
 ACCEPTED_SECONDS: Final = 1.5
 """If a connection lasts this long without an error, its user is taken to have the right to
 replicate.
@@ -83,7 +85,8 @@ class Probe:
         thread.
         """
         failures: list[str] = []
-        # MariaDB allows only one channel for an address, so the probe must take another node.
+        # Collect the addresses that are in use. MariaDB allows only one channel for each source
+        # address, so the test connection must go to another node.
         taken = {each.address: each for each in facts.links if each.name != PROBE_CHANNEL}
         taken = taken if facts.dialect.is_mariadb else {}
         borrowed = "" if facts.has_one_channel else None
@@ -123,7 +126,8 @@ class Probe:
         try:
             yield login
         finally:
-            with suppress(KingbusError):  # the next run reuses a leftover user
+            # Ignore a failure to drop the temporary user, because the next run reuses that user.
+            with suppress(KingbusError):
                 self._relay.drop_user(prefix, facts.server_id)
 
     def _try(
@@ -134,7 +138,9 @@ class Probe:
         route: Route,
         login: tuple[str, str],
     ) -> ReplicaStatus:
-        """Connect once, and return the state that the connection has reached."""
+        """Make the server connect to the relay once as a replica, and return the resulting replica
+        status.
+        """
         if facts.has_one_channel and link is not None:
             return self._try_in_place(server, facts, link, route, login)
         dialect, name = facts.dialect, "" if facts.has_one_channel else PROBE_CHANNEL
@@ -175,7 +181,8 @@ class Probe:
         try:
             server.ask(stop, seconds=STOP_SECONDS_MAX)
             (stopped,) = server.replica_status()
-            # MySQL keeps the relay log only while the applier runs.
+            # Remember where to resume. If the applier is stopped, MySQL discards the relay log, so
+            # replication must resume at the executed position.
             position = stopped.read_until if stopped.applies else stopped.executed_until
             server.ask(dialect.change_source(new if link.is_by_gtid else new | _NO_FILE))
             try:

@@ -53,10 +53,14 @@ from kingbus.statements.statement import Table
 from kingbus.texts import plain, shell_word
 
 CHECK_SECONDS_MAX: Final = 20.0
-"""How long a refusal is put off while running replication may still remove its cause."""
+"""How long `instance add` repeats a failed check whose cause, such as replication lag, may pass by
+itself.
+"""
 CONNECT_SECONDS_MAX: Final = 30.0
 APPLY_SECONDS: Final = 3.0
-"""How long the applier is watched for an error if it finishes no transaction, as with a delay."""
+"""How long a newly attached replica is watched for an applier error if it commits no transaction,
+as with a delayed replica.
+"""
 FORGET_SECONDS_MAX: Final = 10.0
 READ_ONLY_TRIES: Final = 5
 TOOLS: Final = (
@@ -160,9 +164,9 @@ class Adoption:
                 if time.monotonic() >= deadline:
                     raise
                 time.sleep(0.5)
-        # The leader answers this comparison only for a role that may also record the server later,
-        # so it checks the permission too. On MariaDB, transactions from other servers would look
-        # like a different history, so that error is ignored.
+        # Compare the server's history with the relay's. The request also proves that the operator
+        # may record the server later. On MariaDB, ignore a mismatch if the server has transactions
+        # from other sources, because those look like a different history.
         may_differ = survey.foreign and survey.facts.dialect.is_mariadb
         with suppress(InexactRewindError) if may_differ else nullcontext():
             Comparison(self._member, self._request, self._options.account).check_rows_agree()
@@ -204,7 +208,7 @@ class Adoption:
         """
         facts, link = survey.facts, planned.link
         if facts.filters or (link and (link.filters or link.delay)):
-            return  # no promotion takes such a server in any case
+            return  # Skip the check, because a filtered or delayed replica is never promoted.
         with self._source() as source:
             try:
                 self._suspects = contents.suspects(self._server, source)
@@ -215,10 +219,13 @@ class Adoption:
                 self._recheck_missing_tables()
 
     def _recheck_missing_tables(self) -> None:
-        """Let the server catch up, and refuse it if it still lacks the suspected tables."""
+        """Let the replica catch up with the source, and refuse it if the tables that seemed to be
+        missing are still missing.
+        """
         with self._source() as source:
             catch_up(self._member, self._server, look(source).executed, self._report)
-            source.close()  # the wait may have outlasted the connection's wait_timeout
+            # Reconnect to the source, because the wait may have exceeded its wait_timeout.
+            source.close()
             lacking = contents.still_lacking(self._server, source, self._suspects)
         self._suspects = {}
         if lacking:
@@ -258,7 +265,8 @@ class Adoption:
     # -- the changes ------------------------------------------------------------------------
 
     def _rejoin(self, route: Route | None) -> None:
-        self._server.close()  # this frees the lock
+        # Close the connection to release its named lock, which the rejoin needs.
+        self._server.close()
         options = replace(self._options, tls=route.tls if route else self._options.tls)
         rejoin = Rejoin(self._member, options, self._report)
         rejoin.run()
@@ -301,7 +309,8 @@ class Adoption:
 
     def _roll_back(self, undo: ExitStack, move: Move) -> str:
         """Undo the changes, and return a sentence that describes the server's resulting state."""
-        self._server.close()  # the failure may have interrupted a statement
+        # Reconnect before undoing, because the failure may have interrupted a statement.
+        self._server.close()
         try:
             undo.close()
         except KingbusError as error:
@@ -312,8 +321,8 @@ class Adoption:
 
     @contextmanager
     def _marking_partial_copy(self) -> Iterator[None]:
-        """Mark a recorded server as wiped if the block finds that it lacks tables, so that no guard
-        promotes it.
+        """Record a known server as having lost its data if the block finds that tables are missing,
+        so that automatic failover never promotes it.
         """
         try:
             yield
@@ -349,7 +358,8 @@ class Adoption:
             except ServerRefusedError as error:
                 if error.code != _LOCK_WAIT_TIMEOUT:
                     raise
-                time.sleep(1)  # the applier and other writers go on meanwhile
+                # Pause before the next attempt, so that the applier and other writers can proceed.
+                time.sleep(1)
             else:
                 server.ask("SET SESSION lock_wait_timeout = 60")
                 return
@@ -391,7 +401,8 @@ class Adoption:
                     {"uuid": facts.uuid}, channel=self._options.channel
                 )
             except AdminApiError as error:
-                if error.status == HTTPStatus.CONFLICT:  # the relay still sees it attached
+                # Retry while the relay still sees the replica as connected.
+                if error.status == HTTPStatus.CONFLICT:
                     time.sleep(0.5)
                     continue
             return
@@ -403,7 +414,8 @@ class Adoption:
         login = relay.create_user(prefix, facts.server_id, otherwise=relay_users.NAME_ONE)
 
         def drop() -> None:
-            with suppress(KingbusError):  # the relay may be the cause of the failure
+            # Ignore errors during this cleanup, because the relay may be the cause of the failure.
+            with suppress(KingbusError):
                 if not move.is_final:
                     relay.drop_user(prefix, facts.server_id)
 

@@ -32,7 +32,9 @@ from kingbus.servers.server import Account, Server
 from kingbus.statements.statement import Table
 
 RELAY_SECONDS_MAX: Final = 5.0
-"""How long the relay gets to receive what a direct replica has received a moment earlier."""
+"""How long to wait for the relay to receive transactions that a direct replica of the source
+already has.
+"""
 _POLL_SECONDS: Final = 0.05
 
 

@@ -14,7 +14,9 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.servers.facts import Facts
 
 MEASURE_SECONDS: Final = 5.0
-"""The time over which the applier's rate is measured, while it has a backlog."""
+"""The length of the window over which a lagging replica's rate of applying transactions is
+measured.
+"""
 
 
 class Backlog:

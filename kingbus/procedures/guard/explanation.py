@@ -1,4 +1,6 @@
-"""Tells the leader why a guard has chosen its candidate, without delaying the promotion."""
+"""Tells the cluster's leader why the failover guard chose a replica for promotion, without delaying
+the promotion.
+"""
 
 import threading
 from collections.abc import Iterator
@@ -42,8 +44,8 @@ def explaining(member: Member, channel: str, body: ExplainChoice) -> Iterator[No
 
 
 def _send(member: Member, channel: str, body: ExplainChoice) -> bool:
-    """Send the reasons once. Return False if the member or the leader runs a version that does not
-    accept them.
+    """Send the reasons for choosing a failover candidate to the cluster once. Return False if the
+    node or the leader runs a version that does not accept them.
     """
     try:
         member.api.post_binlog_syncer_guard_reasons(

@@ -35,8 +35,8 @@ class Do(Enum):
     MOVE = auto()
     """Point a replica that cannot reach its node at another node."""
     NOTE_START = auto()
-    """Record that the server has assumed its role since its last start. Later changes at the server
-    are attributed to an operator.
+    """Record that the server has been in its intended role since its last restart. The guard then
+    treats later changes of its settings as an operator's, and leaves them alone.
     """
     NOTE_WIPE = auto()
 
@@ -73,12 +73,16 @@ def decide(
         return Action(Do.WATCH, why=obstacle if is_lost else "")
     if state == SWITCHED and not is_lost and begun not in failed:
         return Action(Do.PROMOTE, begun)
-    if state == SWITCHED and ready:  # the candidate died, or cannot be made writable
+    # Promote another replica if the relay has switched to a candidate that died or cannot be made
+    # writable.
+    if state == SWITCHED and ready:
         return Action(Do.PROMOTE, ready[0])
     if state == BEGUN and is_lost and begun in ready:
         return Action(Do.PROMOTE, begun)
     if state == CALLING_OFF or (state == BEGUN and view["reach"] != "unknown"):
-        return Action(Do.CALL_OFF)  # refused while the promotion is still running
+        # Cancel the unfinished promotion. The attempt is refused if a command is still running that
+        # promotion.
+        return Action(Do.CALL_OFF)
     if not is_lost:
         return Action(Do.WATCH)
     if not ready:
@@ -138,7 +142,8 @@ def tend(
     server's state at the previous poll.
     """
     record = view["promotion"]
-    if entry.identity not in {"", facts.uuid}:  # another server now has this address
+    # Leave the server alone if its UUID shows that a different server now has this address.
+    if entry.identity not in {"", facts.uuid}:
         return Do.WATCH
     if entry.role == SEEDING or entry.is_wiped or facts.is_in_group:
         return Do.WATCH
@@ -177,13 +182,18 @@ def _decide_for_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do
     is_found_in_use = facts.is_writable and not entry.started
     if view.get("semi_sync") and not is_found_in_use and _needs_semi_sync(facts):
         return Do.PROTECT
-    if view["reach"] != "heard":  # the relay pulls only from a source that has lost no commits
+    # Wait until the relay replicates from the source, which proves that the source has lost no
+    # commits.
+    if view["reach"] != "heard":
         return Do.WATCH
     if facts.is_writable or read_only.is_read_only_by_operator(entry, facts):
         return Do.NOTE_START if is_new_start else Do.WATCH
-    if entry.suspect:  # the server may have lost rows in a crash, although it has all GTIDs
+    # Keep the server read-only if it may have lost rows in a crash, even though it has all GTIDs.
+    if entry.suspect:
         return Do.WATCH
-    is_told = "semi_sync" in view  # a leader of 0.3.0 does not say whether commits must wait
+    # Make the source writable only if the leader says whether semi-sync is required, which version
+    # 0.3.0 does not.
+    is_told = "semi_sync" in view
     return Do.OPEN if is_told and not facts.loading else Do.WATCH
 
 
@@ -192,7 +202,9 @@ def _is_standby(view: GuardViewData, facts: Facts) -> bool:
     evidence = view.get("primary_evidence", "")
     if facts.is_writable or evidence == "promoted":
         return False
-    if evidence == "wrote":  # a channel that is stopped or cannot connect is then a leftover
+    # The source has written transactions of its own, so ignore replication channels that are
+    # stopped or cannot connect as leftovers.
+    if evidence == "wrote":
         return any(link.receives != "No" and not link.receive_error for link in facts.links)
     return evidence == "standby" or bool(facts.links)
 
@@ -209,7 +221,9 @@ def _decide_for_lost_source(entry: Instance, facts: Facts) -> Do:
 
 
 def _decide_for_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
-    """Decide on a replica, or on a former source that is left to an operator."""
+    """Choose the guard's next step for a replica, or for a former source that is not rejoined
+    automatically.
+    """
     links = [link for link in facts.links if leads_to(link, ours)]
     is_former = entry.role == FORMER_SOURCE
     has_restarted = entry.started not in {0, facts.started}
@@ -239,7 +253,8 @@ def stuck_links(facts: Facts) -> list[ReplicaStatus]:
     if dialect.has_source_lists or facts.backup_lock or facts.is_applier_blocked:
         return []
     links = [each for each in facts.links if each.cannot_connect and each.is_by_gtid]
-    # A move discards MariaDB's relay log, whose transactions the relay may have purged.
+    # Skip a MariaDB channel with a backlog, because moving it discards its relay log, whose
+    # transactions the relay may have purged.
     return [
         each for each in links if each.applies and not (dialect.is_mariadb and each.has_backlog)
     ]
@@ -251,7 +266,9 @@ def _was_reset(before: Facts, facts: Facts) -> bool:
     """
     if (before.uuid, before.started) != (facts.uuid, facts.started):
         return False
-    if gtids_beyond(facts, before.executed, facts.executed):  # a rewind removes only its own
+    # GTIDs have disappeared. Count that as a reset only if other servers' GTIDs are gone too,
+    # because a rewind removes only the server's own.
+    if gtids_beyond(facts, before.executed, facts.executed):
         had, has = (written_by_others(each.uuid, each.executed) for each in (before, facts))
         return has < had or not facts.executed
     # Loading a dump resets and sets the GTIDs in quick succession, so no poll may have seen them

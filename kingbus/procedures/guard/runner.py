@@ -81,8 +81,8 @@ class Guard:
         self._unrecorded = list(options.candidates)
         self._view: GuardViewData | None = None
         self._idle_until = 0.0
-        """The monotonic time until which the watcher threads may act on the leader's latest
-        view.
+        """The monotonic time until which the threads that watch the database servers may act on the
+        cluster state that the leader last sent.
         """
         self._lost: tuple[str, float] | None = None
         """The address of the lost source, and the monotonic time at which this guard first saw it
@@ -123,7 +123,9 @@ class Guard:
             source = f"the source is {view['source']}; " if view["source"] else ""
             self._say("readiness", source + ready)
             if not view["is_guarded"]:
-                with suppress(AdminApiError):  # the view's obstacle says why
+                # Ignore a failure here, because the leader reports its cause as an obstacle to
+                # failover.
+                with suppress(AdminApiError):
                     self._set_guard_expected(is_guarded=True)
             failed = [each for each, until in self._failed.items() if time.monotonic() < until]
             judgements = self._judgements(view)
@@ -146,7 +148,9 @@ class Guard:
         except AdminApiError as error:
             if self._view is None and error.status in _NOT_ALLOWED:
                 raise
-            self._lost = None  # the source may return while this guard cannot see it
+            # Restart the timer of the source's outage, because the source may return while this
+            # guard cannot reach the relay.
+            self._lost = None
             self._say("relay", f"the relay: {error.explain()}")
             self._handle_relay_outage()
             if error.status in _NOT_ALLOWED or not should_retry(self._member, error):
@@ -167,7 +171,9 @@ class Guard:
 
     def _is_approved(self, view: GuardViewData, address: str) -> bool:
         approved = view.get("approved")
-        if approved is None:  # with a leader of 0.4.0, all recorded addresses are approved
+        # A leader of version 0.4.0 sends no list of approved addresses, so accept all recorded
+        # ones.
+        if approved is None:
             approved = list(self._entries(view))
             if record := view["promotion"]:
                 approved += [record["candidate"], record["replaces"]]
@@ -175,8 +181,9 @@ class Guard:
         return address in approved or address in self._options.candidates
 
     def _with_approval(self, view: GuardViewData) -> GuardViewData:
-        """Return the view, with an obstacle to failover added if the guard may not log in at the
-        source and so cannot fence it.
+        """Return the leader's view of the cluster, marked as unable to fail over if no
+        administrator has approved the source's address. The guard could not log in there to make
+        the source read-only.
         """
         source = view["source"]
         if view["obstacle"] or not source or self._is_approved(view, source):
@@ -185,21 +192,24 @@ class Guard:
         return view | {"obstacle": why}
 
     def _with_testimony(self, view: GuardViewData) -> GuardViewData:
-        """Warn the relay if this guard has reason to think that commits are not safe; see
-        `witness`.
+        """Warn the relay if this guard has seen that the source may have committed without
+        semi-sync; see `witness`.
 
-        Returns the view on which to base decisions, with that reason added as an obstacle to
-        failover.
+        Returns the leader's view of the cluster, with that reason added as an obstacle to failover.
         """
         source, now = view["source"], time.time()
         for watcher in self._watchers.values():
             watcher.is_relay_away = False
         doubt = self._testimony.about(source).doubt(now, view.get("seconds_since_outage"))
-        if doubt and view.get("semi_sync", True):  # a leader of 0.3.0 omits this field
+        # Assume that semi-sync is required if the field is missing, as with a leader of version
+        # 0.3.0.
+        if doubt and view.get("semi_sync", True):
             self._report_unsafe_commits(view, doubt)
             obstacle = view["obstacle"] or f"confirmed commits are not safe: {doubt}"
             return view | {"obstacle": obstacle}
-        if not doubt:  # the relay is up, so `semi-sync off` can notify it directly
+        # Restart the observation period, because the relay is up and `semi-sync off` can notify it
+        # directly.
+        if not doubt:
             self._testimony.change(source, lambda each: each if each.seen else each.settled(now))
         elif view["reach"] == "heard":
             self._testimony.change(source, lambda each: each.settled(now))
@@ -238,8 +248,8 @@ class Guard:
             )
 
     def _follow(self, view: GuardViewData) -> None:
-        """Adopt the leader's new view: start a watcher for each new instance, and record the
-        configured candidates at the relay.
+        """Take over the cluster state that the leader has just sent: start a watcher thread for
+        each new database server, and record the configured failover candidates at the relay.
         """
         self._view = view
         for entry in self._entries(view).values():
@@ -266,8 +276,8 @@ class Guard:
                 self._say("record", f"the candidates are not recorded: {error.explain()}")
 
     def _entries(self, view: GuardViewData) -> dict[str, Instance]:
-        """Return the recorded instances by address, adding the entries that members of older
-        versions cannot store.
+        """Return the known database servers by address, including those that cluster nodes of older
+        versions cannot record.
         """
         found = {each["address"]: Instance.of(each) for each in view.get("instances", ())}
         for address in view["awaiting_rejoin"]:
@@ -300,9 +310,8 @@ class Guard:
                     due_at, last = time.monotonic() + pause, news
                     seen = self._testimony.about(entry.address).seen
                     if seen and view["reach"] == "lost" and not watcher.is_relay_away:
-                        self._report_unsafe_commits(
-                            view, seen
-                        )  # the main thread may be busy with a promotion
+                        # Report from this thread, because the main thread may be promoting.
+                        self._report_unsafe_commits(view, seen)
         except Exception as error:  # noqa: BLE001 - raised by `run`
             self._crash = error
 
@@ -326,8 +335,8 @@ class Guard:
         return time.monotonic() - self._lost[1] if self._lost else 0.0
 
     def _judgements(self, view: GuardViewData) -> list[Judgement]:
-        """Judge each instance's fitness for promotion, and return the results in order of
-        preference.
+        """Judge whether each known database server could be promoted, and return the results in
+        order of preference.
         """
         entries, named = self._entries(view), self._options.candidates
         found = [entries.pop(each) for each in named if each in entries]
@@ -342,7 +351,8 @@ class Guard:
             candidate, why = self._readiness(self._view)
             body |= {"source": self._view["source"], "candidate": candidate}
             body["obstacle"] = plain(why, 3000)
-            # version 0.3.0 refuses `facts`
+            # Send the servers' observed state only to a leader that accepts it, which version 0.3.0
+            # does not.
             if "instances" in self._view and not self._said.get("relay"):
                 sights = {each: self._watchers[each].sight for each in self._entries(self._view)}
                 body["facts"] = {
@@ -421,7 +431,7 @@ class Guard:
             return
         self._report(f"promoted {address}")
         self._show(promotion.notes)
-        # In a thread, so that a hook that hangs does not keep the guard from watching.
+        # Run the hook in a thread, so that a hanging hook does not keep the guard from watching.
         threading.Thread(target=self._options.promoted, args=(address,), daemon=True).start()
 
     def _show(self, notes: Sequence[str]) -> None:

@@ -32,7 +32,9 @@ from kingbus.texts import plain
 
 RETRY_SECONDS_MAX: Final = 15.0
 MOVE_SECONDS: Final = 5.0
-"""The pause between two moves of a replica, which may be unable to reach any node."""
+"""The pause before the guard points a replica at yet another relay node, since the replica may be
+unable to reach any node.
+"""
 _STEP_DESCRIPTIONS: Final = {
     Do.PROTECT: "protected by semi-sync",
     Do.OPEN: "made writable",
@@ -52,14 +54,17 @@ def _run_keeping_lock_alive(server: Server, work: Callable[[], None]) -> None:
     `work` uses other sessions.
     """
     done = in_background(work)
-    with suppress(KingbusError):  # a rewind kills the session, but then nobody promotes
+    # Ignore a lost session. A rewind kills the session, but no promotion runs during a rewind.
+    with suppress(KingbusError):
         while not wait([done], timeout=LOCK_SECONDS / 3).done:
             server.rows("SELECT 1")
     done.result()
 
 
 class Steps:
-    """Performs steps at one server, in one thread. `may_act` says whether a view is current."""
+    """Performs the failover guard's actions on one database server, in one thread. `may_act` says
+    whether the cluster state behind an action is still current.
+    """
 
     def __init__(
         self,
@@ -94,7 +99,7 @@ class Steps:
             return False
         except KingbusError as error:
             if isinstance(error, ServerRefusedError) and error.is_full:
-                return False  # a connection may be free at the next poll
+                return False  # The server has too many connections, so try again at the next poll.
             if error.explain() != self._failure[1]:
                 undone = _STEP_DESCRIPTIONS.get(do, "recorded")
                 self.report(f"{entry.address} is not {undone}: {error.explain()}")
@@ -118,7 +123,9 @@ class Steps:
             if view.get("keeps_instances") and self._has_changed(view):
                 return
             if do is Do.NOTE_WIPE:
-                if server.holds(REJOIN_LOCK):  # a rewind resets the GTIDs too
+                # Record a loss of data only if no rejoin is running, because its rewind also resets
+                # the GTIDs.
+                if server.holds(REJOIN_LOCK):
                     self._note(view, entry, is_wiped=True)
                     self.report(f"{entry.address} was wiped, and is left alone")
             elif entry.role == SOURCE:
@@ -147,13 +154,17 @@ class Steps:
             why = f"it cannot reach {stuck[0]}, which is no member's listener, or the only one left"
             raise KingbusError(why)
         with self._locked() as server:
-            for link in stuck_links(look(server)):  # the channel may have changed since
+            # Read the channels again under the lock, because they may have changed since the last
+            # poll.
+            for link in stuck_links(look(server)):
                 if (node := nodes.get(link.address)) and self.may_act(view):
                     stop, change, start = attachment.move_statements(facts.dialect, link.name, node)
                     try:
                         server.perform([stop, change], seconds=STOP_SECONDS_MAX)
                     finally:
-                        server.ask(start)  # a stopped channel would look like an operator's choice
+                        # Always restart the channel, because the guard would assume that an
+                        # operator had stopped it.
+                        server.ask(start)
                     self.report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
 
     def _has_changed(self, view: GuardViewData) -> bool:
@@ -172,7 +183,9 @@ class Steps:
     ) -> None:
         facts = look(server)
         if facts.started != started:
-            return  # the server restarted again, and the relay has not judged that yet
+            # Do nothing, because the server has restarted again and the relay has not yet checked
+            # it for lost commits.
+            return
         status = self.member.api.get_binlog_syncer_status(channel=self.options.channel)
         record = status["promotion"]
         is_settled = record is None or record["state"] not in OPEN
@@ -203,13 +216,16 @@ class Steps:
         try:
             rejoin.run()
         except (MaybeConfirmedError, RebuildError) as error:
-            if facts.executed == facts.purged:  # the server has no transactions to keep
+            # Record the server as wiped if its binary log has no transactions that could be saved.
+            if facts.executed == facts.purged:
                 self._note(view, entry, is_wiped=True)
             else:
                 why = error.explain() if isinstance(error, RebuildError) else str(error)
                 self._note(view, entry, held=plain(why, 3000), started=facts.started)
             raise
-        except PromotionError:  # the user may have enough privileges for a fence
+        # The MySQL user lacks privileges for a rejoin, but may still be able to make the server
+        # read-only.
+        except PromotionError:
             if entry.awaits_rejoin and facts.is_writable:
                 self._fence(facts)
             raise
@@ -229,7 +245,9 @@ class Steps:
         """
         facts, record = look(source), view["promotion"]
         if facts.guards or (record is not None and record["state"] in OPEN):
-            return  # the last step of a promotion moves the events
+            # Save nothing while the source is read-only or a promotion is running, because the
+            # promotion moves the scheduled events itself.
+            return
         found = events.schedule_at(source, facts)
         if found is not None and found != schedule_of(view["schedule"]):
             self.member.api.put_binlog_syncer_guard(

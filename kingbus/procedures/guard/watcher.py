@@ -56,8 +56,8 @@ class PollResult:
     backlog: int = 0
     """The estimated seconds that the server needs to apply its relay log."""
     suspect: str = ""
-    """Why the relay considers the server suspect after this poll. The leader's view may not show
-    that reason yet.
+    """Why the server may have lost rows although its GTIDs are complete, or "". The relay returned
+    this reason during the poll, so the leader's periodic view may not show it yet.
     """
 
     @property
@@ -103,7 +103,9 @@ class Watcher:
         self._renew_at = 0.0
         self._refused_pause = LOOK_SECONDS
         self._verdict: tuple[object, float, Judgement] | None = None
-        """The cached comparison, with its cache key and its time."""
+        """The cached result of comparing this server's history with the relay's, with its cache key
+        and its time.
+        """
 
     def turn(self, view: GuardViewData, entry: Instance) -> float:
         """Poll the server and take at most one step. Return the seconds to wait before the next
@@ -116,7 +118,8 @@ class Watcher:
         try:
             facts = self._poll_source(view, entry) if is_source else self._poll_replica(view, entry)
         except AdminApiError:
-            return LOOK_SECONDS  # the main loop reports API errors
+            # Do not report the API error here, because the guard's main loop reports such errors.
+            return LOOK_SECONDS
         except KingbusError as error:
             self.server.close()
             pause = LOOK_SECONDS
@@ -129,11 +132,15 @@ class Watcher:
             return pause
         self._refused_pause = LOOK_SECONDS
         if facts.is_full:
-            self.server.close()  # `semi-sync off` may need the reserved connection
+            # Disconnect from a server at max_connections, because `semi-sync off` may need the
+            # connection reserved for administrators.
+            self.server.close()
         entry = replace(entry, suspect=entry.suspect or self.sight.suspect)
         do = rule.tend(view, entry, facts, self.sight.ours, self._before)
         if do is not rule.Do.NOTE_WIPE or not is_recorded(view, entry):
-            self._before = facts  # otherwise keep the evidence until the wipe is recorded
+            # Remember this poll for the next comparison, unless the previous poll is still needed
+            # as evidence of a GTID reset.
+            self._before = facts
         if self.steps.take(do, view, entry, facts):
             return 0.0
         is_idle = facts.is_full and do is rule.Do.WATCH and facts.started == entry.started
@@ -169,7 +176,9 @@ class Watcher:
                 return REFUSED_SECONDS
             return SESSION_SECONDS if time.monotonic() > began + LOGIN_SECONDS else WITNESS_SECONDS
         if facts.is_full:
-            self.server.close()  # `semi-sync off` may need the reserved connection
+            # Disconnect from a server at max_connections, because `semi-sync off` may need the
+            # connection reserved for administrators.
+            self.server.close()
         return LOOK_SECONDS if facts.is_full else WITNESS_SECONDS
 
     def _record_semi_sync_state(self, entry: Instance, facts: Facts, *, is_heard: bool) -> None:
@@ -227,8 +236,8 @@ class Watcher:
         return facts
 
     def _report_sighting(self, entry: Instance, facts: Facts, ours: frozenset[str]) -> str:
-        """Report a restart or changed settings of the server to the relay. Return why the server is
-        suspect, or "" if it is not.
+        """Report a restart or changed settings of the server to the relay. Return why the server
+        may have lost rows, or "" if there is no such reason.
         """
         if entry.role == SEEDING or entry.identity not in {"", facts.uuid}:
             return ""
@@ -239,7 +248,8 @@ class Watcher:
         return suspect
 
     def _renew_connection(self) -> None:
-        self.server.close()  # a session sees changed privileges only after a new login
+        # Force a new login, because a session sees changed privileges only after reconnecting.
+        self.server.close()
         self._renew_at = time.monotonic() + SESSION_SECONDS
 
     def _relay(self) -> Relay:

@@ -37,8 +37,8 @@ class SemiSyncEvidence:
     seen: str = ""
 
     def after_poll(self, facts: Facts, now: float, *, has_notice: bool) -> "SemiSyncEvidence":
-        """Return the testimony updated with a poll of the source. `has_notice` means that
-        `semi-sync off` is running there.
+        """Return the evidence about the source's semi-sync, updated with a new poll. `has_notice`
+        means that `kingbus semi-sync off` is running there.
         """
         holds = facts.semi_sync is not None and facts.semi_sync.holds_commits
         if has_notice or (facts.is_writable and not holds):
@@ -50,28 +50,28 @@ class SemiSyncEvidence:
         return self
 
     def after_refusal(self, now: float) -> "SemiSyncEvidence":
-        """Return the testimony updated with the observation that nothing listens at the source's
-        address.
+        """Return the evidence about the source's semi-sync, updated after a refused connection. A
+        server that is down cannot confirm commits.
         """
         return replace(self, safe_until=now) if self._is_continuous(now) else self
 
     def doubt(self, now: float, seconds_since_outage: float | None) -> str:
-        """Return why the relay's log may be wrong that commits are safe, or "" if there is no such
-        reason.
+        """Return why the source may have confirmed commits that the relay lacks, or "" if the guard
+        has seen no such reason.
         """
         if self.seen or not self.safe_until or seconds_since_outage is None:
             return self.seen
         return UNWATCHED if self.safe_until + NOTICE_SECONDS < now - seconds_since_outage else ""
 
     def settled(self, now: float) -> "SemiSyncEvidence":
-        """Return a testimony that starts afresh at `now`, for use once the relay knows everything
-        that this guard has observed.
+        """Return evidence that starts afresh at `now`, for use once the relay has been told
+        everything that this guard has observed.
         """
         return replace(self, safe_until=now, seen="")
 
     def is_worth_keeping(self, now: float) -> bool:
-        """Return whether this testimony must be saved so that it survives a restart of the
-        guard.
+        """Return whether the evidence points to commits without semi-sync, and so must be saved
+        across a restart of the guard.
         """
         return bool(self.seen) or not self._is_continuous(now)
 

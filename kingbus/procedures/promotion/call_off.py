@@ -117,7 +117,9 @@ def restore(
     notes = []
     for before in record.fenced:
         if relay.is_changed and before.address == relay.former:
-            continue  # the relay had left this source before the promotion began
+            # Leave this server read-only, because it had stopped being the source before the
+            # promotion began.
+            continue
         is_former = before.address == relay.former
         if is_former and relay.is_rolled_back:
             notes.append(f"{before.address} stays read-only: it has lost transactions")

@@ -78,8 +78,8 @@ def check(scene: PromotionSnapshot) -> None:
 
 
 def _stays_read_only(scene: PromotionSnapshot) -> bool:
-    """Return whether the old source is read-only and suspect, so that no guard would make it
-    writable.
+    """Return whether the old source is read-only and may have lost rows in a crash, so that no
+    guard would make it writable again.
     """
     return scene.is_old_suspect and scene.old.state is not None and not scene.old.state.is_writable
 
@@ -103,7 +103,9 @@ def check_candidate(scene: PromotionSnapshot) -> None:
     """Raise PromotionError if the candidate is unfit, regardless of the old source's state."""
     new = scene.new
     if new.unlogged and scene.upstreams and not is_in_use(scene):
-        _, reason, hint = unlogged(new)  # the relay would miss the upstreams' last changes
+        # Refuse a candidate that does not log replicated changes, because the relay would miss its
+        # primary's last transactions.
+        _, reason, hint = unlogged(new)
         raise PromotionError(reason, hint=hint)
     ours = frozenset(link.address for link in our_links(scene))
     # The leader checks the other fields of the candidate's recorded entry when the promotion
@@ -121,7 +123,8 @@ def _waived_flaws(scene: PromotionSnapshot) -> Iterator[Flaw]:
     waits for them to pass, or is unaffected.
     """
     old, record = scene.old.state, scene.relay.promotion
-    yield Flaw.STOPPED  # the promotion starts, stops and adds channels itself
+    # Tolerate stopped replication, because the promotion starts, stops and adds channels itself.
+    yield Flaw.STOPPED
     if not scene.by_guard:
         yield from (Flaw.BLOCKED, Flaw.RESTORED)
     if required_semi_sync(scene) is None:
@@ -133,7 +136,8 @@ def _waived_flaws(scene: PromotionSnapshot) -> Iterator[Flaw]:
     if is_in_use(scene):
         yield from set(Flaw) - {Flaw.UNSUPPORTED, Flaw.PRIVILEGES, Flaw.PLUGIN}
     elif scene.relay.is_changed and record is not None and record.state == SWITCHED:
-        # Past the point of no return a refusal would only leave everything read-only.
+        # Tolerate these flaws once the relay has switched to the candidate, because a refusal would
+        # leave every server read-only.
         yield from (Flaw.FILTERS, Flaw.LOG_FILTERS, Flaw.SKIPS, Flaw.DELAYED)
 
 

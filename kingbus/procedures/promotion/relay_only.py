@@ -16,8 +16,8 @@ POLL_SECONDS = 1.0
 each poll.
 """
 CLOSE_SECONDS: Final = 2
-"""The largest lag at which the relay switches to a candidate. The candidate then catches up while
-the receiver waits for it.
+"""The largest replication lag at which the relay switches to a new source. The new source catches
+up while the relay waits for it.
 """
 PULL_SECONDS_MAX = 30.0
 """How long the command waits for the relay's first session with the new source before it runs the
@@ -84,7 +84,8 @@ class RelayFailover:
                 self._is_unsure |= error.status in {NO_REPLY, UNAVAILABLE}
                 if error.status != SOURCE_REFUSED:
                     raise
-                # The candidate may not have caught up while the receiver waited for it.
+                # Compare again, because the refusal may only mean that the candidate did not catch
+                # up in time.
                 found = self._compare()
                 if found["verdict"] not in {"behind", "unreachable"}:
                     raise

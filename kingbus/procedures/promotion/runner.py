@@ -69,9 +69,9 @@ FINISH_SECONDS: Final = 30.0
 server is writable until then.
 """
 ABSENT_SECONDS: Final = 5.0
-"""How long a guard waits for a candidate that no longer answers."""
+"""How long an automatic failover waits for a candidate replica that no longer answers."""
 STUCK_SECONDS: Final = 10.0
-"""How long a guard waits for a candidate that answers and makes no progress."""
+"""How long an automatic failover waits for a candidate replica that answers but applies nothing."""
 OUTAGE_SECONDS: Final = 10.0
 """How long a guard's promotion waits for an unreachable relay. A leader election takes less time
 than this.
@@ -169,7 +169,8 @@ class Promotion:
             raise
         finally:
             self._disconnect()
-            self.notes = list(dict.fromkeys(self.notes))  # a step may have been repeated
+            # Remove duplicate notes, which arise when a step is repeated.
+            self.notes = list(dict.fromkeys(self.notes))
 
     def _disconnect(self) -> None:
         self._new.close()
@@ -212,13 +213,15 @@ class Promotion:
             return step.why
         except AdminApiError:
             self._relay_lost_at = self._relay_lost_at or began
-            self._progress_at = time.monotonic()  # an election is not the candidate's fault
+            # Reset the progress timer, so that a leader election does not count as a stalled
+            # candidate.
+            self._progress_at = time.monotonic()
             raise
         except ServerError as error:
             if self._scene is None or not (isinstance(error, ServerLostError) or error.is_full):
                 raise
             if self._options.by_guard and time.monotonic() - self._observed_at > ABSENT_SECONDS:
-                raise  # the guard can try another candidate
+                raise  # Give up on this server, so that the guard can try another candidate.
             return str(error)
 
     def _check_progress(self, scene: PromotionSnapshot, why: str) -> None:
@@ -299,9 +302,12 @@ class Promotion:
             self._origin = self._new.read_only_origin(new.dialect)
             self._upstreams = [link.address for link in upstream_links(relay, new)]
         elif new.started != self._scene.new.started:
-            if self._options.by_guard:  # the server may have been wiped, so judge it again
+            # Abort an automatic failover, because the restarted candidate may have lost its data
+            # and must be judged again.
+            if self._options.by_guard:
                 raise PromotionError(f"{self._to} has restarted")
-            self._done.clear()  # a restart may have undone the steps, such as semi-sync's settings
+            # Repeat all steps, because the restart may have undone settings such as semi-sync.
+            self._done.clear()
         if relay.is_changed:
             self._note_change()
         self._begin_observing_old(relay)
@@ -311,7 +317,9 @@ class Promotion:
             self._abandons = self._is_earlier_promotion_stuck(relay, old)
         if old.state is not None and self._is_cut_off(relay) and is_wiped(relay, old.state):
             old = OldSourceState(reach=Reachability.GONE, address=old.address)
-        if old.state is not None and self._was_unprotected is None:  # a fence may alter semi-sync
+        # Check the old source's semi-sync only once, before making it read-only changes those
+        # settings.
+        if old.state is not None and self._was_unprotected is None:
             entry = self._relay.instances(relay).get(old.address)
             started = entry.get("started", 0) if entry else 0
             self._was_unprotected = was_unprotected(old.state, verified_start=started)
@@ -343,7 +351,9 @@ class Promotion:
         )
 
     def _is_suspect(self, relay: RelayState, old: OldSourceState) -> bool:
-        """Tell whether the source that has come back during the promotion is suspect."""
+        """Return whether an old source that has come back during the promotion may have lost rows
+        in its crash.
+        """
         if old.state is None or relay.is_changed:
             return False
         if not (self._options.by_guard or has_started_read_only(old.state)):
@@ -367,7 +377,8 @@ class Promotion:
         return self._options.by_guard or self._olds[old.address].server.holds(LOCK)
 
     def _is_cut_off(self, relay: RelayState) -> bool:
-        """Return whether the old source was lost while its commits were safe.
+        """Return whether the old source became unreachable while semi-sync ensured that the relay
+        had all its confirmed commits.
 
         A guard assumes this until it begins the promotion, at which point the relay confirms it.
         """
@@ -485,12 +496,15 @@ class Promotion:
             case _:
                 self._pass_point_of_no_return()
                 self._run(statements.make_writable_statements(new), f"{to} is writable")
-                if not scene.by_guard:  # a guard makes the source writable after each restart
+                # Warn about read_only after a restart only in a manual promotion, because a guard
+                # makes the source writable itself.
+                if not scene.by_guard:
                     self.notes += notes.restart_notes(new, self._origin)
         return ""
 
     def _run(self, each: Iterable[str] | statements.Undoable, message: str) -> None:
-        # STOP REPLICA waits for the transaction that is being applied.
+        # Allow a long timeout, because STOP REPLICA waits for the transaction that is being
+        # applied.
         seconds = max(ANSWER_SECONDS_MAX, self._loop.seconds_left)
         if self._options.by_guard:
             seconds = STUCK_SECONDS
@@ -546,8 +560,8 @@ class Promotion:
         ):
             for server in (scene.new, state) if state.dialect.is_mariadb else (scene.new,):
                 rights.check(server, rights.MOVE_EVENTS)
-        # Record this before every fence, because a restart may have cleared a read-only setting
-        # that an operator made.
+        # Tell the relay each time before the source is made read-only, because a restart may have
+        # cleared a read-only setting that an operator made.
         if state.address == scene.relay.source:
             self._relay.note_fence(scene.relay, state)
         if is_first:
@@ -637,7 +651,8 @@ class Promotion:
             if error.status != SOURCE_REFUSED:
                 raise
             self._was_refused = True
-            return error.explain()  # the next poll shows whether the refusal is final
+            # Keep waiting, because the next poll shows whether the relay's refusal is final.
+            return error.explain()
         self._note_change()
         self._report(f"the relay's source is {self._to}")
         return ""
@@ -696,7 +711,8 @@ class Promotion:
         record, scene = self._record, self._scene
         if record is None or scene is None or record.state == DONE:
             return []
-        self._disconnect()  # an interrupt may have left a connection in mid-statement
+        # Drop all connections, because an interrupt may have left one in the middle of a statement.
+        self._disconnect()
         call_off = f"`{self._options.account.command('call-off')}`"
         # If the relay's new source still replicates from its own primary, the promotion can be
         # undone even after the change of source.
@@ -709,7 +725,7 @@ class Promotion:
             is_open = self._was_called_off(record) if error.status == CONFLICT else is_open
         if not (is_open or is_recorded):
             if not self._may_be_changed:
-                return []  # another server has become the source
+                return []  # There is nothing to undo, because another server has become the source.
             changed = f"the relay {'has' if self._has_changed else 'may have'} changed"
             ways = "keep the old source read-only, and repeat this or promote another server"
             return [f"{changed} to {self._to}: {ways}"]

@@ -55,12 +55,16 @@ class PromotionSnapshot:
     apply_rate: float = math.inf
     """The candidate's recent apply rate, in transactions per second."""
     is_cut_off: bool = False
-    """Whether the relay's log says that the old source was lost while its commits were safe."""
+    """Whether the cluster has recorded that the old source became unreachable while semi-sync
+    ensured that the relay had all its confirmed commits.
+    """
     by_guard: bool = False
     was_unprotected: bool = False
     """Whether the old source has restarted and may have run without semi-sync for a while."""
     suspect: str = ""
-    """Why the candidate's rows may differ from the source's."""
+    """Why the server being promoted may have lost or wrong rows, for example after a crash, or
+    "".
+    """
     is_old_suspect: bool = False
     abandons: bool = False
     """Whether the old source is the candidate of an earlier promotion that failed to make it
@@ -76,8 +80,8 @@ def is_in_use(scene: PromotionSnapshot) -> bool:
 
 
 def needs_no_fence(scene: PromotionSnapshot) -> bool:
-    """Return whether the old source needs no fence, because it was never made writable or no longer
-    exists.
+    """Return whether the promotion may skip making the old source read-only, because that server
+    was never made writable or no longer exists.
     """
     is_gone = scene.old.lacks_account and scene.relay.status != "running"
     return scene.is_cut_off and (scene.abandons or is_gone)
@@ -93,7 +97,9 @@ def was_unprotected(old: Facts, *, verified_start: int) -> bool:
 def is_wiped(relay: RelayState, old: Facts) -> bool:
     """Return whether a lost source has come back empty, or is being loaded from a dump."""
     if old.semi_sync is not None and old.semi_sync.waiting:
-        return False  # the relay may have a waiting commit that the server has not finished
+        # A server with commits that wait for semi-sync has not lost its data. It only seems to lack
+        # GTIDs because those commits have not finished.
+        return False
     is_new = bool(old.loading) or not old.executed.subtract(old.purged)
     return is_new and not old.links and bool(gtids_beyond(old, relay.executed, old.executed))
 
@@ -150,8 +156,8 @@ def required_semi_sync(scene: PromotionSnapshot) -> Mapping[str, str] | None:
 
 
 def upstream_links(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
-    """Return the candidate's channels to servers, other than the relay's source, that the promotion
-    also replaces.
+    """Return the replication channels of the server being promoted that lead to another primary
+    than the relay's source. The promotion replaces those primaries too.
 
     If the candidate has a channel to the relay or its sources, any channel to an unknown server
     carries other data. An earlier run leaves only such channels behind. So if the candidate is

@@ -66,7 +66,8 @@ def next_step(scene: PromotionSnapshot) -> Step:
         if old.reach is Reachability.FULL and not (scene.accepts_loss or scene.relay.is_changed):
             return Step(StepKind.WAIT, old.why)
     if required_semi_sync(scene) is not None and scene.new.semi_sync is None:
-        # A binlog dump uses semi-sync only if the plugin was installed when the dump began.
+        # Install the plugin first, because a binlog dump uses semi-sync only if the plugin was
+        # installed when the dump began.
         return Step(StepKind.INSTALL)
     return _after_change(scene) if scene.relay.is_changed else _before_change(scene)
 
@@ -92,7 +93,8 @@ def _before_change(scene: PromotionSnapshot) -> Step:
     )
     if step := step or _upstream_drain_step(scene):
         return step
-    # An old source that wakes up could still have a commit acknowledged by the candidate.
+    # Stop the candidate's direct replication from the old source. Otherwise an old source that
+    # wakes up could still have a commit acknowledged by the candidate.
     receiving = tuple(link for link in direct if link.receives != "No")
     if receiving and not (scene.verdict.missing and _has_live_upstream(scene)):
         return Step(StepKind.CUT, links=receiving)
@@ -199,12 +201,15 @@ def _fence_step_when_ready(scene: PromotionSnapshot) -> Step | None:
     if step is None or step.kind is not StepKind.FENCE:
         return step
     if first := _upstream_drain_step(scene):
-        return first  # the relay's source may replicate from them, which a fence would block
+        # Make the candidate's own primaries read-only first, because the relay's source may still
+        # need to replicate from them.
+        return first
     verdict = scene.verdict
     if verdict.missing:
         flows = any(link.applies and link.receives == "Yes" for link in our_links(scene))
         is_close = verdict.seconds_behind is not None and verdict.seconds_behind <= CLOSE_SECONDS
-        # A candidate that is slower than the source only catches up once the writes have stopped.
+        # Stop waiting for a small lag once half of the timeout has passed, because a replica that
+        # is slower than the source catches up only after the writes have stopped.
         is_due = is_close or (scene.is_late and not scene.is_starved)
         if not (flows and is_due and _applies_soon(scene, verdict.missing)):
             return _lag_wait_step(scene)
@@ -221,8 +226,8 @@ def _applies_soon(scene: PromotionSnapshot, transactions: int) -> bool:
 
 
 def _count(server: Facts, left: GtidSet, had: GtidSet) -> int:
-    """Count the transactions in `left`, which is the result of `gtids_beyond` with the set
-    `had`.
+    """Count the missing transactions in `left`. A MariaDB GTID set holds only last sequence
+    numbers, so there the count is their distance from the received GTIDs in `had`.
     """
     if not server.dialect.is_mariadb:
         return left.count()
@@ -238,7 +243,9 @@ def _unrelayed_gtids(scene: PromotionSnapshot) -> GtidSet:
     if old is None or scene.accepts_loss or holds_only_unconfirmed(scene):
         return GtidSet()
     if scene.is_cut_off and scene.relay.is_rolled_back:
-        return GtidSet()  # the old source has reused GTIDs, so the relay cannot pull from it
+        # Report nothing as missing, because the old source has reused GTIDs and the relay cannot
+        # replicate from it any more.
+        return GtidSet()
     return gtids_beyond(old, old.executed, scene.relay.executed.union(scene.new.executed))
 
 
@@ -375,6 +382,7 @@ def _enable_semi_sync_step(scene: PromotionSnapshot) -> Step | None:
     new = scene.new
     if required_semi_sync(scene) is None or new.semi_sync is None:
         return None
-    # The settings of a source that is in use may have been changed on purpose.
+    # Keep the semi-sync settings of a server that is already promoted, because an operator may have
+    # changed them on purpose.
     is_set = is_in_use(scene) or (StepKind.SEMI_SYNC, "") in scene.done
     return None if is_set and new.semi_sync.is_enabled else Step(StepKind.SEMI_SYNC)

@@ -33,7 +33,7 @@ _PERSISTED: Final = "SELECT variable_name AS name FROM performance_schema.persis
 
 
 class Origin(Enum):
-    """Where the value of a variable comes from."""
+    """Where a server variable got its value, such as the compiled default or an option file."""
 
     DEFAULT = auto()
     OPTION_FILE = auto()
@@ -102,7 +102,9 @@ def _origins(server: Server, facts: Facts) -> dict[str, Origin]:
 
 
 async def _check_as_source(account: Account, address: str, mode: str) -> list[Check]:
-    """Run the checks of `kingbus source check`, which need the receiver's kind of connection."""
+    """Run the checks of `kingbus source check` on a server, through the same kind of replication
+    connection that the relay would use.
+    """
     connection = await SourceConnection.open(
         address,
         user=account.user,

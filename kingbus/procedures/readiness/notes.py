@@ -20,7 +20,9 @@ from kingbus.texts import shell_word
 
 ANSWER_SECONDS_MAX: Final = 3.0
 _TRANSIENT_FLAWS: Final = frozenset({Flaw.STOPPED, Flaw.LOCKED, Flaw.BLOCKED})
-"""The flaws that cause no warning, because they end by themselves or a promotion repairs them."""
+"""The obstacles to a promotion that cause no warning, because they end by themselves or the
+promotion repairs them.
+"""
 
 
 def candidate_warnings(member: Member, channel: str, account: Account) -> list[str]:

@@ -53,7 +53,8 @@ def remedies_for(found: Inspection, shortfalls: Sequence[Shortfall]) -> Remedies
     for name, value in options.items():
         if name in _SET_ONLINE:
             statements.append(f"SET {facts.dialect.lasting_scope} {name} = {value}")
-        elif name in found.persisted:  # a persisted value would override my.cnf
+        # Remove a value stored by SET PERSIST, because it would override the new line in my.cnf.
+        elif name in found.persisted:
             statements.append(f"RESET PERSIST IF EXISTS {name}")
     return Remedies(
         my_cnf=[f"{name} = {value}" for name, value in options.items()],

@@ -65,7 +65,7 @@ class Readiness:
 
 
 def unready(channel: str, reason: str, action: str = "") -> Readiness:
-    """Describe a channel whose servers cannot be checked at all."""
+    """Build the `kingbus doctor` result for a channel whose servers cannot be checked at all."""
     shortfalls = [Shortfall(step=Step.RELAY, text=reason, action=action)]
     return Readiness(channel=channel, steps=verdicts(shortfalls, (), {}, {}), shortfalls=shortfalls)
 

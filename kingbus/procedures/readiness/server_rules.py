@@ -47,12 +47,14 @@ _STEP_OF_CHECK: Final = {
     **dict.fromkeys(LOGS_APPLIED, Step.FAILOVER),
     **dict.fromkeys(_FLUSHING, Step.FAILOVER),
 }
-"""Maps each check of `source check` to the step that depends on it. Checks that are not listed
-concern the relay step.
+"""Maps each setting that `kingbus source check` examines to the feature that depends on it, such as
+undo or failover. Settings that are not listed concern basic relaying.
 """
 _LOG_FILTERS: Final = frozenset({"binlog_do_db", "binlog_ignore_db"})
 _NEEDED_AT_SOURCE: Final = _LOG_FILTERS | {"binlog_format", "binlog_row_image"}
-"""The warnings of `source check` that, at the source, block their step instead of being advice."""
+"""The settings whose warnings make `kingbus doctor` report a feature as not ready if they occur at
+the source. At other servers they are only advice.
+"""
 _JUDGED_ELSEWHERE: Final = frozenset({"tls", "semi_sync", "replication_group", *_FLUSHING})
 """The warnings of `source check` to skip, because they would describe the operator's connection or
 other code judges them better.
@@ -103,7 +105,8 @@ def candidate_shortfalls(
     known = {each.flaw.value for each in flaws}
     if not facts.grants.meet(rights.ALWAYS, facts.dialect):
         known |= LOGIN_FLAWS
-    # The leader has compared the server's history with the relay's, and knows the guards' login.
+    # Add the leader's own verdict, because only the leader has compared the server's history with
+    # the relay's and knows the guards' privileges.
     if row["verdict"] in {"unfit", "unreachable"} and row["code"] not in known:
         text = f"the relay reports: {row['reason']}"
         shortfalls.append(Shortfall(step=Step.FAILOVER, text=text, action=row["hint"]))
@@ -139,7 +142,9 @@ def obstacles_to_promotion(
     found = [] if entry is None else list(recorded_obstacles(entry, facts.uuid))
     waived = {Flaw(each) for each in LOGIN_FLAWS}
     if not facts.grants.meet(SEE_REPLICATION, facts.dialect):
-        waived.add(Flaw.STOPPED)  # this login does not see the server's channels
+        # Ignore stopped replication, because this MySQL user lacks the privilege to see the
+        # server's channels.
+        waived.add(Flaw.STOPPED)
     while (judged := judge(None, facts, None, ours=ours, waived=waived)).verdict == "unfit":
         found.append(Obstacle(Flaw(judged.code), judged.reason, judged.hint))
         waived.add(Flaw(judged.code))
@@ -229,7 +234,8 @@ def _check_starts_read_only(found: Inspection) -> Iterator[Shortfall]:
 def _check_acknowledgements(found: Inspection, status: SyncerStatusData) -> Iterator[Shortfall]:
     """Find what would keep the relay from logging in, or from acknowledging the commits."""
     facts, semi_sync = found.facts, found.facts.semi_sync
-    # with semi-sync on, the relay reports this
+    # Check for other semi-sync replicas only while the relay's semi-sync is off. Once it is on, the
+    # relay reports that problem itself.
     if semi_sync is not None and not status["semi_sync"]:
         settings = {**semi_sync.settings, "enabled": "ON"}
         waiting = replace(semi_sync, settings=settings, is_waiting=True)
@@ -325,8 +331,8 @@ def _check_failover_privileges(facts: Facts) -> Iterator[Shortfall]:
 def _check_privileges(
     facts: Facts, step: Step, always: Needs, sometimes: Needs = ()
 ) -> Iterator[Shortfall]:
-    """Find the privileges that the login lacks for a step. Lacking a privilege in `always` blocks
-    the step; those in `sometimes` are advice.
+    """Find the privileges that the MySQL user lacks for a feature such as failover. A missing
+    privilege in `always` blocks the feature, and one in `sometimes` only causes advice.
 
     Any table may need an undo some day, so table privileges are required on `*.*`.
     """

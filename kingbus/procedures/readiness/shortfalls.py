@@ -11,7 +11,9 @@ from kingbus.servers.privileges import Needs
 
 
 class Step(StrEnum):
-    """A use of kingbus for which a site can be ready."""
+    """A feature of kingbus for which `kingbus doctor` judges whether the servers are ready:
+    relaying, semi-sync, failover or undo.
+    """
 
     RELAY = "relay"
     SEMI_SYNC = "semi-sync"
@@ -57,7 +59,9 @@ class StepVerdict:
 
 
 def obstacles(shortfalls: Sequence[Shortfall], step: Step | None = None) -> list[Shortfall]:
-    """Select the unmet requirements that block `step`, or that block any step if `step` is None."""
+    """Select the unmet requirements that block the feature `step`, or that block any feature if
+    `step` is None. Mere advice is left out.
+    """
     return [each for each in shortfalls if not each.is_advice and step in {None, each.step}]
 
 

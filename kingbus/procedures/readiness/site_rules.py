@@ -49,7 +49,9 @@ def site_shortfalls(
 
 
 def usage(status: SyncerStatusData, user: str) -> dict[Step, str]:
-    """Return a text for each step, which says that the step is in use or how to begin using it."""
+    """Return a line for each feature (relaying, semi-sync, failover) that says whether it is in
+    use, or which command begins using it.
+    """
     login, failover = f"--as {shell_word(user)}", status.get("failover")
     found = {
         Step.RELAY: f"it pulls from {status['current_addr']}",

@@ -41,7 +41,9 @@ class Comparison:
         """Split the server's transactions into those that it shares with the relay or source and
         those that only it has, by GTIDs alone.
         """
-        executed = executed_at(server)  # read first, so that the server cannot seem ahead
+        # Read the server's GTIDs before the relay's, so that a new transaction cannot make the
+        # server seem ahead.
+        executed = executed_at(server)
         status = self._member.api.get_binlog_syncer_status(channel=self._request.channel)
         relayed = GtidSet.parse(status["executed_gtid_set"])
         had = relayed.subtract(GtidSet.parse(status.get("given_up_gtid_set", "")))
@@ -52,17 +54,22 @@ class Comparison:
                 return split_mariadb(executed, had, purged=purged, server_id=state.server_id)
             return split_mysql(executed, had)
 
-        if compared().own:  # the relay may be about to get them from the source
+        # Ask the source about the extra transactions, because the relay may be about to receive
+        # them from there.
+        if compared().own:
             try:
                 with closing(self._account.at(source_of(status), login_seconds=3.0)) as source:
                     had.update(executed_at(source))
             except ServerError:
-                if status["status"] == "running":  # a stopped relay will not get them
+                # Fail only if the relay is running. A stopped relay will not receive those
+                # transactions anyway.
+                if status["status"] == "running":
                     raise
         split = compared()
         if had and not split.kept.overlaps(had):
             raise InexactRewindError("it has no transaction in common with the source")
-        # A replica skips events with its own server id, so it would never get these.
+        # Require a new copy, because a replica skips events with its own server id and would never
+        # get these transactions back.
         if lost := gtids_beyond(state, written_by(state.uuid, relayed), split.kept):
             raise InexactRewindError(f"it has lost transactions that it wrote: {short(lost)}")
         return split
@@ -97,6 +104,7 @@ class Comparison:
         except AdminApiError:
             raise
         except KingbusError:
-            return  # the server or the relay has purged this transaction
+            # Skip the comparison, because the server or the relay has purged this transaction.
+            return
         if time_of(relayed).timestamp() < min(started, written - 1):
             raise InexactRewindError(f"since its last start it has reused the GTID {short(last)}")

@@ -65,13 +65,16 @@ class ServerRunCollector:
     def take(self, header: EventHeader, event: bytes, *, is_own: bool) -> None:
         if header.type == EventType.FORMAT_DESCRIPTION:
             if not self._is_rotated:
-                # The server clears `created` if it leaves out the file's first transaction.
+                # Decide whether this file begins with a server start. The server clears `created`
+                # if the dump leaves out the file's first transaction, so that field is needed only
+                # for the first file.
                 is_start = bool(self.all or FormatDescription.decode(event).created)
                 self.all.append(ServerRun(was_relayed=not is_start))
                 self._sessions, self._group = set(), b""
             self._is_rotated, self._first_number = False, 0
         elif header.type == EventType.ROTATE:
-            # rotate events that the dump adds have no time
+            # Count only real rotations. The artificial rotate events that a dump adds have no
+            # timestamp.
             self._is_rotated |= bool(header.timestamp)
         elif header.type == EventType.STOP:
             self.all[-1].was_shut_down = True

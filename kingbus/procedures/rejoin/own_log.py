@@ -103,7 +103,8 @@ class _OwnLogReader:
             self._description, self._crc_bytes = event, FormatDescription.decode(event).crc_bytes
         elif header.type in GTID_TYPES:
             self._begin(_gtid_of(event, header, self._crc_bytes))
-        # in this dump, heartbeats replace skipped transactions
+        # End the current transaction at a heartbeat, which this dump sends in place of skipped
+        # transactions.
         elif header.type in HEARTBEAT_TYPES:
             self._is_own = False
         found.runs.take(header, event, is_own=self._is_own)
@@ -150,7 +151,7 @@ def _write_atomically(log: UnreplicatedLog) -> Iterator[IO[bytes]]:
     """
     part = log.file
     try:
-        part.unlink(missing_ok=True)  # left by a command that was killed
+        part.unlink(missing_ok=True)  # Remove a partial file that a killed command may have left.
         with open(part, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as saved:
             saved.write(FILE_MAGIC)
             yield saved

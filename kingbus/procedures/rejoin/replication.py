@@ -27,7 +27,9 @@ from kingbus.servers.server import Account, Server
 
 WAIT_SECONDS: Final = 60.0
 _PURGED: Final = re.compile("purged|Could not find GTID state")
-"""Recognizes a dump refused for purged GTIDs. Temporary refusals have the same error number."""
+"""Matches the error text with which a source refuses a replica that needs purged GTIDs. The text is
+needed because temporary refusals have the same error number.
+"""
 
 
 class Replication:
@@ -72,7 +74,8 @@ class Replication:
         server.perform(statements.detach_statements(state.dialect, temporary))
         history = history_of(relay, relay.executed)
         channels = channels_at(server, state, self._account, history)
-        # A former source's stopped leftovers must not keep a guard from rejoining it.
+        # Ignore stopped channels of unknown origin, so that a former source's leftovers do not keep
+        # a guard from making it a replica.
         counted = [e for e in channels if e.origin is not Origin.UNKNOWN or not e.link.is_stopped]
         kept = main_channel(state, counted)
         if replaces:
@@ -108,7 +111,9 @@ class Replication:
         is_ours = self._replaces or relay_users.is_created(link.user, now.server_id)
         is_broken = link.receive_error if self._replaces else link.is_login_refused
         if link.lacks_tls and not self.tls and (is_ours or self._is_set_up):
-            self.tls = {"SSL": "1"}  # the relay requires TLS, but no settings were recorded
+            # Switch TLS on, because the relay requires it and no TLS settings were recorded for
+            # this server.
+            self.tls = {"SSL": "1"}
             self._set_up(server, name)
         elif is_broken and is_ours and not self._is_set_up:
             self._set_up(server, name)
@@ -148,7 +153,8 @@ class Replication:
         self._set_gtid_position(server, look(server))
         server.perform(
             attachment.attaching(
-                sources | {"primary_ids": []},  # the position is set already
+                # Pass no former primaries, because gtid_slave_pos has already been set above.
+                sources | {"primary_ids": []},
                 nodes[0],
                 dialect,
                 user=user,

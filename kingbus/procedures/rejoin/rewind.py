@@ -65,10 +65,13 @@ def rewind(account: Account, old: OldSource, split: GtidSplit, mistake: Mistake)
             _undo(account, mistake, note, report)
         except KingbusError:
             if report.applied is False:
-                with suppress(ServerError):  # otherwise the next run drops it
+                # Ignore a failure to drop the bookkeeping schema, because the next run drops it.
+                with suppress(ServerError):
                     server.ask(f"DROP DATABASE {SCHEMA}")
             raise
-        if not report.applied:  # the row changes cancel each other out
+        # Store the pending GTID reset separately, because the row changes cancelled each other out
+        # and no undo transaction ran.
+        if not report.applied:
             server.ask(note)
         _reset_gtids(old, split)
     return report.planned
@@ -92,7 +95,8 @@ def finish(old: OldSource) -> bool:
 
 
 def let_sessions_write(old: OldSource) -> None:
-    """Undo SET GLOBAL TRANSACTION READ ONLY, which would stop the applier. Call this after `shut`.
+    """Undo SET GLOBAL TRANSACTION READ ONLY, which would stop the applier. Call this only after
+    `shut` has made the server read-only.
 
     Existing sessions would stay read-only, even after a promotion, so on MySQL they are killed. On
     MariaDB they are left, because nothing else keeps them from writing.
@@ -136,7 +140,9 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     """Delete the server's binary log, and reset its GTIDs to `split.kept`. The relay holds the kept
     transactions that were in that log.
     """
-    dialect = old.shut().dialect  # a later commit would stay but lose its GTID
+    # Make the server read-only first, because a commit during the reset would keep its rows but
+    # lose its GTID.
+    dialect = old.shut().dialect
     server, kept = old.server, split.kept
     variable = "gtid_binlog_state" if dialect.is_mariadb else "gtid_executed"
     logged = GtidSet.parse(server.rows(f"SELECT @@GLOBAL.{variable}")[0][0])
@@ -180,7 +186,9 @@ def alone(old: OldSource) -> Iterator[Server]:
     finally:
         old.shut()
         old.unlock()
-        if not state.dialect.is_mariadb:  # `super_read_only` blocks writers again
+        # On MySQL, lift the read-only transaction default, because `super_read_only` blocks writers
+        # again.
+        if not state.dialect.is_mariadb:
             let_sessions_write(old)
         if state.runs_events:
             old.server.ask(statements.scheduler("ON"))

@@ -17,7 +17,7 @@ REWIND: Final[Needs] = (
             *("SELECT", "INSERT", "UPDATE", "DELETE", "TRIGGER"),
             *("CREATE", "DROP", "CREATE TEMPORARY TABLES"),
         ),
-        mysql=("CONNECTION_ADMIN",),  # because `read_only` is on
+        mysql=("CONNECTION_ADMIN",),  # MySQL needs this privilege to write while `read_only` is on.
         mariadb=("BINLOG ADMIN",),
     ),
     PrivilegeNeed(purpose="end the other sessions meanwhile", both=("PROCESS",)),

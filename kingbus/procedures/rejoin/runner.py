@@ -119,19 +119,21 @@ def isolate(
         server, state = old.server, _read_expected_server(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), state)
         lock(server, waits=True)
-        server.perform(
-            statements.switching_off(_fence_persistently(old))
-        )  # a waiting applier would not stop
+        # Switch semi-sync off first, because an applier that waits for an acknowledgement cannot
+        # be stopped.
+        server.perform(statements.switching_off(_fence_persistently(old)))
         rewind.let_sessions_write(old)
         names = [link.name for link in state.links]
         server.perform(statements.detach_statements(state.dialect, names), seconds=STOP_SECONDS_MAX)
         if not state.dialect.is_mariadb:
-            server.ask(state.dialect.detach)  # a copied channel that failed to load is not listed
+            # Reset replication in any case, because a cloned channel that failed to load is not
+            # listed.
+            server.ask(state.dialect.detach)
 
 
 def _read_expected_server(server: Server, identity: str) -> Facts:
-    """Read a server's state. Raises StrangerError if the server does not have the expected
-    identity.
+    """Read a server's state. Raises UnexpectedServerError if the server does not have the expected
+    UUID.
     """
     state = look(server)
     if identity and state.uuid != identity:
@@ -246,9 +248,8 @@ class Rejoin:
                     self._member, options.channel, options.account, self._server, state
                 )
             try:
-                self._check_copy_is_complete(
-                    entry, state
-                )  # before the fence, which would break off a load
+                # Check before making the server read-only, which would abort a running import.
+                self._check_copy_is_complete(entry, state)
                 self._make_equal(state)
                 self._attach(entry, state)
             except InexactRewindError as error:
@@ -265,7 +266,8 @@ class Rejoin:
         if state.loading:
             raise KingbusError(f"{self._address}: {state.loading}", hint="wait until it has ended")
         if self._options.only_unconfirmed and entry.awaits_rejoin:
-            # A rewind resets the log too. The recorded start tells the next run that it was ours.
+            # Refuse a server whose binary log was reset by somebody else. A rewind resets the log
+            # too, so record the start time, by which the next run recognizes its own rewind.
             is_ours = entry.started == state.started or rewind.is_pending(self._server)
             if state.executed and state.purged.contains(state.executed) and not is_ours:
                 raise InexactRewindError("its binary log was reset, as for loading a dump")
@@ -284,7 +286,9 @@ class Rejoin:
         if self._options.may_promote is not None:
             edit["may_promote"] = self._options.may_promote
         if not self._options.adds:
-            edit["if_role"] = entry.role  # a seed may have begun meanwhile
+            # Update the record only if the role is unchanged, because `kingbus instance seed` may
+            # have begun meanwhile.
+            edit["if_role"] = entry.role
         self._edit(edit)
 
     def _edit(self, edit: EditInstance) -> None:
@@ -301,7 +305,8 @@ class Rejoin:
         if not (self._options.rewinds or self._keeps_own):
             self._refuse_own_transactions(before)
         state = _fence_persistently(self._old)
-        self._report_sighting(state)  # before a rewind removes the files that show a crash
+        # Report the restart now, because a rewind removes the binlog files that show a crash.
+        self._report_sighting(state)
         if "tx_read_only" in state.guards - before.guards:
             self.notes.append(
                 f"an administrator was writing at {self._address}, which read_only does not prevent"
@@ -315,7 +320,9 @@ class Rejoin:
                 self._rewind(before, split)
 
     def _report_sighting(self, state: Facts) -> None:
-        """Have the relay judge the server's last restart, and warn if the server is suspect."""
+        """Report the server's last restart to the relay, and warn if a crash may have cost the
+        server rows.
+        """
         suspect = sightings.report_start(self._member, self._options.channel, self._server, state)
         if suspect and not self._options.is_seeded:
             entry = Instance(address=self._address, identity=state.uuid, suspect=suspect)
@@ -327,7 +334,8 @@ class Rejoin:
         # semi-sync.
         state = self._old.shut()
         self._check_no_own_transactions(state)
-        self._server.perform(statements.switching_off(state))  # also clears persisted settings
+        # Switch semi-sync off, and remove its persisted settings too.
+        self._server.perform(statements.switching_off(state))
         self._old.unlock()
         if state.semi_sync is not None and state.semi_sync.is_enabled:
             self._report(f"switched semi-sync off at {self._address}")
@@ -357,7 +365,9 @@ class Rejoin:
 
     def _split(self, state: Facts) -> GtidSplit:
         split = self._comparison.split(self._server, state)
-        if not self._options.is_seeded:  # the relay may still remember the pre-seed history
+        # Skip the history check for a fresh copy, because the relay may still remember the server's
+        # history from before the copy.
+        if not self._options.is_seeded:
             self._comparison.check_history(self._server, state, split)
         return split
 
@@ -393,7 +403,8 @@ class Rejoin:
 
     def _show(self, log: UnreplicatedLog, split: GtidSplit) -> None:
         self._report(f"only {self._address} has {short(split.own)}")
-        least = "at least " if log.inexact else ""  # the rows after that point were not read
+        # Give the counts as lower bounds if reading stopped at a transaction that cannot be undone.
+        least = "at least " if log.inexact else ""
         for table, use in list(log.mistake.uses.items())[:_TABLES_MAX]:
             count = least + counted(len(use.gtids), "transaction")
             self._report(f"  {plain(str(table), 140)}: {', '.join(sorted(use.kinds))} in {count}")
@@ -422,14 +433,17 @@ class Rejoin:
         self._note_rewind(log, split)
 
     def _note_rewind(self, log: UnreplicatedLog, split: GtidSplit) -> None:
-        """Tell the relay's journal of a rewind. The rejoin continues even if that fails."""
+        """Record in the cluster's event journal that this server's unreplicated transactions were
+        undone. The rejoin continues even if that fails.
+        """
         body: Rewound = {
             "address": self._address,
             "transactions": log.gtids.count(),
             "gtids": plain(str(split.own), 300),
             "file": plain(str(Path(log.file).absolute()), 300),
         }
-        with suppress(AdminApiError):  # a member of 0.4.0 lacks the route
+        # Ignore errors, because a node of version 0.4.0 lacks this API route.
+        with suppress(AdminApiError):
             self._member.api.put_binlog_syncer_rewound(
                 body, channel=self._options.channel, seconds=NOTE_SECONDS_MAX
             )

@@ -44,9 +44,13 @@ def split_mariadb(state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: i
         if last > shared.end_of(key):
             own.add(key, "", shared.end_of(key) + 1, last)
         elif last > unknown.end_of(key) or (split_key(key)[1] == server_id and key in ends):
-            own.add(key, "", last, last)  # another server has reused this number
+            # Count the transaction as existing only here, because another server has reused its
+            # sequence number.
+            own.add(key, "", last, last)
         else:
-            kept.add(key, "", 1, last)  # written before the relay's and source's logs begin
+            # Count the transactions as shared, because they are older than the logs of the relay
+            # and the source.
+            kept.add(key, "", 1, last)
     return GtidSplit(kept=kept, own=own)
 
 
@@ -55,7 +59,8 @@ def is_untouched(split: GtidSplit, logged: GtidSet, *, is_mariadb: bool) -> bool
     reset, so that nobody else has written.
     """
     whole = split.kept.union(split.own)
-    if is_mariadb:  # some domains may be only in gtid_slave_pos
+    # On MariaDB, accept a subset of the domains, because some may appear only in gtid_slave_pos.
+    if is_mariadb:
         return Position.of(logged).last.items() <= Position.of(whole).last.items()
     return not logged or logged == whole
 

@@ -37,7 +37,8 @@ def _progress(server: Server, received_before: int) -> str:
     done, total = (float(each or 0) / 1e6 for each in server.rows(query)[0])
     if total:
         return f"copied {done:,.0f} of {total:,.0f} MB"
-    # The table is empty while `performance_schema` is off.
+    # Fall back to the bytes received, because clone_progress is empty while `performance_schema` is
+    # off.
     return f"copied {(_bytes_received(server) - received_before) / 1e6:,.0f} MB"
 
 
@@ -52,7 +53,8 @@ def install(
         try:
             _change_plugin(server, f"INSTALL PLUGIN {sql_name(name)} SONAME {quoted(wanted[name])}")
         except ServerRefusedError:
-            if name in _PLUGIN:  # CLONE itself reports any other missing plugin
+            # Fail only for the clone plugin, because CLONE itself reports any other missing plugin.
+            if name in _PLUGIN:
                 raise
         else:
             installed.append(name)
@@ -73,7 +75,9 @@ def _change_plugin(server: Server, change: str) -> None:
             server.ask("SET GLOBAL super_read_only = OFF")
         server.ask(change)
     finally:
-        if was_sealed:  # not simply ON: the server may have been promoted meanwhile
+        # Copy the value of read_only instead of setting ON, because the server may have been
+        # promoted meanwhile.
+        if was_sealed:
             server.ask("SET GLOBAL super_read_only = @@GLOBAL.read_only")
 
 
@@ -101,7 +105,8 @@ def copy(server: Server, donor: str, account: Account, report: Callable[[str], N
                 pause = min(2 * pause, REPORT_SECONDS_MAX)
                 with suppress(ServerError):
                     report(_progress(watcher, before))
-            with suppress(ServerError):  # the server may be shutting down
+            # Ignore a failure of the last progress report, because the server may be shutting down.
+            with suppress(ServerError):
                 report(_progress(watcher, before))
             cloning.result()
         except ServerLostError:

@@ -25,6 +25,7 @@ def lacking_tables(
         if not (suspected := contents.suspects(replica, source)):
             return ""
         catch_up(member, replica, look(source).executed, report)
-        source.close()  # the wait may have outlasted its wait_timeout
+        # Reconnect to the source, because the wait may have exceeded its wait_timeout.
+        source.close()
         lacking = contents.still_lacking(replica, source, suspected)
     return plain(", ".join(map(str, lacking)), 200)

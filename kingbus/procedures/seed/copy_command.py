@@ -63,7 +63,8 @@ def program_of(command: str) -> Program | None:
             search_path = word.removeprefix("PATH=")
     is_shell_argument = len(words) > 1 and words[0] in {"sh", "bash"} and words[1][:1] != "-"
     name = os.path.expanduser(words[is_shell_argument]) if words else ""  # noqa: PTH111
-    if not _PLAIN_WORD.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):  # a shell function
+    # Give up if the name is not a plain word, or if the command defines a shell function.
+    if not _PLAIN_WORD.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):
         return None
     return Program(name=name, search_path=search_path, is_shell_argument=is_shell_argument)
 

@@ -29,7 +29,9 @@ from kingbus.state.instances import REPLICA, SOURCE, Instance
 _HARMLESS: Final = (Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
 """Flaws that prevent a server's promotion, but say nothing about its data."""
 _LEFT_TO_THE_OPERATOR: Final = (Flaw.NOT_PERMITTED, Flaw.SUSPECT, Flaw.RESTORED)
-"""Flaws that exclude a server as a donor unless `--from` names it."""
+"""The problems that keep a server from being chosen automatically as the origin of a copy. An
+operator may still name such a server with `--from`.
+"""
 _SECONDS_MAX: Final = 120.0
 _STALL_SECONDS_MAX: Final = 15.0
 """How long the relay may receive nothing while it lacks transactions of the source."""
@@ -99,12 +101,14 @@ class DonorChooser:
             self._check_transactions(facts, report, is_the_source=is_the_source)
             if not is_the_source and (self._target.may_promote or not is_named):
                 self._check_tables(server, report)
-            self._check(server, facts)  # last, because it may install a plugin
+            # Run the caller's check last, because it may install a plugin.
+            self._check(server, facts)
         return Donor(facts, suspect)
 
     def _check_tables(self, donor: Server, report: Callable[[str], None]) -> None:
         """Refuse a donor that lacks tables of the source, before the target's data is erased."""
-        with suppress(ServerError):  # the source may be down, and the copy is compared again
+        # Ignore errors, because the source may be down. The finished copy is compared again later.
+        with suppress(ServerError):
             if lacking := lacking_tables(self._member, self._channel, self._account, donor, report):
                 raise KingbusError(
                     f"{donor.address} lacks tables of the source, or their rows: {lacking}",
@@ -120,7 +124,9 @@ class DonorChooser:
         if is_the_source:
             needed = written_by(facts.uuid, relayed)
         else:
-            needed = written_by(self._target.identity, relayed)  # a replica skips its own events
+            # Require the donor to have the target's own transactions, because a replica skips
+            # events with its own server id.
+            needed = written_by(self._target.identity, relayed)
             if facts.lacks(GtidSet.parse(self._status["purged_gtid_set"])):
                 raise KingbusError(f"{facts.address} lacks transactions that the relay has purged")
         if facts.lacks(needed):

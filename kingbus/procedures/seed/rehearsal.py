@@ -52,10 +52,13 @@ class Rehearsal:
         """Raise KingbusError if the server could not begin to clone this donor."""
         server, report = self._server, self._report
         self._installed += clone.install(server, report)
-        clone.install(donor, report)  # never removed, since another recipient may be using it
+        # Install the clone plugin at the donor. It is never removed there, since another recipient
+        # may be using it.
+        clone.install(donor, report)
         refusal = self._try(donor)
         if refusal and refusal.code == _PLUGIN_IS_MISSING:
-            # Early releases want the donor's plugins installed, later ones only their files.
+            # Install the donor's plugins and retry. Early MySQL releases need them installed, while
+            # later ones need only their files.
             self._installed += clone.install(server, report, like=donor)
             refusal = self._try(donor)
         if refusal:

@@ -77,7 +77,9 @@ class Seed:
     ) -> None:
         self.notes: list[str] = []
         self._inherited = ""
-        """Why the copy's rows may be wrong because its donor was suspect, or ""."""
+        """Why the copy's rows may be wrong because the server that it was copied from may have lost
+        rows, or "".
+        """
         self._lacking = ""
         """The tables of the source that the copy lacks."""
         self._member = member
@@ -99,11 +101,12 @@ class Seed:
             else:
                 self._clone(entry)
             identity = look(self._server).uuid
-        self._isolate(identity)  # a copy may bring the donor's channels
+        # Remove the replication channels that the copy may have inherited from the donor.
+        self._isolate(identity)
 
     def judge_copy(self, copy: Server) -> str:
-        """Compare the attached copy's tables with the source's. Return why the copy is suspect, or
-        "" if it is not.
+        """Compare the finished copy's tables with the source's. Return why the copy's data may be
+        wrong, or "" if there is no such reason.
         """
         member, options = self._member, self._options
         try:
@@ -117,8 +120,8 @@ class Seed:
         return self._inherited
 
     def check_result(self) -> None:
-        """Raise KingbusError if the copy is a candidate but lacks tables. Add a note if it is
-        suspect for any other reason.
+        """Raise KingbusError if the copy may be promoted but lacks tables. Add a note if its data
+        may be wrong for any other reason.
         """
         address, user = self._address, self._options.account.user
         entry = roles.entry_at(self._member, self._options.channel, address)
@@ -190,7 +193,9 @@ class Seed:
         try:
             facts = look(self._server)
         except ServerLostError:
-            if entry.role != SEEDING:  # an interrupted copy may keep the server from starting
+            # Accept an unreachable server if an earlier copy was interrupted, which may keep the
+            # server from starting.
+            if entry.role != SEEDING:
                 raise
         else:
             self._check(entry, facts)
@@ -222,7 +227,8 @@ class Seed:
         lacks = str(facts.lacks(donor.executed))
         if missing := tables.keys() - tables_at(self._server).keys():
             with closing(self._options.account.at(donor.address)) as other:
-                missing &= tables_at(other).keys()  # ignore tables dropped meanwhile
+                # Ignore tables that were dropped at the donor during the copy.
+                missing &= tables_at(other).keys()
             lacks = ", ".join(sorted(map(str, missing))) or lacks
         if lacks:
             raise KingbusError(f"the copy lacks {plain(lacks, 300)}", hint=_RETRY_HINT)
@@ -255,7 +261,9 @@ class Seed:
         if facts.backup_lock:
             hint = "wait until the backup has ended"
             raise KingbusError(f"{self._address} is locked by {facts.backup_lock}", hint=hint)
-        if entry.role != SEEDING:  # while seeding, the clone and channels are the seed's own
+        # Skip these checks when resuming an interrupted seed, because any clone or channel then
+        # comes from that seed.
+        if entry.role != SEEDING:
             if clone.is_running(server):
                 hint = "wait until it has ended"
                 raise KingbusError(f"a clone runs at {self._address}", hint=hint)
@@ -292,7 +300,8 @@ class Seed:
         return {str(Address(host=node["host"], port=node["port"])) for node in nodes}
 
     def _lock(self, facts: Facts) -> None:
-        if look(self._server).uuid != facts.uuid:  # as behind a proxy
+        # Check that the address still leads to the same server, which can change behind a proxy.
+        if look(self._server).uuid != facts.uuid:
             raise KingbusError(f"{self._address} leads to another server now")
         if not self._server.holds(LOCK, seconds=2):
             raise KingbusError(f"another command is seeding {self._address}")
@@ -301,8 +310,8 @@ class Seed:
     def _choose_donor(
         self, entry: Instance, identity: str, check: Callable[[Server, Facts], None]
     ) -> Facts:
-        """Choose the donor for the server with this entry and identity, and remember whether the
-        donor is suspect.
+        """Choose the server to copy from, and remember whether its rows may be wrong, because the
+        copy inherits that mark.
         """
         options = self._options
         target = replace(entry, identity=identity, may_promote=self._may_promote(entry))
@@ -322,7 +331,8 @@ class Seed:
         """Record the role `seeding`, delete the server's GTIDs, and let only administrators write
         there.
         """
-        # The checks may have taken long, and a promotion may have chosen the server meanwhile.
+        # Check again that the server is not the source, because a promotion may have chosen it
+        # while the other checks ran.
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         roles.check_not_source(status, facts)
         relay = self._listeners()
@@ -341,14 +351,13 @@ class Seed:
             },
             channel=self._options.channel,
         )
-        self._server.close()  # a fence may end this session
+        self._server.close()  # Close this session, because making the server read-only may kill it.
         self._isolate(facts.uuid)
         self._lock(facts)
         if not facts.dialect.is_mariadb:
             self._server.ask("SET GLOBAL super_read_only = OFF")
-        for xid in _prepared_xa_ids(
-            self._server
-        ):  # their locks would hold up the removal of tables
+        # Roll back prepared XA transactions, whose locks would block the removal of tables.
+        for xid in _prepared_xa_ids(self._server):
             self._server.ask(f"XA ROLLBACK {xid}")
         self._server.ask(facts.dialect.forget, seconds=START_SECONDS_MAX)
         if facts.dialect.is_mariadb:
@@ -386,7 +395,8 @@ def _is_resumed(entry: Instance, facts: Facts) -> bool:
 
 def _prepared_xa_ids(server: Server) -> list[str]:
     """List the ids of the prepared XA transactions, formatted for use in SQL."""
-    with suppress(ServerRefusedError):  # the user may lack XA_RECOVER_ADMIN
+    # Ignore a refusal, because the user may lack XA_RECOVER_ADMIN.
+    with suppress(ServerRefusedError):
         if server.dialect().is_mariadb:
             return [str(row["data"]) for row in server.ask("XA RECOVER FORMAT = 'SQL'")]
         return [

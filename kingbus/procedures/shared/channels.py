@@ -25,9 +25,11 @@ class Origin(Enum):
 
     RELAY = auto()
     SOURCE = auto()
-    """The present source, possibly through a proxy."""
+    """The replication channel leads to the relay's current source, possibly through a proxy."""
     INDIRECT = auto()
-    """An intermediate primary or a former source."""
+    """The replication channel gets the source's transactions from an intermediate primary or a
+    former source.
+    """
     OTHER = auto()
     """A server with another history, such as a second source."""
     UNKNOWN = auto()
@@ -94,7 +96,9 @@ class Channel:
 
     @property
     def label(self) -> str:
-        """Name the channel for a message."""
+        """A description of the replication channel for messages, with its name and source
+        address.
+        """
         name = f"channel '{self.link.name}'" if self.link.name else "default channel"
         return f"{name} from {self.link.address}"
 
@@ -102,7 +106,8 @@ class Channel:
 def peer_of(link: ReplicaStatus, *, is_mariadb: bool) -> str:
     """Return the identity of the server that a channel has last connected to; "" if unknown."""
     if is_mariadb:
-        # A CHANGE MASTER to another address clears the name of the file, but keeps the old id.
+        # Trust the server id only if it is current. A CHANGE MASTER to another address clears the
+        # binlog file name, but keeps the old id.
         is_current = link.receives == "Yes" or bool(link.read_until[0])
         return identity_of("", link.source_id) if link.source_id and is_current else ""
     return link.source_uuid
@@ -121,13 +126,16 @@ def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin
     if gtids and not gtids.overlaps(history.gtids):
         return Origin.OTHER
     if name in history.source:
-        # Two MariaDB shards may have the same server ids, and then also the same GTIDs.
+        # Compare host names too, because two MariaDB shards may have the same server ids, and then
+        # also the same GTIDs.
         is_twin = is_mariadb and upstream and history.source_place not in {"", upstream.place}
         return Origin.OTHER if is_twin else Origin.SOURCE
     if name in history.former_sources:
         return Origin.INDIRECT
     if upstream and not upstream.facts.links and history.has_other_writers(upstream.gtids):
-        return Origin.OTHER  # a copy of the source that has become a primary of its own
+        # Treat the upstream server as unrelated, because it is a copy of the source that has become
+        # an independent primary.
+        return Origin.OTHER
     if gtids:
         return Origin.INDIRECT
     return Origin.OTHER if upstream and history.gtids else Origin.UNKNOWN

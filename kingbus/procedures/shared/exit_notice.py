@@ -5,7 +5,9 @@ semi-sync off at the source.
 from typing import Final
 
 LOCK: Final = "kingbus_semi_sync_off"
-"""The named lock that the command holds at the source."""
+"""The name of the GET_LOCK lock that `kingbus semi-sync off` holds at the source to warn the
+failover guards.
+"""
 NOTICE_SECONDS: Final = 3.0
 """How long `semi-sync off` holds the lock before it acts, if it cannot notify the relay. Guards
 poll the lock more often than this.

@@ -52,7 +52,9 @@ class Request:
             accept_errant=self.accept_errant or None,
             accept_loss=self.accept_loss or ignores_old_source or None,
             accept_unproven=self.accept_unproven or None,
-            send_password=True,  # the future source may be sent the source's password
+            # Allow the relay to log in with the source's password, because this server is about to
+            # become the source.
+            send_password=True,
             channel=self.channel,
             seconds=ASK_SECONDS_MAX,
         )

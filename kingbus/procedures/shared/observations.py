@@ -105,7 +105,7 @@ class OldSourceState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayState:
-    """The status of the relay's receiver, as a promotion needs it.
+    """The state of the relay's replication from its source, as a promotion needs it.
 
     `former` is the source that the candidate replaces or has replaced, and `former_semi_sync` holds
     that source's last known semi-sync settings. `own` contains the addresses and UUIDs of the

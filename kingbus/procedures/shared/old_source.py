@@ -123,8 +123,8 @@ class OldSource:
 
     def _ask(self) -> OldSourceState:
         answer = in_background(lambda: self._answer(otherwise=Reachability.LOST))
-        # Ask the relay in parallel, so that a frozen server delays the result by one timeout
-        # instead of two.
+        # If the server is slow, ask the relay in parallel whether it reaches the server, so that a
+        # frozen server costs one timeout instead of two.
         is_heard = (
             None if wait([answer], timeout=PROMPT_SECONDS).done else in_background(self._is_heard)
         )
@@ -133,7 +133,8 @@ class OldSource:
             found.reach is Reachability.LOST
             and (is_heard or in_background(self._is_heard)).result()
         ):
-            self._server = self._server.twin()  # with a longer timeout
+            # The relay reaches the server, so try again on a new connection with a longer timeout.
+            self._server = self._server.twin()
             return self._answer(otherwise=Reachability.HIDDEN)
         return found
 
@@ -181,7 +182,8 @@ class OldSource:
         except ServerRefusedError as error:
             if error.code != _LOCK_WAIT_TIMEOUT:
                 raise
-            if not kills:  # let applications write until the next attempt
+            # Undo the partial change, so that applications can write until the next attempt.
+            if not kills:
                 self._server.perform(
                     statements.unfence_statements(look(self._server), SettingsBeforeFence.of(state))
                 )
@@ -240,7 +242,8 @@ class OldSource:
                     self._kill_blocking_sessions(other, state, fenced, own)
                 fenced.result()
             finally:
-                if not fenced.done():  # the background thread still uses the old connection
+                # Switch to a new connection, because the background thread still uses the old one.
+                if not fenced.done():
                     self._server = server.twin()
 
     def _open_second_connection(self) -> Server:
@@ -295,7 +298,8 @@ class OldSource:
         def sessions() -> list[Row]:
             return [row for row in _clients(other) if row["Id"] != own and row["Id"] not in ended]
 
-        # An idle session may hold LOCK TABLES, or commit later.
+        # Kill active sessions first, and idle ones in a second round, since an idle session may
+        # hold LOCK TABLES or commit later.
         for spares_idle in (True, False):
             rows = sessions()
             ended |= self._end(
@@ -314,7 +318,9 @@ class OldSource:
         waiting = [row for row in rows if _awaits_replica(row)]
         is_hidden = not rights.sees_all_sessions(state)
         if is_hidden or any(_may_be_committing(row) for row in rows if row not in waiting):
-            return  # the user may not see or kill a committing session
+            # Leave the waiting commits alone, because there may be a committing session that this
+            # user cannot see or kill.
+            return
         if len(self._end(other, waiting)) < len(waiting) or state.semi_sync is None:
             return
         # MySQL goes on waiting for the acknowledgement after a KILL. The clients are disconnected,

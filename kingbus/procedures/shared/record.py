@@ -60,7 +60,7 @@ class Records:
         return self._put(record, {"state": state}) if record.id else replace(record, state=state)
 
     def confirm_last(self, record: PromotionRecord) -> None:
-        """Raise TakenError if another promotion has begun since this one."""
+        """Raise ConcurrentPromotionError if another promotion has begun since this one."""
         if not record.id:
             return
         last = self._member.api.get_binlog_syncer_status(channel=self._channel).get("promotion")

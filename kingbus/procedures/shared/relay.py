@@ -67,8 +67,8 @@ class Relay:
         actual change of source always queries the old source.
         """
         found = self._request.compare(self._member.api, ignores_old_source=not with_old_source)
-        # Clients already write to this candidate, so the transactions that it lacks may conflict
-        # with their writes.
+        # Reject a candidate that clients already write to, because the transactions that it lacks
+        # may conflict with their writes.
         is_in_use = found.get("code") == "stray" and found["extra_transactions"]
         is_unfit = is_in_use and not self._request.accept_errant
         return replace(Judgement.of(found), verdict="unfit" if is_unfit else found["verdict"])
@@ -94,8 +94,8 @@ class Relay:
         return {row["address"]: row for row in rows}
 
     def suspect(self, server: Server, facts: Facts) -> str:
-        """Report a source's start time and flush settings to the relay. Return why its rows may be
-        wrong, or "" if it is not suspect.
+        """Report a source's start time and durability settings to the relay. Return why the server
+        may have lost rows in a crash, or "" if there is no such reason.
         """
         return sightings.report_start(self._member, self._channel, server, facts)
 
@@ -119,7 +119,8 @@ class Relay:
             try:
                 self._member.api.put_instances(body, channel=self._channel)
             except AdminApiError as error:
-                if error.status != _UNKNOWN_FIELD:  # a member of 0.4.0 does not forward it
+                # Ignore the refusal by a node of version 0.4.0, which does not know this field.
+                if error.status != _UNKNOWN_FIELD:
                     raise
 
     def note_reopened(self, relay: RelayState, address: str) -> None:
@@ -138,14 +139,14 @@ class Relay:
         """Record the start time of a writable source with semi-sync enabled, so that a later
         restart can be recognized.
         """
-        with suppress(AdminApiError):  # a guard also records the start time
+        with suppress(AdminApiError):  # Ignore errors, because a guard also records the start time.
             if relay.keeps_instances and source.is_writable:
                 body: EditInstance = {"address": source.address, "started": source.started}
                 self._member.api.put_instances(body, channel=self._channel)
 
     def listeners(self) -> list[Address]:
-        """List the addresses at which the members accept replicas: live nodes first, and among them
-        the leader.
+        """List the addresses at which the cluster's nodes accept replicas. Live nodes come first,
+        and among them the leader.
         """
         nodes = sorted(self.sources["nodes"], key=lambda node: (not node["up"], not node["leader"]))
         return [Address(host=node["host"], port=node["port"]) for node in nodes]
@@ -165,7 +166,8 @@ class Relay:
                 raise
             if not self._channel:
                 raise self._lacks_role(otherwise) from error
-            return self._users_of_channel(otherwise)  # an account that is bound to the channel
+            # Ask again for this channel alone, because the API account may be limited to it.
+            return self._users_of_channel(otherwise)
 
     def _users_of_channel(self, otherwise: str) -> list[UserData]:
         try:
@@ -189,7 +191,8 @@ class Relay:
         `otherwise`.
         """
         name = self.user_name(prefix, server_id, otherwise=otherwise)
-        password = secrets.token_hex(16)  # MySQL takes at most 32 characters
+        # Generate 32 characters, the longest replication password that MySQL accepts.
+        password = secrets.token_hex(16)
         body: CreateUser = {"name": name, "role": "replication", "password": password}
         try:
             self._member.api.post_users(body, channel=self._channel)
@@ -204,10 +207,14 @@ class Relay:
         try:
             users = self._users(otherwise="")
         except PromotionError:
-            return ""  # an account that may not list users cannot have created it
+            # There is nothing to drop, because an account that may not list users cannot have
+            # created this one.
+            return ""
         name = relay_users.choose(prefix, server_id, self._channel, users)
         if all(user["name"] != name for user in users):
-            return ""  # a refused request would look like an intrusion in the audit log
+            # Send no request for a missing user, because the refusal would look like an intrusion
+            # in the audit log.
+            return ""
         try:
             self._member.api.delete_users({"name": name}, channel=self._channel)
         except AdminApiError as error:
@@ -218,8 +225,9 @@ class Relay:
 
 
 def is_safety_pending(status: SyncerStatusData) -> bool:
-    """Return whether the relay's log has yet to record if commits are safe. Leaders of older
-    versions do not report this, and yield False.
+    """Return whether semi-sync is active, but the cluster has not yet recorded whether the relay
+    has all confirmed commits. The result is False for leaders of older versions, which do not
+    report this.
     """
     is_decided = status.get("safety_is_stored", True) or status.get("known_loss")
     return status["semi_sync_active"] and status.get("keeps_promotions", False) and not is_decided

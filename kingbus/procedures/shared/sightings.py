@@ -32,7 +32,9 @@ _UNSTORED: Final[SightingData] = {
     "shutdown_since": None,
 }
 _REPEAT_SECONDS: Final = 10.0
-"""The pause before a sighting that was not stored, or not fully examined, is reported again."""
+"""How long to wait before sending an observation of a server again, if the relay did not store it
+or could not fully examine it.
+"""
 
 
 def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
@@ -81,7 +83,8 @@ def send_sighting(member: Member, channel: str, server: Server, sighting: Sighti
     except AdminApiError as error:
         if error.status not in _NO_ROUTE and error.code != NO_SUCH_OPERATION:
             raise
-        return _UNSTORED  # a member of version 0.4.0 does not know the route
+        # Treat the observation as not stored, because a node of version 0.4.0 lacks this API route.
+        return _UNSTORED
     return answer
 
 
@@ -98,11 +101,11 @@ class SightingReporter:
         self._repeat_at = math.inf
 
     def suspect(self, server: Server, sighting: Sighting, *, recorded: str | None = None) -> str:
-        """Return why the server's rows may differ from the source's, or "" if the server is not
-        suspect.
+        """Report an observation of the server to the relay, and return why the server's rows may
+        differ from the source's, or "".
 
-        The relay is asked again if the sighting has changed, or if the reason in `recorded` differs
-        from the relay's last answer.
+        The relay is asked again only if the observation has changed, if a repetition is due, or if
+        the reason in `recorded` differs from the relay's last answer.
         """
         is_due = time.monotonic() >= self._repeat_at
         if is_due or sighting != self._last or recorded not in {None, self._suspect}:

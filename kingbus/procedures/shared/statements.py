@@ -40,7 +40,8 @@ def unfence_statements(server: Facts, before: SettingsBeforeFence) -> list[str]:
     from `before`.
     """
     statements = []
-    # SET PERSIST_ONLY would need a privilege of its own.
+    # Restore the persisted value with SET PERSIST or RESET PERSIST, because SET PERSIST_ONLY would
+    # need a further privilege.
     if server.persisted_guard == "ON" != before.persisted:
         is_off = before.persisted and "super_read_only" not in before.were_on
         statements.append(
@@ -232,7 +233,8 @@ def attaching(
         moves=False,
     )
     if dialect.is_mariadb:
-        # A former source has more in its binary log than it has applied.
+        # Use current_pos, because a former source has more transactions in its binary log than it
+        # has applied as a replica.
         attach = attach.replace("MASTER_USE_GTID=slave_pos", "MASTER_USE_GTID=current_pos")
     statements = _allow_applier_statements(server)
     for link in links:

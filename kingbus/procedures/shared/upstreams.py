@@ -84,7 +84,8 @@ def channels_at(server: Server, facts: Facts, account: Account, history: History
     found = [classified(Channel(link=link, seen=_received_gtids(server, link))) for link in links]
     has_source = any(each.brings_source for each in found)
     for number, channel in enumerate(found):
-        # An intermediate primary may lately have sent only transactions of its own.
+        # Accept a channel as unrelated only if another channel delivers the source's transactions,
+        # because an intermediate primary may lately have sent only transactions of its own.
         is_settled = channel.origin is Origin.OTHER and has_source
         is_direct = channel.origin is Origin.SOURCE and not facts.dialect.is_mariadb
         if not (is_settled or is_direct or channel.origin is Origin.RELAY):
@@ -106,7 +107,8 @@ def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
         return link.received or GtidSet()
     seen, file = GtidSet(), link.applied_until[0]
     query = f"SHOW RELAYLOG {quoted(link.name)} EVENTS IN {quoted(file)} LIMIT {_EVENTS_MAX}"
-    with suppress(ServerRefusedError):  # the applier may just have deleted the file
+    # Ignore a refusal, because the applier may just have deleted the relay log file.
+    with suppress(ServerRefusedError):
         for event in server.ask(query) if file else ():
             if event["Event_type"] in {"Gtid", "Gtid_list"}:
                 for gtid in _MARIADB_GTID.findall(str(event["Info"])):
@@ -159,7 +161,8 @@ def _ask(link: ReplicaStatus, account: Account, history: History) -> Upstream | 
     """
     with suppress(KingbusError), closing(account.at(link.address, seconds=LOGIN_SECONDS)) as other:
         facts = look(other)
-        # Seen from this machine, the address may lead to another server than from the replica.
+        # Check that this is the replica's upstream server, because the address may lead elsewhere
+        # from this machine.
         if peer_of(link, is_mariadb=facts.dialect.is_mariadb) not in {"", facts.uuid}:
             return None
         gtids = executed_at(other)

@@ -116,7 +116,7 @@ def _checks(info: SourceInfo, survey: Survey, *, clock: float, own_id: int) -> I
         yield Check(name="server_uuid", value=info.server_uuid)
     yield _server_id(info, survey, own_id)
     if not info.has_binlog:
-        return  # the other checks concern the binary log
+        return  # Skip the remaining checks, which all concern the binary log.
     yield from _check_group(info, survey)
     yield from _check_logs_applied(info, survey)
     yield from _check_binlog_contents(info, survey)
@@ -382,7 +382,8 @@ def _semi_sync(info: SourceInfo, survey: Survey, own_id: int) -> Check:
 
     are_relays = [each == own_id or each in _RELAY_IDS for each in survey.replicas or {}]
     has_relay = any(are_relays)
-    # The source does not say which of its replicas acknowledge.
+    # Warn if a semi-sync replica other than the relay may be attached, because the source does not
+    # say which of its replicas acknowledge.
     moving = BEFORE_MOVING if semi_sync.clients and are_relays != [True] else ""
 
     def warning(value: str, problem: str, hint: str) -> Check:
@@ -465,7 +466,9 @@ def _set_variable_hint(info: SourceInfo, survey: Survey, name: str, value: str) 
 
 
 def _options(info: SourceInfo, survey: Survey, **options: str) -> dict[str, str]:
-    """Return these options for `Check.wanted`, unless a provider configures the server."""
+    """Return the given my.cnf options as the fix for a check, or none for a cloud provider's
+    managed server, which has no such file.
+    """
     return {} if _provider_settings_place(info, survey) else options
 
 

@@ -38,8 +38,8 @@ CHECK_SECONDS_MAX: Final = 10.0
 ASK_SECONDS_MAX: Final = 8.0
 """The timeout for asking all candidates, in parallel."""
 SLOW_SECONDS_MAX: Final = 15.0
-"""The most that `connect-timeout` can extend an operator's request. A member that forwards the
-request waits only 20 s for the leader.
+"""The longest login timeout for an operator's request, however high `connect-timeout` is set. A
+node that forwards the request waits only 20 s for the leader.
 """
 COMPARE_SECONDS_MAX: Final = 3.0
 """The timeout for comparing histories.

@@ -126,7 +126,8 @@ class SampleReader:
         `server_version` is that of their binlog file.
         """
         self._event = gtid_event
-        # Versions differ in the unused bits of a row.
+        # Remember the server's release series, because versions differ in the unused bits of a row
+        # image.
         self._series = ".".join(map(str, version_of(server_version).series)).encode()
         self._changes: list[Change] = []
         self._tables: dict[int, tuple[bytes, bytes]] = {}
@@ -158,7 +159,8 @@ class SampleReader:
             elif type_ in {EventType.XID, EventType.XA_PREPARE}:
                 self._is_whole = True
         except (IndexError, KeyError, MalformedEventError):
-            # The relay passes events on unchanged, so an unreadable event must not stop it.
+            # Mark the transaction as not comparable. The relay passes events on unchanged, so an
+            # unreadable event must not stop it.
             self._changes.append(Change(kind=_UNREADABLE, time=0))
             return False
         self._room -= min(len(event), CONTENT_BYTES_MAX // 8)
@@ -222,7 +224,9 @@ def is_different_transaction(
         if _UNREADABLE in {ours.kind, theirs.kind}:
             return False
         if (ours.kind == _STATEMENT) != (theirs.kind == _STATEMENT):
-            return False  # a replica may log a statement as rows, so they cannot be compared
+            # Stop comparing, because a replica may log as rows what the source logged as a
+            # statement.
+            return False
         if number == 0 and ours.time != theirs.time:
             return True
         if (ours.kind, ours.table) != (theirs.kind, theirs.table):

@@ -79,7 +79,9 @@ class StoredState:
     config: SourceConfig
     choice: SourceChoice
     source: ReceiverSession | None = None
-    """The receiver's last session with a source."""
+    """The record of the relay's last replication session with a source, or None if there has been
+    none.
+    """
     executed: GtidSet = field(default_factory=GtidSet)
     needed: GtidSet = field(default_factory=GtidSet)
     """The GTIDs that a source must have: `executed` without the transactions that an operator gave
@@ -95,14 +97,16 @@ class StoredState:
     wrote before the relay began.
     """
     purged: GtidSet = field(default_factory=GtidSet)
-    """The GTIDs for which the relay has no files, or will have none once it is past an accepted
-    gap.
+    """The GTIDs for which the relay has no binlog files, including those that it will drop because
+    an operator has accepted a gap.
     """
     live_domains: frozenset[int] = frozenset()
     """The MariaDB domains that the last source has not deleted."""
     is_empty: bool = True
     flavor: str = ""
-    """The flavor of the relay's log; "" until it has a file."""
+    """Whether the relay's binlog files come from MySQL or MariaDB. The value is "" until the relay
+    has a file.
+    """
     differing: Mapping[str, HistoryDiffers] = field(default_factory=dict)
     own_id: int = 0
     own_uuid: str = ""
@@ -155,7 +159,9 @@ class ServerReport:
     address: str
     info: SourceInfo | None = None
     failure: KingbusError | None = None
-    """Why `info` is missing, or why the configuration cannot work there."""
+    """The error that kept the server from being queried, or that shows why the relay's
+    configuration cannot work with this server.
+    """
     is_attached: bool = False
     """Whether the server replicates from this relay."""
     proof: Proof | None = None
@@ -187,7 +193,9 @@ class Context:
     cleared.
     """
     resumes: bool = False
-    """Whether the dump will resume in the last file, and compare the last transaction itself."""
+    """Whether replication will resume in the relay's last binlog file. The dump then compares the
+    last transaction itself, so no separate comparison is needed.
+    """
     is_better_member: bool = False
     """Whether the server is expected to have the role that the relay follows in the source's
     replication group.
@@ -202,7 +210,7 @@ class Context:
     """
     former: OldSourceReport | None = None
     others: tuple[SourceInfo, ...] = ()
-    """The remaining candidates of a failover."""
+    """The other servers that could become the source, as they describe themselves."""
     accepts_unproven: bool = False
 
 
@@ -217,9 +225,13 @@ class Decision:
     text: str = ""
     advice: str = ""
     cause: str = ""
-    """For the code `cut-off`, the reason without the server's address."""
+    """Why the server is not part of its replication group, without the server's address. This is
+    set only for the code `cut-off`.
+    """
     differs: HistoryDiffers | None = None
-    """The difference to record in the log."""
+    """The divergence between the server's history and the relay's that the caller must record in
+    the Raft log, if any.
+    """
     problem: str = ""
     """For a refused login or diverged histories, the problem code in `health.table`."""
 
@@ -247,7 +259,7 @@ class Decision:
 
 
 class Ruling(NamedTuple):
-    """The result of a rule that applies."""
+    """The explanation and advice that a decision rule returns when it applies to a server."""
 
     text: str = ""
     advice: str = ""
@@ -401,8 +413,8 @@ class _ServerCase:
             self.is_chosen and self.choice.is_new and self.choice.reason in {NAMED, FAILOVER}
         )
         self.needs_claim = not (self.is_chosen or context.is_failover)
-        """Whether the server would become the source although no operator has named it, and so
-        needs a reason; see `claim`.
+        """Whether the server is neither the current source nor named by an operator. Such a server
+        may take over only for a reason that `claim` finds.
         """
         self.retired = next(
             (old for old in self.choice.retired if old.server_uuid == self.uuid), None
@@ -472,7 +484,9 @@ class _ServerCase:
 
     @cached_property
     def is_peer(self) -> bool:
-        """Whether the server is as good a source as the chosen server."""
+        """Whether the server can replace the current source without a promotion: it shares the
+        source's GTIDs, or both are meant to be replicas.
+        """
         if self.is_twin:
             return True
         is_fed = self.info.replication != "stopped" and not self.report.is_attached
@@ -504,8 +518,11 @@ class _ServerCase:
         if is_working or not self.is_promoted or not self._may_return():
             return ""
         if health == "demoted" and self.lacks:
-            return PROMOTED  # its writes may arrive through the source, which is ahead
-        # A writable standby whose replication is stopped looks the same until somebody writes.
+            # Accept the new primary although it lacks transactions, because the demoted source is
+            # ahead and may pass on the new primary's writes.
+            return PROMOTED
+        # Require evidence of a promotion, because a writable standby whose replication is stopped
+        # looks like a promoted server until somebody writes.
         is_lost = health == "lost" and not awaits_promotion(self.choice)
         return PROMOTED if self.written or self.feeds_source or is_lost else ""
 
@@ -527,11 +544,14 @@ class _ServerCase:
         if self.retired is None:
             return True
         if self.choice.reason != FAILOVER and self.context.health == "demoted":
-            return True  # its successor is a replica again
+            # Allow the former source to return, because its successor has become a replica again.
+            return True
         shared = self.known.executed.intersect(self.info.gtid_executed)
         has_followed = written_by_others(self.uuid, shared) > self.retired.of_others
         if has_followed and self.context.health == "demoted":
-            return True  # a later rule reports any transactions that it lacks
+            # Allow the former source to return. A later rule reports any transactions that it
+            # lacks.
+            return True
         return has_followed and not self.lacks
 
     @cached_property
@@ -549,7 +569,9 @@ class _ServerCase:
             former.info.replication != "running" and self.context.is_stalled
         )
         if may_get_them and not (former.is_attached or is_unfed):
-            return GtidSet()  # the source replicates from this server
+            # Report nothing, because the source replicates from this server and will pass its
+            # transactions on.
+            return GtidSet()
         return self.written.subtract(former.info.gtid_executed)
 
     def gtids_only_at(self, other: SourceInfo) -> GtidSet:
@@ -652,7 +674,8 @@ def _rule_stranded(case: _ServerCase) -> Ruling | None:
 def _rule_filtered(case: _ServerCase) -> Ruling | None:
     key = identity_of(case.sets.replica_uuid, case.info.server_id)
     user = filtered_as(case.choice, key)
-    # A client that gives the source's id as its own must not stop the receiver.
+    # Never refuse the current source here, because a filtered client that claims the source's
+    # server id must not stop replication.
     if not user or is_present(case.info, case.known.source):
         return None
     return Ruling(
@@ -738,7 +761,9 @@ def _rule_stray(case: _ServerCase) -> Ruling | None:
         return None
     is_open = case.info.replication == "unseen" and not (case.written or case.is_past)
     if is_open and case.context.is_failover:
-        return None  # its replication may only be stopped, and the operator may wait for it
+        # Do not refuse yet, because the server's replication may only be stopped, and the operator
+        # may wait for it to catch up.
+        return None
     if case.is_past:
         way = "has all that came later, so it will not get them. Choose another server."
     elif obstacle := _catch_up_obstacle(case):
@@ -910,7 +935,9 @@ def _rule_elsewhere(case: _ServerCase) -> Ruling | None:
     if not case.has_sets or case.is_twin or case.known.source is None:
         return None
     if case.context.former is not None and case.context.former.info is not None:
-        return None  # the old source answers, and has all its own transactions
+        # Skip the other candidates, because the old source answers and has all its own
+        # transactions.
+        return None
     for other in case.context.others:
         if left := written_by(case.known.source.source_uuid, case.gtids_only_at(other)):
             return Ruling(
@@ -1037,4 +1064,6 @@ ROWS: Final = (
     _REFUSED,
     *(Row(rule.code, rule.action, rule.meaning) for rule in RULES),
 )
-"""Every possible decision, in the order in which it is tried."""
+"""Every possible decision about a server, in the order in which it is tried. The manual's decision
+table is generated from these rows.
+"""

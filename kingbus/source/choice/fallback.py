@@ -17,7 +17,9 @@ from kingbus.servers.server_info import SourceInfo
 _log = log.get_logger("receiver")
 
 HEAD_START_SECONDS: Final = 0.2
-"""How long a new login is tried alone, before a spare connection is tried in parallel."""
+"""How long a new login at the source is tried alone, before one of the connections opened in
+advance is tried in parallel.
+"""
 PING_SECONDS_MAX: Final = 1.0
 """How long to wait for a spare connection's pending ping after the login has failed."""
 FULL_SECONDS: Final = 3.0

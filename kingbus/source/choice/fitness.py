@@ -44,7 +44,9 @@ VERDICTS: Final[Sequence[Verdict]] = get_args(Verdict)
 
 
 class Flaw(StrEnum):
-    """A reason why a server cannot be promoted although its history matches the relay's."""
+    """A reason why a server cannot be promoted, such as a replication filter, although its
+    transaction history matches the relay's.
+    """
 
     UNSEEN = "unseen"
     STRANGER = "stranger"
@@ -152,8 +154,8 @@ def judge(
         ]
     if entry is not None and entry.role == SOURCE:
         return replace(found, verdict="source")
-    # Report a "suspect" mark last, since its cause, such as a replication filter, has to be removed
-    # first.
+    # List a possible loss of rows last, because its cause, such as a replication filter, has to be
+    # removed first.
     obstacles.sort(key=lambda each: each.flaw in _MARKS)
     is_refused = decision is not None and decision.verdict in {"unfit", "unreachable"}
     for flaw, reason, hint in obstacles:
@@ -168,7 +170,9 @@ def judge(
     is_fed = any(link.receives == "Yes" for link in links)
     lag = min((link.seconds_behind for link in links if link.applies), default=None)
     if not is_fed:
-        lag = lag or None  # a disconnected replica's lag of 0 means nothing
+        # Treat a lag of 0 as unknown, because a disconnected replica reports 0 however far behind
+        # it is.
+        lag = lag or None
     is_close = is_fed and lag is not None and lag <= CLOSE_SECONDS
     if found.verdict == "behind":
         found = replace(found, reason="", hint="")
@@ -242,9 +246,10 @@ def named(filters: Mapping[str, str]) -> str:
 
 
 def recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
-    """Yield the obstacles to a promotion that show in the server's recorded entry.
+    """Yield the obstacles to a promotion that follow from the cluster's record of the server, such
+    as an unfinished copy.
 
-    `identity` is that of the server now at the entry's address, or "" if unknown.
+    `identity` is that of the server now at the recorded address, or "" if unknown.
     """
     address = entry.address
     adopt = f"if it has all data: {add_command(address)}; otherwise: {seed_command(address)}"
@@ -274,7 +279,9 @@ def rebuild_command(entry: Instance) -> str:
 
 
 def suspect_obstacle(entry: Instance) -> Obstacle:
-    """Describe why a suspect server is not promoted, with the ways to clear its mark."""
+    """Build the obstacle for a server that is not promoted because it may have lost rows. The hint
+    lists the commands that clear this state.
+    """
     address = entry.address
     hint = f"compare its rows: {verify_command(address)}; or rebuild it: {rebuild_command(entry)}"
     if entry.identity:
@@ -363,7 +370,7 @@ def _channel_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator
         hint = f"run there: {dialect.on_channel(dialect.start, link.name)}"
         if error := link.apply_error or link.receive_error:
             hint = f"fix the cause and {hint}; or rebuild it: {seed_command(address)}"
-        # The failed statement may have a password in it.
+        # Cut the failed statement from the error text, because it may contain a password.
         error = replace(error, text=error.text.partition(" Query:")[0])
         why = error or f"its {'receiver' if link.applies else 'applier'} is stopped"
         yield Obstacle(Flaw.STOPPED, f"{address} does not replicate: {why}", hint)

@@ -114,8 +114,8 @@ def lost_in(differs: HistoryDiffers) -> GtidSet:
 
 
 def differing(info: SourceInfo, kind: Difference, lost: GtidSet) -> HistoryDiffers:
-    """Build the log record which says that a server's history differs from the relay's in the
-    transactions `lost`.
+    """Build the Raft log record which says that a server and the relay disagree about the
+    transactions with the GTIDs in `lost`.
     """
     return HistoryDiffers(
         source_uuid=info.server_uuid.lower(),

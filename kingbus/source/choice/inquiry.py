@@ -67,8 +67,8 @@ port is tried afterwards.
 REACH_TRIES: Final = 24
 """The most connections that are opened to reach the same server again through a load balancer."""
 MEMBERS_SECONDS_MAX: Final = 1.0
-"""How long to wait for the members to list their replicas. If they do not answer, the older list is
-used.
+"""How long to wait for the cluster's nodes to list their connected replicas. If they do not answer
+in time, the cached list is used.
 """
 _MAY_CATCH_UP: Final = frozenset({Code.LAGGING, Code.STRAY, Code.LOST})
 
@@ -203,9 +203,13 @@ class Inquiry:
         """
         self.binlog_size = 0
         self.comparing = 0
-        """How many comparisons are under way for a dump."""
+        """The number of transaction comparisons that are running in preparation for a binlog
+        dump.
+        """
         self.down_since: float | None = None
-        """Since when nothing listens at the chosen source's address, by trio's clock."""
+        """The time, by trio's clock, since which the source's address has refused connections, or
+        None.
+        """
         self._relay = relay
         self._records = records
         self._identity = identity
@@ -233,7 +237,9 @@ class Inquiry:
         return state.executed.subtract(state.given_up).subtract(giving_up)
 
     def _needs(self) -> tuple[GtidSet, Position | None]:
-        """Return the result of `needed`, and for a MariaDB log also the corresponding position."""
+        """Return the GTIDs that a source must have and, for MariaDB, the corresponding GTID
+        position.
+        """
         state, needed = self._relay.state, self.needed()
         if state.flavor != MARIADB:
             return needed, None
@@ -243,7 +249,7 @@ class Inquiry:
     def known(
         self, login: Login, needs: tuple[GtidSet, Position | None] | None = None
     ) -> StoredState:
-        """Collect the relay's stored state for a decision.
+        """Collect the relay's stored state for deciding whether to replicate from a server.
 
         `needs` should be taken before the server is queried. Otherwise even the source may seem to
         lack transactions that arrived in between.
@@ -296,7 +302,9 @@ class Inquiry:
         """
         stored = self._relay.state.source_config
         if stored is not None and stored.user == config.user:
-            config = stored  # the password may have changed since the session began
+            # Use the stored configuration, because the password may have changed since the session
+            # began.
+            config = stored
         if not config.HasField("password"):
             return Secret("")
         secret = self._secret()
@@ -325,7 +333,8 @@ class Inquiry:
         )
         connection = None
         if login.is_for_dump and (port := self._extra_ports.get(login.address)):
-            # Commits that wait for this dump may block every worker of the thread pool.
+            # Try the extra port first, because commits that wait for this dump may block every
+            # worker of the source's thread pool.
             with trio.move_on_after(EXTRA_PORT_SECONDS), suppress(ServerError):
                 connection = await log_in(port=port)
         try:
@@ -364,7 +373,9 @@ class Inquiry:
         return await self.ask(login, await self.connect(login))
 
     def with_spares(self, login: Login, take: TakeSpare) -> Login:
-        """Make the login for a semi-sync dump, which uses a spare connection if it has to."""
+        """Return a copy of `login` for a semi-sync binlog dump. If a new login fails or hangs, the
+        copy falls back to a connection that was opened in advance.
+        """
         login = replace(login, is_for_dump=True)
         log_in, ask = partial(self.connect, login), partial(self.ask, login)
         return replace(login, fallback=Fallback(log_in=log_in, take_spare=take, ask=ask))
@@ -381,8 +392,8 @@ class Inquiry:
             connection.close()
             raise
         if info.is_galera and login.config.mode == POSITION:
-            # Identify the node by its server id alone. Otherwise renaming its host would require a
-            # new epoch, which a relay in position mode cannot begin.
+            # Identify a Galera node by its server id alone. Otherwise a new host name would make it
+            # look like another source, to which a relay without GTIDs cannot switch.
             info = replace(info, server_uuid=identity_of("", info.server_id))
         return connection, self._with_applied(info)
 
@@ -510,7 +521,9 @@ class Inquiry:
                 connection.close()
 
     def _may_catch_up(self, found: ExaminationResult, context: Context) -> bool:
-        """Whether the server lacks transactions, even if the decision has another reason."""
+        """Return whether the server lacks transactions and should be queried again shortly, even if
+        a pending comparison hides that in the decision.
+        """
         if found.decision.code == Code.UNCOMPARED:
             supposed = replace(found.report, proof=Proof())
             return decide(found.known, supposed, context).code in _MAY_CATCH_UP
@@ -535,7 +548,8 @@ class Inquiry:
         The cluster's list of replicas is some seconds old, so the server's own answer takes
         precedence.
         """
-        is_galera = info.is_galera  # a Galera replica is listed by server id alone
+        # Look a Galera node up by its server id, which is all that the list of replicas has for it.
+        is_galera = info.is_galera
         uuid = identity_of("", info.server_id) if is_galera else info.server_uuid.lower()
         if info.replication in {"stopped", "none"} or uuid not in map(str.lower, self._attached()):
             return False
@@ -553,7 +567,9 @@ class Inquiry:
     async def _check_login(
         self, login: Login, info: SourceInfo, connection: SourceConnection, *, registers: bool
     ) -> None:
-        """Raise if the user may not replicate, or if the relay cannot change its mode here."""
+        """Raise an error if the MySQL user may not replicate, or if the relay cannot switch between
+        file positions and GTIDs at this server.
+        """
         state = self._relay.state
         await check_change(state, login.config, info, connection)
         if reason := mode_change_problem(state, login.config):

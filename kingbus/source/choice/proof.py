@@ -58,7 +58,9 @@ server has them as empty transactions.
 """
 
 Reach: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
-"""Returns a new connection to the server that is being compared, and its current info."""
+"""A callback that opens a new connection to the server being compared, and returns it with the
+server's current description.
+"""
 
 
 async def fingerprints_of(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]:
@@ -200,7 +202,9 @@ class HistoryComparer:
         """
         gtid, state = stored.gtid, self._relay.state
         if state.accepted_gap and not state.gap_keeps_files:
-            return False  # an operator has chosen the source's history over these files
+            # Skip the comparison, because an operator has chosen the source's history over the
+            # relay's files.
+            return False
         is_needed = self._known.needed.contains_gtid(*gtid) and not self._left_out.contains_gtid(
             *gtid
         )
@@ -223,8 +227,8 @@ class HistoryComparer:
                 break
             shown = await self._fetch_from_server(stored[0], also=suspects)
             self.proof = None
-            # An empty transaction was injected later, so the transactions before it need not be
-            # errant.
+            # Look for errant transactions only before a real transaction. An empty one was injected
+            # later, so what precedes it need not be errant.
             is_in_place = shown.sample is not None and not shown.sample.is_empty
             if is_in_place and (errant := self._errant(shown, suspects)):
                 return Proof(errant=errant)
@@ -306,7 +310,8 @@ class HistoryComparer:
         for gtid in boundary_gtids(lost):
             stored = await find_stored(self._relay, *gtid)
             if stored is None and not self._known.executed.contains_gtid(*gtid):
-                continue  # no transaction precedes this range
+                # Skip this GTID, which lies before the first transaction that ever existed.
+                continue
             if stored is None or not self._sets.has_in_files(gtid):
                 return False
             theirs = (await self._fetch_from_server(stored[0])).sample
@@ -318,7 +323,9 @@ class HistoryComparer:
         (sample, file), state, info = stored, self._relay.state, self._info
         if sample.is_empty:
             return False
-        if theirs.is_empty:  # a replica logs no rows for a statement that has changed none
+        # Compare an empty transaction by its commit time, because a replica logs no rows for a
+        # statement that changed none.
+        if theirs.is_empty:
             return not sample.committed or sample.committed != theirs.committed
         one = GtidSet()
         one.add(*sample.gtid, sample.gtid[2])
@@ -347,7 +354,8 @@ class HistoryComparer:
             finally:
                 connection.close()
                 if errant := self._errant(shown, also):
-                    self.proof = Proof(errant=errant)  # keep this result in case of a timeout
+                    # Store errant transactions at once, so that the result survives a timeout.
+                    self.proof = Proof(errant=errant)
             if shown.sample is not None:
                 break
         return shown

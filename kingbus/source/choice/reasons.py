@@ -7,7 +7,9 @@ from kingbus.source.choice.fitness import Judgement, newer_version_warning, rank
 from kingbus.texts import plain
 
 OTHERS_MAX: Final = 16
-"""The most rejected servers that get a sentence each. Any further servers share one sentence."""
+"""The most servers for which the guard explains individually why they were not promoted. Any
+further servers share one sentence.
+"""
 REASON_CHARACTERS_MAX: Final = 400
 """The maximum length of one sentence. The API's `ExplainChoice` has the same limit, and the limit
 `OTHERS_MAX`.
@@ -58,7 +60,9 @@ def _lag(found: Judgement) -> str:
 
 
 def _why_not_chosen(other: Judgement, winner: Judgement | None, versions: Mapping[str, str]) -> str:
-    """Name the criterion of `ranked` that puts a server after the winner."""
+    """Explain why a server was not chosen for promotion, by naming the criterion that ranks it
+    after the `winner`.
+    """
     if not other.is_promotable:
         reason = other.reason.removeprefix(f"{other.address}: ") or f"it is {other.verdict}"
         if reason.startswith(f"{other.address} "):

@@ -47,12 +47,14 @@ _AMEND_TRIES: Final = 5
 
 
 class ChoiceChangedError(KingbusError):
-    """Another choice of source was stored while this choice was being made."""
+    """A change to the record of which server is the source failed, because another change was
+    stored first.
+    """
 
 
 def choice_after(known: StoredState, report: ServerReport, decision: Decision) -> SourceChoice:
-    """Return the choice of source that follows from a decision to pull. If nothing changes, return
-    the current choice itself.
+    """Return the updated record of which server is the source, after a decision to replicate from
+    the reported server. If nothing changes, return the current record itself.
     """
     choice, info = known.choice, report.info
     assert info is not None
@@ -80,14 +82,17 @@ def choice_after(known: StoredState, report: ServerReport, decision: Decision) -
     found = amended(choice)
     found.server_uuid, found.is_replica = uuid, is_replica
     if report.is_attached and choice.is_new:
-        found.reason = FAILOVER  # a replica of the relay must be awaiting promotion
+        # Treat a new source that still replicates from the relay as a failover target that awaits
+        # its promotion.
+        found.reason = FAILOVER
     del found.retired[:]
     found.retired.extend(old for old in choice.retired if old.server_uuid != uuid)
     return _for_new_source(found, known, report)
 
 
 def _for_new_source(choice: SourceChoice, known: StoredState, report: ServerReport) -> SourceChoice:
-    """Add to a choice of source the transactions that were given up or left out for its server.
+    """Update the record of a new source with the transactions that an operator has given up, or
+    that a recovery left out at that server.
 
     Transactions that the server turns out to have are not given up, since they must reach every
     replica.
@@ -115,13 +120,15 @@ class SourceRecords:
         self.lowest_version = lowest_version
         self._differing: dict[str, HistoryDiffers] = {}
         self._choice: tuple[SourceChoice, SourceConfig] | None = None
-        """A choice that is not in the log, and the configuration under which it was made."""
+        """The record of which server is the source while it is kept only in memory, and the
+        configuration under which it was made.
+        """
 
     # -- the choice ---------------------------------------------------------------------------
 
     def choice(self, config: SourceConfig) -> SourceChoice:
-        """Return the choice of source that applies under `config`, which need not be the stored
-        configuration.
+        """Return the record of which server is the source, as it applies under `config`, which need
+        not be the stored configuration.
         """
         state = self._relay.state
         if state.choice is not None:
@@ -138,12 +145,14 @@ class SourceRecords:
 
     @property
     def is_logged(self) -> bool:
-        """Whether all members are new enough for the choice to be in the log."""
+        """Whether all cluster nodes are new enough for the selected source to be recorded in the
+        Raft log.
+        """
         return self._relay.state.choice is not None or self.lowest_version() >= CHOICE_VERSION
 
     async def choose(self, choice: SourceChoice) -> None:
-        """Store a choice of source. Raises ChoiceChangedError if another choice came first, and the
-        Raft node's errors.
+        """Store the record of which server is the source. Raises ChoiceChangedError if another
+        record was stored first, and the Raft node's errors.
         """
         state, proposed = self._relay.state, copy_of(choice)
         if not self.is_logged:
@@ -171,12 +180,14 @@ class SourceRecords:
 
     @property
     def keeps_instances(self) -> bool:
-        """Whether all members run a version that records instances and maintenance periods."""
+        """Whether all cluster nodes run a version that records database servers and maintenance
+        periods.
+        """
         return self._relay.state.choice is not None and self.lowest_version() >= INSTANCES_VERSION
 
     @property
     def keeps_suspects(self) -> bool:
-        """Whether all members are new enough to record what is known about a server's rows."""
+        """Whether all cluster nodes run a version that records which servers may have lost rows."""
         return self._relay.state.choice is not None and self.lowest_version() >= SUSPECTS_VERSION
 
     def instances(self) -> list[Instance]:
@@ -187,9 +198,10 @@ class SourceRecords:
         return instances_of(self.choice(config), config)
 
     async def amend(self, change: Callable[[SourceChoice], None]) -> SourceChoice:
-        """Apply `change` to a copy of the logged choice of source, store the result, and return it.
+        """Apply `change` to a copy of the Raft log's record of the selected source, store the
+        result, and return it.
 
-        If another choice is stored first, `change` is applied again. Raises the same errors as
+        If another record is stored first, `change` is applied again. Raises the same errors as
         `choose`.
         """
         for tries_left in reversed(range(_AMEND_TRIES)):
@@ -197,7 +209,8 @@ class SourceRecords:
             assert present is not None, "see `keeps_promotions`"
             wanted = copy_of(present)
             if self.keeps_suspects:
-                mark_wipes(wanted)  # convert wipe flags of 0.4.0 before `change` can reset them
+                # Convert the data-loss flags of version 0.4.0 before `change` can reset them.
+                mark_wipes(wanted)
             change(wanted)
             try:
                 if wanted != present:
@@ -209,20 +222,24 @@ class SourceRecords:
         return wanted
 
     async def follow(self, known: StoredState, report: ServerReport, decision: Decision) -> None:
-        """Store the choice of source that follows from a decision to pull. Raises the same errors
-        as `choose`.
+        """Record the reported server as the source, after a decision to replicate from it. Raises
+        the same errors as `choose`.
         """
         choice = choice_after(known, report, decision)
         if choice is not known.choice or (self.is_logged and self._relay.state.choice is None):
             await self.choose(choice)
 
     def session_began(self) -> None:
-        """Mark a choice that is only in memory as no longer new, as a session does in the log."""
+        """Mark the selected source as used if it is recorded only in memory. For a record in the
+        Raft log, the start of a session does the same.
+        """
         if self._choice is not None:
             self._choice[0].is_new = False
 
     def forget_choice(self) -> None:
-        """Drop a choice that is only in memory, since another member may have led meanwhile."""
+        """Forget the selected source if it is recorded only in memory, because another node may
+        have been the leader meanwhile.
+        """
         self._choice = None
 
     # -- histories that differ ----------------------------------------------------------------

@@ -53,7 +53,7 @@ receiver's dump, which requests something else.
 """
 
 Stored: TypeAlias = tuple[TransactionSample, FileRow]
-"""A stored transaction and its file."""
+"""A transaction from the relay's log, with the binlog file that contains it."""
 
 
 # Reading from the relay -------------------------------------------------------------------------
@@ -135,8 +135,8 @@ async def _batch(log: ChannelLog, row: Row) -> ServedBatch | None:
 
 
 def _stored_at(batch: ServedBatch, first: int, row: Row, file: FileRow) -> TransactionSample:
-    """Read the transaction that begins at packet number `first`, as far as the batch contains
-    it.
+    """Read the transaction that begins at packet number `first` of a stored block of binlog events,
+    as far as that block contains it.
     """
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
     reader = SampleReader(

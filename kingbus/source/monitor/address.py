@@ -50,7 +50,7 @@ class OwnCommitTracker:
 
 
 class AddressMonitor:
-    """What the leader has last seen at one address. The session and the decision both read it."""
+    """The results of the leader's latest logins and polls at one database server's address."""
 
     def __init__(
         self,
@@ -70,9 +70,13 @@ class AddressMonitor:
         self._changed = changed
         self._refused_seconds = refused_seconds
         self._login: tuple[SourceConfig | None, LoginCheck] | None = None
-        """The state of the logins, and the stored configuration whose password they used."""
+        """The record of accepted and refused logins, with the stored configuration whose password
+        they used.
+        """
         self._commits: tuple[str, OwnCommitTracker] | None = None
-        """The server's uuid, and the commits that were seen there."""
+        """The UUID of the server at this address, and the tracker of the transactions that it has
+        written.
+        """
         self.source: ExaminationResult | None = None
         """The result of the last poll that reached the chosen source."""
         self.other: ExaminationResult | None = None
@@ -88,9 +92,13 @@ class AddressMonitor:
         newest last.
         """
         self.read_only = False
-        """Whether the session's server is read-only; False without a session."""
+        """Whether the source of the current replication session is read-only. The value is False
+        without a session.
+        """
         self.lockout: Problem | None = None
-        """Set if the session's account may not use the server's reserved connection."""
+        """The problem to report if the relay's MySQL account may not use the connection that the
+        source reserves for administrators, or None.
+        """
 
     # -- logging in ---------------------------------------------------------------------------
 
@@ -108,7 +116,7 @@ class AddressMonitor:
         return self._login[1]
 
     def forget_login(self) -> None:
-        """Drop an earlier refusal, which is out of date."""
+        """Forget an earlier refused login, so that the next login is tried at once."""
         self._login = None
 
     def note_login(

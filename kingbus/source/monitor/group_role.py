@@ -117,7 +117,9 @@ class GroupRoleFollower:
         self._inquiry = inquiry
         self._records = records
         self._tries_at = 0.0
-        self._has_changed = False  # since the source last had the required role
+        # This flag says whether the relay has switched group members since its source last had the
+        # required role.
+        self._has_changed = False
         self._backoff = Backoff(RETRY_SECONDS, RETRY_SECONDS_MAX)
         self._pause = RETRY_SECONDS
         self.problem = ""
@@ -165,7 +167,8 @@ class GroupRoleFollower:
         """Make the group member at `address` the source. Return why it cannot be pulled from now,
         or "" on success.
         """
-        # The source has just named this member, which the log may not have yet.
+        # Trust this address with the password, because the source has just named it as a group
+        # member, although the Raft log may not list it yet.
         login, examined = Login(config=config, address=address, is_trusted=True), None
         with trio.move_on_after(CHECK_SECONDS_MAX):
             examined = await self._inquiry.examine(login, lambda: Context(is_better_member=True))

@@ -13,7 +13,7 @@ from kingbus.servers.semi_sync import SWITCH_ON
 from kingbus.servers.server_info import SourcePoll
 
 GATHER_SECONDS: Final = 10.0
-"""A counter that keeps rising is reported this often."""
+"""How often unacknowledged commits are reported while their count at the source keeps rising."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +54,9 @@ class AsyncCommitTracker:
         rising for `GATHER_SECONDS`.
         """
         is_known = (address, uuid) == self._server
-        if not is_known or counter < self._polled:  # a restart or FLUSH STATUS resets it
+        # Count from zero again for a new server, or after a restart or FLUSH STATUS has reset the
+        # counter.
+        if not is_known or counter < self._polled:
             self._reported = 0
         is_rising = is_known and counter > self._polled
         self._server, self._polled = (address, uuid), counter

@@ -35,7 +35,9 @@ class LoginCheck:
     refusal: SourceRefusedError | None = None
     retry_at: float = float("-inf")
     denials: int = 0
-    """Refusals of the password since the last login."""
+    """The number of times that the server has rejected the password since the last successful
+    login.
+    """
 
     @property
     def is_denied(self) -> bool:

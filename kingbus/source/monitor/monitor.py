@@ -46,7 +46,7 @@ from kingbus.texts import shell_word
 _log = log.get_logger("receiver")
 
 FAILURES_MAX: Final = 3
-"""Attempts in a row without an answer, after which the source counts as lost."""
+"""The number of unanswered connection attempts in a row after which the source counts as lost."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,7 +75,7 @@ class SessionState:
     """Whether the source has just signalled, by a heartbeat, that it has nothing more to send."""
     silent_seconds: float = 0.0
     failures: int = 0
-    """Consecutive attempts that did not lead to a session."""
+    """The number of consecutive connection attempts that did not lead to a replication session."""
     unanswered: int = 0
     """How many of the most recent connection attempts in a row got no answer."""
     read_only: bool = False
@@ -101,10 +101,10 @@ class Monitor:
         changed: Callable[[], None],
         pace: PollIntervals,
     ) -> None:
-        """Store the collaborators.
+        """Create the monitor of a channel's database servers.
 
         `changed` is called when another source has been chosen. While `is_full` reports that the
-        relay's disk reserve is full, a stalled receiver is not blamed on any server.
+        relay's reserved disk space is used up, a lack of new events is not blamed on any server.
         """
         self._relay = relay
         self._inquiry = inquiry
@@ -136,7 +136,9 @@ class Monitor:
         return [monitor.other for monitor in self._monitors.values() if monitor.other is not None]
 
     def wake(self) -> None:
-        """Poll at once, because something has happened to the source."""
+        """Poll all servers at once instead of waiting for the next interval, because the source's
+        state has changed.
+        """
         self._woken.notify()
 
     def forget(self) -> None:
@@ -180,11 +182,14 @@ class Monitor:
         if config is None:
             return
         for seen in self._others():
-            if seen.decision.is_divergence:  # other faults matter only at a failover
+            # Report only diverged histories at other servers, because their other faults matter
+            # only at a failover.
+            if seen.decision.is_divergence:
                 yield divergence(seen.report.address, seen.decision)
             elif found := _not_rejoined_problem(seen):
                 yield found
-        # an open promotion is reported itself
+        # Do not report a read-only source during a promotion, which is reported as a problem of its
+        # own.
         if open_promotion(self._records.choice(config)) is None:
             yield from self._demotion_problems(config)
         chosen = self._chosen(config)
@@ -219,7 +224,9 @@ class Monitor:
             )
             if suspicion_of(choice, choice.server_uuid) and not is_replica:
                 action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
-            elif choice.is_guarded and not is_replica:  # a guard switches semi-sync on first
+            # Advise waiting for the guard, which enables semi-sync before it makes the source
+            # writable.
+            elif choice.is_guarded and not is_replica:
                 wait = "wait for a guard to make it writable"
                 if in_maintenance(choice, time.time()):
                     wait = f"run `kingbus source maintenance off` and {wait}"
@@ -285,11 +292,14 @@ class Monitor:
 
     async def _watch(self, config: SourceConfig, address: str, watched: set[str]) -> None:
         pace = self._pace
-        await self._pause(pace.troubled)  # let the receiver connect first
+        # Wait before the first poll, so that the replication session connects first.
+        await self._pause(pace.troubled)
         while address in self._addresses(config):
             choice = self._records.choice(config)
             if self._is_due(config, choice, address):
-                with contextlib.suppress(KingbusError):  # leadership is lost, or the choice is old
+                # Skip this poll if the node has lost leadership or another source was chosen
+                # meanwhile.
+                with contextlib.suppress(KingbusError):
                     is_refused = (await self._poll(config, choice, address)).code == Code.REFUSED
                     if is_refused and address != choice.address:
                         await trio.sleep(pace.refused)
@@ -312,10 +322,14 @@ class Monitor:
             # itself, and the user may be limited to one connection.
             return self._link().is_running and not is_early
         if is_working and chosen.login.is_denied and is_early:
-            return False  # this replica would refuse the password too, and might lock the account
+            # Do not poll this replica, which would reject the same password and might lock the
+            # account.
+            return False
         is_member = address in members_of(config, self._relay.state.source)
         if is_working and is_member:
-            monitor.other = None  # polls from while the source failed are out of date
+            # Do not poll group members while the source works, and discard the results from its
+            # last failure.
+            monitor.other = None
             return False
         return not is_working or chosen.source is not None
 
@@ -366,7 +380,9 @@ class Monitor:
                 old.server_uuid == info.server_uuid.lower() for old in known.choice.retired
             )
             if not (is_former or takes_writes(info, is_attached=seen.report.is_attached)):
-                more = more.subtract(own_of(info, more))  # errant transactions do not make it ahead
+                # Ignore a replica's own errant transactions, which do not mean that it is ahead of
+                # the relay.
+                more = more.subtract(own_of(info, more))
         has = self._relay.state.executed.count()
         if not more or not (wants_replica_as_source(seen.known) or self._link().read_only):
             monitor.ahead_since = None
@@ -385,7 +401,9 @@ class Monitor:
         is_long = trio.current_time() - since >= self._pace.doubt
         return Context(
             health=health,
-            resumes=self._link().is_running,  # the session itself checks the source's history
+            # Skip the comparison of transactions while replicating, because the session checks the
+            # source's history itself.
+            resumes=self._link().is_running,
             is_stalled=is_long and had == self._relay.state.executed.count(),
             has_committed=monitor.has_committed,
             former=former,
@@ -408,7 +426,9 @@ def _not_rejoined_problem(seen: ExaminationResult) -> Problem | None:
     if info is None or not (info.has_semi_sync and info.semi_sync and seen.report.is_attached):
         return None
     if info.group_name:
-        return None  # group members have semi-sync on, but do not wait
+        # Ignore members of a replication group, which have semi-sync on but do not wait for
+        # acknowledgements.
+        return None
     if all(old.server_uuid != info.server_uuid.lower() for old in seen.known.choice.retired):
         return None
     return Problem(

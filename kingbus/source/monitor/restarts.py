@@ -68,8 +68,10 @@ class RestartDetector:
             return None
         chosen = self._records.choice(state.source_config).server_uuid
         newest, is_stranger = state.files[-1], chosen not in {"", process.identity}
-        # A file that an applier has rotated bears the older time of the transaction it applied.
-        written = min(newest.last_time, newest.last_received)  # sessions can set any time
+        # Compare the server's start with the file's last event too, because a file that an applier
+        # has rotated has the older creation time of the applied transaction.
+        # Cap the last event's time at its arrival, because a session can set any timestamp.
+        written = min(newest.last_time, newest.last_received)
         is_known = process.started <= newest.start.created or process.started < written
         if is_known and not is_stranger:
             return None

@@ -54,7 +54,8 @@ def with_semi_sync(
     `has_caught_up` says whether the relay has everything that the source confirmed before commits
     began to wait.
     """
-    if is_holding(breach):  # nothing is promised any more, but no commit is known to be lost
+    # If commits are blocked, stop promising that they are safe, but record no loss either.
+    if is_holding(breach):
         return Safety(unsafe=before.unsafe)
     if breach is not None:
         return Safety(unsafe=breach.cause)

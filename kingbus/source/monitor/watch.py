@@ -41,9 +41,8 @@ read-only state.
 SWITCH_SECONDS: Final = 0.05
 ASK_SECONDS: Final = 10.0
 GROUP_SECONDS: Final = 2.0
-"""The pause between queries of a group's member.
-
-It is short, since with semi-sync a new primary waits for the relay.
+"""The pause between queries of a source that belongs to a replication group. It is short, because
+with semi-sync a newly elected primary waits until the relay has switched to it.
 """
 INTERVALS_PER_SECOND: Final = 1000
 """How many GTID intervals add one second to the pause between checks of the source's binary log.
@@ -130,7 +129,9 @@ class SourceWatch:
         """
         self._file = 0
         self._privilege_at = 0.0
-        """When the account's privilege for the reserved connection is checked next."""
+        """The time of the next check whether the relay's account may use the connection that the
+        source reserves for administrators.
+        """
 
     async def run(self) -> None:
         """Poll the source until cancelled, reconnecting after errors of the source.
@@ -138,7 +139,8 @@ class SourceWatch:
         Raises LeftGroupError, LogResetError, OtherMemberError or SemiSyncInstalledError to end the
         session.
         """
-        await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))  # a session may end at once
+        # Wait before opening the second connection, because the session may end at once.
+        await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))
         while True:
             connection = await self._monitor.connection(self._connect, retry_seconds=ASK_SECONDS)
             try:
@@ -214,7 +216,9 @@ class SourceWatch:
         return files[-1].start.created >= self._info.clock
 
     async def _ask(self, connection: SourceConnection) -> None:
-        """Query the settings whenever that is due; raises if the connection is lost."""
+        """Query the source's settings periodically, and store any change. Raises an error if the
+        connection is lost.
+        """
         while True:
             await self._poll_until_settings_due(connection)
             await self._register(connection)

@@ -40,14 +40,14 @@ class Acknowledger:
     ) -> None:
         self.file_name = ""
         self.position = 0
-        """The last acknowledged position."""
+        """The binlog position that was last acknowledged to the source."""
         self.is_on = True
         """Whether semi-sync is on at the source. The source sends semi-sync headers even while it
         is off.
         """
         self.counts_later = False
-        """Whether the pump will call `write_metrics` soon, so that each acknowledgement need not
-        update the metrics.
+        """Whether the reader of the dump will call `write_metrics` soon, so that each
+        acknowledgement need not update the metrics.
         """
         self._scope = trio.CancelScope()
         self._is_stopped = False
@@ -55,12 +55,15 @@ class Acknowledger:
         self._relay = relay
         self._stream = stream
         self._plain = plain
-        self._skipped: tuple[str, int, int] | None = None  # as of the last `handed_on`
+        # This is the binlog range that the source had left out at the last call of `handed_on`.
+        self._skipped: tuple[str, int, int] | None = None
         self._session = session
         self._metrics = counts
-        self._unsent: tuple[bytes, str, int] | None = None  # the rest of a packet; file, position
+        # This holds the unsent rest of an acknowledgement packet, with its file and position.
+        self._unsent: tuple[bytes, str, int] | None = None
         self._has_unsent = trio.Event()
-        self._is_due = False  # another acknowledgement follows the unsent one
+        # This flag says that another acknowledgement must follow the partly sent one.
+        self._is_due = False
         self._uncounted = 0
         self._asked_counted = 0
         self._has_begun = False
@@ -120,8 +123,8 @@ class Acknowledger:
         self._metrics.semi_sync_active.set(self.is_used)
 
     def applied(self) -> None:
-        """Acknowledge the relay's visible end, now that this node has applied the requested
-        transactions. This method never raises.
+        """Acknowledge the end of the relay's last complete transaction to the source, now that this
+        node has applied the requested transactions. This method never raises.
         """
         if self._is_stopped:
             return
@@ -130,7 +133,8 @@ class Acknowledger:
             return
         state = self._relay.state
         if state.session != self._session or not state.holds_epoch:
-            # The position would belong to another source, whose files may have the same names.
+            # Send nothing, because the position would belong to another source, whose binlog files
+            # may have the same names.
             return
         file_name, position = state.visible.file_name, state.visible.position
         if self._skipped is not None and self._skipped[:2] == (file_name, position):

@@ -21,10 +21,12 @@ PROMPT_SECONDS: Final = 2.0
 to seconds.
 """
 STEP_SECONDS: Final = 5.0
-"""A receiver falls behind gradually. If the age of events jumps by this much, a clock was set."""
+"""The jump in the age of binlog events that is attributed to a changed clock, because real
+replication lag grows gradually.
+"""
 VERSIONS_SECONDS: Final = 0.1
-"""How often the steady path checks whether all members understand the field with the time of
-receipt.
+"""How often the fast path for small transactions checks whether all cluster nodes understand the
+field with the time of receipt.
 """
 
 
@@ -82,7 +84,8 @@ class DatedStream(IngestStream):
         batches = super().take(idle=idle)
         if batches:
             self._date(batches, self._received_time())
-            # A heartbeat that is read together with events may have waited in the socket.
+            # Do not treat a heartbeat read together with events as recent, because it may have
+            # waited in the socket.
             self._heartbeats_noted = self.quiet_heartbeats
         elif idle and self.quiet_heartbeats > self._heartbeats_noted:
             self._heartbeats_noted = self.quiet_heartbeats
@@ -92,8 +95,8 @@ class DatedStream(IngestStream):
     def take_steady(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
     ) -> SteadyBatch | None:
-        """Parse `data` into a batch on the steady path, and stamp the batch with its time of
-        receipt.
+        """Parse `data` into a batch of binlog events on the fast path for small transactions, and
+        stamp the batch with its time of receipt.
         """
         batch = super().take_steady(data, semi_sync, unasked_bytes_max)
         if batch is not None and batch.used:

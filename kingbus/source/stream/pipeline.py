@@ -28,20 +28,24 @@ class Pipeline:
         self, node: Node, relay: ChannelLog, session: int, acknowledger: Acknowledger | None
     ) -> None:
         self.under_way = 0
-        """The number of batches in flight."""
+        """The number of batches of binlog events that were proposed to the Raft log but are not
+        applied yet.
+        """
         self.moved = Broadcast()
-        """Notified when a batch was applied."""
+        """Wakes its waiters whenever a batch of binlog events has been applied."""
         self._node = node
         self._relay = relay
         self._session = session
         self._acknowledger = acknowledger
-        self._waiting: deque[tuple[int, bool]] = deque()  # sequence, and whether it is awaited
+        # Each item holds a pending batch's sequence number, and whether the source awaits its
+        # acknowledgement.
+        self._waiting: deque[tuple[int, bool]] = deque()
         self._failure: Exception | None = None
         self._failed = trio.Event()
 
     def propose_steady(self, data: bytes, sequence: int, *, is_awaited: bool) -> bool:
-        """Propose a batch without waiting. Return False, with nothing changed, if the node cannot
-        do that now.
+        """Propose a batch of binlog events to the Raft log without waiting. Return False, with
+        nothing changed, if the node cannot do that now.
         """
         # Record the batch first, because a single-node cluster applies it before the call returns.
         self._waiting.append((sequence, is_awaited))
@@ -102,6 +106,6 @@ class Pipeline:
         raise self._failure
 
     async def drained(self) -> None:
-        """Wait until nothing is in flight."""
+        """Wait until every proposed batch of binlog events has been applied."""
         while self._waiting:
             await self.moved.wait()

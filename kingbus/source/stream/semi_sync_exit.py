@@ -19,7 +19,9 @@ WAKE_SECONDS: Final = 0.05
 the new dump is registered would be the last, and MySQL's thread would then sleep for a second.
 """
 HANDOFF_SECONDS_MAX: Final = 1.5
-"""How long the former leader keeps its connection at most, since there may be no next leader."""
+"""The longest time that a former leader keeps its semi-sync connection open for the next leader's
+sake, since there may be no next leader.
+"""
 EMPTY_ACKNOWLEDGEMENT: Final = acknowledgement("", 0)
 """An acknowledgement for a position before every binlog file, which therefore releases no
 transaction.
@@ -43,7 +45,7 @@ class Handoff:
         self.nursery.start_soon(_wake_until_closed, connection, self._ended)
 
     async def ended(self) -> None:
-        """Wait until the last connection is closed."""
+        """Wait until the former leader's semi-sync connection to the source has been closed."""
         await self._ended.wait()
 
 

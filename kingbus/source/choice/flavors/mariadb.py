@@ -160,8 +160,8 @@ class MariaDBSets(ServerSets):
             had = executed.only(writers)
             common = Position.of(had.intersect(has)).end_of(key)
             for writer, _, first, end in had.subtract(has).runs():
-                # A server that was restored from a backup does not list the server ids that wrote
-                # before the backup.
+                # If the server does not list this server id, count only numbers after the common
+                # part, because a restored backup omits the server ids that wrote before it.
                 begin = first if writer in has.uuids() else max(first, common + 1)
                 if begin <= end:
                     found.add(writer, "", begin, end)
@@ -230,10 +230,10 @@ class MariaDBSets(ServerSets):
         return is_there and not info.gtid_purged.contains_gtid(*gtid)
 
     def hiding_earlier(self, executed: GtidSet) -> list[Gtid]:
-        """Return the first of the server's own transactions that the relay has, for each domain.
+        """Return, for each GTID domain, the first transaction in the relay that this server wrote.
 
-        These may have reached the relay through one of the server's replicas, which lacked the
-        server's earlier transactions.
+        The server may have written earlier, errant transactions that the relay never got, because
+        it received these through one of the server's replicas.
         """
         if self.info.is_galera:
             return []
@@ -241,7 +241,8 @@ class MariaDBSets(ServerSets):
         return [(key, "", first) for key, first in list(firsts.items())[:ENDS_MAX] if first > 1]
 
     def _written(self, executed: GtidSet) -> GtidSet:
-        # A domain that the source does not know was deleted there, which loses nothing.
+        # Ignore GTID domains that the source no longer has, because deleting a domain loses no
+        # data.
         domains, server_id = Position.of(self.info.gtid_executed).last, self.info.server_id
         keys = {key for key in _keys_of(executed) if split_key(key)[1] == server_id}
         return executed.only({key for key in keys if _domain_of(key) in domains})
