@@ -24,8 +24,8 @@ class Run:
 
 @dataclass(slots=True, kw_only=True)
 class VisiblePart:
-    """The size of a batch's visible part, up to the last event after which no transaction is
-    open.
+    """The size of the leading part of a batch of events that contains no unfinished transaction.
+    Only this part may be shown to replicas.
     """
 
     packets: int = 0
@@ -52,8 +52,8 @@ class BatchBuilder:
     started: int = 0
     """The number of transactions that start in the batch."""
     closed: int = 0
-    """The number of transactions that start and end in the batch: all of `started`, or all but the
-    last.
+    """The number of transactions that both start and end in this batch of events. It equals
+    `started`, or is one less if the last transaction continues.
     """
     closes_transaction: bool = False
     last_transaction: LastTransaction | None = None
@@ -120,8 +120,9 @@ class BatchBuilder:
         return [*self.runs[:-1], cut]
 
     def describe(self, *, visible_only: bool) -> EventBatch:
-        """Build the metadata of the whole batch or its visible part, without file, session and
-        end.
+        """Build the metadata for this batch of events, or with `visible_only` for its part up to
+        the last complete transaction. The caller fills in the file name, the session and the end
+        position.
         """
         packets = self.visible.packets if visible_only else self.packets
         starts = self.closed if visible_only else self.started

@@ -1,4 +1,6 @@
-"""Cuts the parsed packets off the receive buffer, as batches with their metadata."""
+"""Groups the parsed packets from the source into batches, each of which becomes one Raft log
+entry.
+"""
 
 from dataclasses import dataclass
 
@@ -43,7 +45,9 @@ class BatchCutter:
         )
 
     def mark_visible(self) -> None:
-        """Note that no transaction is open at the cursor."""
+        """Record that no transaction is open at the current stream position, so that replicas may
+        read up to there.
+        """
         builder = self.builder
         builder.mark_visible(
             packets=builder.packets,
@@ -103,8 +107,8 @@ class BatchCutter:
         self.ready.append(IngestedBatch(meta=meta, packets=packets, events=events))
 
     def number(self, meta: EventBatch, byte_count: int, events: int) -> None:
-        """Fill in the metadata that makes this batch the session's next one, and update the
-        counters.
+        """Stamp a batch's metadata with the channel, the receiver's session, the next sequence
+        number and the file name, and update the stream's counters.
         """
         state = self._state
         meta.channel = state.resume.channel
@@ -119,7 +123,9 @@ class BatchCutter:
         self.last_event_time = meta.last_time or self.last_event_time
 
     def skip(self) -> SourceSkip:
-        """Build the log entry for the gap before the current position. No packet may be pending."""
+        """Build the Raft log entry that records a range of the binlog file that the source skipped.
+        No packet may be pending.
+        """
         state = self._state
         assert not self.builder.packets and not self.ready
         skip = SourceSkip(

@@ -252,7 +252,8 @@ def _validated_split(
     """Check that each event is inside or outside of a transaction, as its class requires."""
     size = len(codes)
     depth = np.zeros(size + 1, dtype=np.int8)
-    depth[starts] += 1  # no two transactions start at the same event
+    # Plain indexing is enough here, because no two transactions start at the same event.
+    depth[starts] += 1
     np.subtract.at(depth, stops, 1)
     depth[0] += carried is not None
     np.cumsum(depth, out=depth)

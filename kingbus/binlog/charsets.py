@@ -12,7 +12,7 @@ _CODECS: Final[dict[str, tuple[int | range, ...]]] = {
     "big5": (1, 84),
     "cp1250": (26, 34, 44, 66, 99),
     "cp1251": (14, 23, 50, 51, 52),
-    "cp1252": (5, 8, 15, 31, 47, 48, 49, 94),  # what MySQL calls latin1
+    "cp1252": (5, 8, 15, 31, 47, 48, 49, 94),  # MySQL calls this character set latin1.
     "cp1256": (57, 67),
     "cp1257": (29, 58, 59),
     "cp850": (4, 80),
@@ -36,7 +36,8 @@ _CODECS: Final[dict[str, tuple[int | range, ...]]] = {
     "mac_roman": (39, 53),
     "shift_jis": (13, 88),
     "tis_620": (18, 89),
-    "utf-16-be": (35, 54, 55, 90, range(101, 152), 159),  # ucs2 and utf16
+    # This codec covers MySQL's ucs2 and utf16.
+    "utf-16-be": (35, 54, 55, 90, range(101, 152), 159),
     "utf-16-le": (56, 62),
     "utf-32-be": (60, 61, range(160, 184)),
     "utf-8": (33, 45, 46, 76, 83, range(192, 248), range(255, 512)),
@@ -60,7 +61,8 @@ def codec_of(collation: int) -> str:
         return _BY_NUMBER.get(collation, "")
     if collation < 1024:
         return _MARIADB.get((collation - 512) & ~31, "")
-    if collation < 2048:  # the same order of character sets, without padding
+    # MariaDB's NO PAD collations have the id of the padded collation plus 1024.
+    if collation < 2048:
         return codec_of(collation - 1024)
     group = (collation - 2048) >> 8
     return _UCA_1400[group] if group < len(_UCA_1400) else ""
@@ -74,7 +76,8 @@ def decode(data: bytes, collation: int) -> str | None:
     if not codec:
         return None
     try:
-        if codec == "cp1252":  # MySQL treats the five undefined bytes as control characters
+        # MySQL treats the five bytes that cp1252 leaves undefined as control characters.
+        if codec == "cp1252":
             return data.decode(codec, "surrogateescape").translate(_UNDEFINED_IN_CP1252)
         return data.decode(codec)
     except UnicodeDecodeError:

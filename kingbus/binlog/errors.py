@@ -50,7 +50,9 @@ class ReplacedAtSourceError(SourceErrorPacket):
 
 
 class UnknownFileError(SourceErrorPacket):
-    """The source does not have the file in which the relay resumes; ask it by GTID set."""
+    """The source does not have the binlog file in which the relay wanted to resume, so the relay
+    must ask by GTID set instead.
+    """
 
 
 class BrokenFileError(FatalSourceErrorPacket):
@@ -94,7 +96,9 @@ class HeadReceivedError(SourceError):
 
 
 class DifferentFileError(SourceError):
-    """The source has another file under the name of a stored one, so a new epoch starts."""
+    """The source has a different binlog file under the name of a stored file, so the relay starts a
+    new epoch (a new series of files).
+    """
 
 
 class ChecksumMismatchError(SourceError):
@@ -139,7 +143,9 @@ class InconsistentTransactionError(SourceError):
 
 
 class FallingNumberError(InconsistentTransactionError):
-    """Sequence numbers fall within a MariaDB domain, which an older member would serve wrongly."""
+    """Sequence numbers decrease within a MariaDB domain, and a cluster node of an earlier version
+    would serve such a log wrongly.
+    """
 
     hint = "Upgrade the members that still run an earlier version; then the relay goes on."
 
@@ -148,7 +154,7 @@ class HalfTransactionError(InconsistentTransactionError):
     """A file ends inside a transaction, which its server was writing when it crashed."""
 
 
-_SAME_REPLICA = 4052  # MariaDB's error for a duplicate server id
+_SAME_REPLICA = 4052  # MariaDB sends this error code for a duplicate server id.
 _BROKEN_FILE_TEXTS = (
     "truncated in the middle of event",
     "bogus data in log event",
@@ -159,16 +165,16 @@ _BROKEN_FILE_TEXTS = (
 
 TEMPORARY_ERROR_CODES: Final = frozenset(
     (
-        1021,  # disk full; the server waits for space
-        1037,  # out of memory
-        1040,  # too many connections
-        1041,  # out of resources
-        1042,  # the client's host name cannot be looked up
-        1047,  # a node of a Galera cluster that is not ready yet
-        1053,  # shutting down
-        1135,  # no new thread
-        1152,  # aborted connection
-        1154,  # the network, up to 1161
+        1021,  # The server's disk is full, and the server waits for space.
+        1037,  # The server is out of memory.
+        1040,  # The server has too many connections.
+        1041,  # The server is out of resources.
+        1042,  # The server cannot look up the client's host name.
+        1047,  # The server is a Galera node that is not ready yet.
+        1053,  # The server is shutting down.
+        1135,  # The server cannot create a new thread.
+        1152,  # The server aborted the connection.
+        1154,  # The codes 1154 to 1161 are network errors.
         1155,
         1156,
         1157,
@@ -176,19 +182,19 @@ TEMPORARY_ERROR_CODES: Final = frozenset(
         1159,
         1160,
         1161,
-        1184,  # aborted new connection
-        1203,  # max_user_connections
-        1205,  # lock wait timeout
-        1213,  # deadlock
-        1226,  # the user's connections or queries per hour
-        1317,  # interrupted
-        1927,  # MariaDB: killed
-        1969,  # MariaDB: max_statement_time
-        3024,  # max_execution_time
-        3032,  # offline_mode
-        3168,  # the server is not available
-        3169,  # the session was killed
-        4031,  # disconnected for inactivity
+        1184,  # The server aborted a new connection.
+        1203,  # The account has reached max_user_connections.
+        1205,  # A wait for a lock timed out.
+        1213,  # The server found a deadlock.
+        1226,  # The account has used up its connections or queries per hour.
+        1317,  # The query was interrupted.
+        1927,  # MariaDB reports that the connection was killed.
+        1969,  # The query exceeded MariaDB's max_statement_time.
+        3024,  # The query exceeded max_execution_time.
+        3032,  # The server is in offline_mode.
+        3168,  # The server is not available.
+        3169,  # The session was killed.
+        4031,  # The server disconnected the client for inactivity.
     )
 )
 """Temporary errors of MySQL and MariaDB servers."""
@@ -200,22 +206,22 @@ _SWITCHED_TOO_EARLY: Final = (
 
 OPERATOR_CODES: Final = frozenset(
     (
-        1044,  # access denied to a database
-        1045,  # access denied
-        1129,  # host blocked after many errors: FLUSH HOSTS
-        1130,  # host not allowed
-        1227,  # no REPLICATION SLAVE privilege
-        1236,  # the source cannot serve the request
-        1251,  # the client does not support the authentication plugin
-        1524,  # the server does not have the authentication plugin
-        1698,  # access denied without a password
-        1773,  # malformed GTID set
-        1820,  # the password must be changed
-        1862,  # password expired
-        3118,  # account locked
-        3159,  # only encrypted connections
-        3955,  # account blocked after failed logins
-        4151,  # MariaDB: account locked
+        1044,  # The account may not access the database.
+        1045,  # The server denied the login.
+        1129,  # The host is blocked after many errors, until FLUSH HOSTS.
+        1130,  # The host is not allowed to connect.
+        1227,  # The account lacks the REPLICATION SLAVE privilege.
+        1236,  # The source cannot serve the dump request.
+        1251,  # The client does not support the authentication plugin.
+        1524,  # The server does not have the authentication plugin.
+        1698,  # The server denied a login without a password.
+        1773,  # The server rejected a malformed GTID set.
+        1820,  # The account's password must be changed.
+        1862,  # The account's password has expired.
+        3118,  # The account is locked.
+        3159,  # The server accepts only encrypted connections.
+        3955,  # The account is blocked after failed logins.
+        4151,  # MariaDB reports that the account is locked.
     )
 )
 """The server errors that need an operator. During a login, every error that is not temporary needs

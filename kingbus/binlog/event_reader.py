@@ -93,7 +93,9 @@ class EventReader:
         u64 = self._buffer.unaligned("<u8")
         high, low = u64[places + GTID_UUID], u64[places + GTID_UUID + 8]
         numbers = u64[places + GTID_NUMBER]
-        if (numbers - 1 > GTID_NUMBER_MAX - 1).any():  # 0 wraps around
+        # Subtracting 1 makes the invalid number 0 wrap around, so one comparison checks both
+        # limits.
+        if (numbers - 1 > GTID_NUMBER_MAX - 1).any():
             raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (high[1:] != high[:-1]) | (low[1:] != low[:-1])
         changes |= numbers[1:] != numbers[:-1] + 1
@@ -162,7 +164,9 @@ class EventReader:
         u32, u64 = self._buffer.unaligned("<u4"), self._buffer.unaligned("<u8")
         domains, servers = u32[places + GTID_DOMAIN], u32[places + GTID_SERVER]
         numbers = u64[places + GTID_SEQUENCE]
-        if (numbers - 1 > GTID_NUMBER_MAX - 1).any():  # 0 wraps around
+        # Subtracting 1 makes the invalid number 0 wrap around, so one comparison checks both
+        # limits.
+        if (numbers - 1 > GTID_NUMBER_MAX - 1).any():
             raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (domains[1:] != domains[:-1]) | (servers[1:] != servers[:-1])
         changes |= numbers[1:] != numbers[:-1] + 1
@@ -270,8 +274,8 @@ class EventReader:
 
 
 def _runs(changes: NDArray[np.bool_]) -> tuple[list[int], list[int]]:
-    """Return the first and the last index of each run. `changes` is true after a run's last
-    event.
+    """Return the first and the last index of each range of consecutive GTIDs. `changes` is true
+    after the last event of a range.
     """
     firsts = [0, *(np.flatnonzero(changes) + 1).tolist()]
     return firsts, [*(first - 1 for first in firsts[1:]), len(changes)]

@@ -19,28 +19,30 @@ from kingbus.binlog.header import HEADER_BYTES, BytesLike
 
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
-_FILE_NAME_BYTES_MAX: Final = 512  # FN_REFLEN, the server's own limit of a path
+_FILE_NAME_BYTES_MAX: Final = 512  # This is FN_REFLEN, the server's own limit for a path.
 _NUMBER: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 
-# FORMAT_DESCRIPTION: binlog version u16, server version 50, created u32, header length u8, table of
-# event types.
+# The body of a FORMAT_DESCRIPTION event has the binlog version (u16), the server version (50
+# bytes), the creation time (u32), the header length (u8), and a table of event types.
 _SERVER_VERSION: Final = slice(HEADER_BYTES + 2, HEADER_BYTES + 52)
 FORMAT_DESCRIPTION_CREATED: Final = HEADER_BYTES + 52
 _TABLE: Final = HEADER_BYTES + 57
 _FIRST_WITH_CHECKSUMS: Final = (5, 6, 1)
 
-# GTID: flags u8, uuid 16, number u64 (all of it in 5.6); 02, two logical clocks u64 (5.7);
-# timestamps of 7 bytes, one or two; transaction length (from 8.0.2).
+# The body of a GTID event has flags (u8), the uuid (16 bytes) and the number (u64). MySQL 5.7 adds
+# the byte 02 and two logical clocks (u64). One or two timestamps of 7 bytes follow, and from 8.0.2
+# on the transaction length.
 GTID_UUID: Final = HEADER_BYTES + 1
 GTID_NUMBER: Final = HEADER_BYTES + 17
 GTID_BYTES_MIN: Final = HEADER_BYTES + 25
 GTID_TIMESTAMP: Final = HEADER_BYTES + 42
 GTID_TIMESTAMP_BYTES: Final = 7
 
-# TABLE_MAP and rows: the table's number, flags u16.
+# The body of TABLE_MAP and row events begins with the table id, followed by flags (u16).
 TABLE_ID_BYTES: Final = 6
 
-# QUERY: thread u32, time u32, length of schema u8, error u16, length of status variables u16.
+# The body of a QUERY event begins with the thread id (u32), the execution time (u32), the length of
+# the schema (u8), the error code (u16), and the length of the status variables (u16).
 QUERY_SCHEMA_LENGTH: Final = HEADER_BYTES + 8
 QUERY_STATUS_LENGTH: Final = HEADER_BYTES + 11
 QUERY_POST_HEADER: Final = HEADER_BYTES + 13
@@ -168,7 +170,8 @@ def _commit_time(event: BytesLike, end: int) -> int:
     at = GTID_TIMESTAMP
     if at + GTID_TIMESTAMP_BYTES > end:
         return 0
-    if event[at + GTID_TIMESTAMP_BYTES - 1] & 0x80:  # the original commit timestamp follows
+    # The highest bit says that the original commit timestamp follows.
+    if event[at + GTID_TIMESTAMP_BYTES - 1] & 0x80:
         at += GTID_TIMESTAMP_BYTES
     return int.from_bytes(event[at : min(at + GTID_TIMESTAMP_BYTES, end)], "little")
 
@@ -177,7 +180,8 @@ def _transaction_length(event: BytesLike, end: int) -> int:
     at = GTID_TIMESTAMP + GTID_TIMESTAMP_BYTES
     if at >= end:
         return 0
-    if event[at - 1] & 0x80:  # the original commit's timestamp follows the immediate one's
+    # The highest bit says that the original commit timestamp follows the immediate timestamp.
+    if event[at - 1] & 0x80:
         at += GTID_TIMESTAMP_BYTES
     if at >= end:
         return 0
@@ -206,7 +210,8 @@ class _VariableLengthReader:
         if at >= self.end:
             raise MalformedEventError("a tagged GTID event is truncated")
         first = self.data[at]
-        more = (~first & (first + 1)).bit_length() - 1  # trailing ones of the first byte
+        # Count the trailing 1 bits of the first byte, which give the number of further bytes.
+        more = (~first & (first + 1)).bit_length() - 1
         if at + 1 + more > self.end:
             raise MalformedEventError("a tagged GTID event is truncated")
         self.at = at + 1 + more
@@ -235,12 +240,12 @@ def _decode_tagged(event: BytesLike, end: int) -> Gtid:
     version = reader.unsigned()
     if version != 1:
         raise MalformedEventError(f"a tagged GTID event has the unknown format {version}")
-    reader.unsigned()  # size
-    reader.unsigned()  # the last field that readers must know
+    reader.unsigned()  # Skip the size of the event body.
+    reader.unsigned()  # Skip the id of the last field that readers must understand.
     uuid, tag, number, length, committed, here = b"", "", 0, 0, 0, 0
     while reader.at < end:
         field = reader.unsigned()
-        if field == 0:  # flags
+        if field == 0:  # Field 0 holds the GTID flags, which are skipped.
             reader.unsigned()
         elif field == 1:
             uuid = bytes(reader.unsigned() & 0xFF for _ in range(16))
@@ -248,9 +253,11 @@ def _decode_tagged(event: BytesLike, end: int) -> Gtid:
             number = reader.signed()
         elif field == 3:
             tag = reader.text()
-        elif field in {4, 5}:  # logical clocks
+        elif field in {4, 5}:  # Fields 4 and 5 hold the logical clocks, which are skipped.
             reader.signed()
-        elif field in {6, 7}:  # immediate commit timestamp, and the original one if different
+        # Field 6 is the immediate commit timestamp, and field 7 the original timestamp if it
+        # differs.
+        elif field in {6, 7}:
             committed = reader.unsigned()
             here = committed if field == 6 else here
         elif field == 8:

@@ -109,7 +109,8 @@ class FileTracker:
             )
         described = FormatDescription.decode(event)
         state.reader.crc_bytes = described.crc_bytes
-        # From 11.7 on, events that are cached before they are written only have the end position.
+        # Detect MariaDB, because from 11.7 on its events inside a transaction may have no end
+        # position in their header.
         state.is_mariadb = described.event_types >= MARIADB_EVENT_TYPES_MIN
         state.check_crc(event, header.type)
         state.expects_description = False
@@ -122,7 +123,9 @@ class FileTracker:
             )
         if self._rotated_to != FIRST_POSITION:
             state.held.check_skip(self._rotated_to)
-            self._batches.drop(stop)  # a copy, sent before the requested position
+            # Discard the event, because it is only a copy that the source sends before the
+            # requested position.
+            self._batches.drop(stop)
             return
         if header.log_pos != FIRST_POSITION + header.size:
             raise MalformedStreamError(
@@ -165,8 +168,8 @@ class FileTracker:
                 f"the source sent an unexpected PREVIOUS_GTIDS event, {state.place()}"
             )
         previous = decode_previous_gtids(event, crc_bytes=state.reader.crc_bytes)
-        # Check for a gap while the event still counts as expected, which keeps the file's first
-        # batch from being cut.
+        # Check for missing transactions before clearing `expects_previous_gtids`. While that flag
+        # is set, the file's first events cannot be stored.
         if state.resume.gtid_mode and not state.resume.executed.contains(previous):
             raise GapError(previous.subtract(state.resume.executed))
         start = self._batches.builder.file_start
@@ -209,7 +212,9 @@ class FileTracker:
             position = state.cursor + ((position - state.cursor) & U32)
         self.quiet_heartbeats += position == state.cursor
         if not state.resume.gtid_mode:
-            state.expects_previous_gtids = False  # MySQL 5.6 writes none unless it has GTIDs
+            # Stop expecting PREVIOUS_GTIDS, because MySQL 5.6 writes that event only if it uses
+            # GTIDs.
+            state.expects_previous_gtids = False
         self.continue_at(position, "heartbeat")
 
     def continue_at(self, position: int, what: str) -> None:

@@ -32,7 +32,9 @@ _TAG = re.compile(r"[a-z_][a-z0-9_]{0,31}")
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}|[0-9a-f]{32}")
 _NUMBERS = re.compile(r"(\d{1,19})(?:\s*-\s*(\d{1,19}))?")
 _BULK_TEXT: Final = 2000
-"""Groups with at least this many characters are parsed with numpy."""
+"""If the text for one uuid in a GTID set has at least this many characters, it is parsed with
+numpy.
+"""
 _COLON, _DASH, _NOUGHT = map(np.uint8, b":-0")
 _MARIADB = re.compile(r"(\d{1,10})-(\d{1,10})-(\d{1,19}\.\.\d{1,19}(?::\d{1,19}\.\.\d{1,19})*)")
 _MARIADB_BEGINS = re.compile(r"\d{1,10}-\d{1,10}-\d")
@@ -65,8 +67,9 @@ class _Intervals:
     def __init__(self, starts: "array[int]", ends: "array[int]") -> None:
         self.starts = starts
         self.ends = ends
-        self._text = ""  # the text of the first intervals
-        self._texts = 0  # how many; the text of later ones may still change
+        self._text = ""  # This caches the formatted text of the leading intervals.
+        # This many intervals are in the cached text. Later intervals may still change.
+        self._texts = 0
 
     @classmethod
     def of(cls, start: int, end: int) -> "_Intervals":
@@ -123,8 +126,10 @@ class _Intervals:
             ends[-1] = end
             self._forget_text(len(ends) - 1)
             return
-        low = bisect_left(ends, start)  # the first interval that touches or follows it
-        high = bisect_right(starts, end, low)  # the first interval wholly after it
+        # Find the first interval that touches or follows the new interval.
+        low = bisect_left(ends, start)
+        # Find the first interval that lies wholly after the new interval.
+        high = bisect_right(starts, end, low)
         if low < high:
             start = min(start, starts[low])
             end = max(end, ends[high - 1])
@@ -146,7 +151,7 @@ class _Intervals:
 
     def contains(self, other: "_Intervals") -> bool:
         count = len(other.starts)
-        if count == 1:  # the usual case: a row with a single transaction
+        if count == 1:  # Take a shortcut for a single interval, which is the usual case.
             return self.has(other.starts[0], other.ends[0])
         if count < _BULK or count * 16 < len(self.starts):
             return all(map(self.has, other.starts, other.ends))
@@ -165,7 +170,8 @@ class _Intervals:
         """Return the union of several sets, none of which may be empty."""
         starts = np.concatenate([part._in_numpy()[0] for part in parts])
         ends = np.concatenate([part._in_numpy()[1] for part in parts])
-        order = np.argsort(starts, kind="stable")  # merges two sorted runs
+        # A stable sort is fast here, because it merges the already sorted inputs.
+        order = np.argsort(starts, kind="stable")
         starts, reach = starts[order], np.maximum.accumulate(ends[order])
         begins = np.append(True, starts[1:] > reach[:-1])
         stops = np.append(begins[1:], True)
@@ -174,7 +180,9 @@ class _Intervals:
     def subtract(self, other: "_Intervals") -> "_Intervals":
         if not other.starts:
             return self.copy()
-        if other.contains(self):  # the usual case when sets are compared, and a fast check
+        # Check first for an empty result, which is cheap and is the usual case when sets are
+        # compared.
+        if other.contains(self):
             return _Intervals(array("Q"), array("Q"))
         # The difference is the intersection with the gaps between the other set's intervals.
         starts, ends = other._in_numpy()
@@ -215,7 +223,8 @@ class _Intervals:
         return bool((starts[at[is_there]] < last[is_there]).any())
 
     def encode(self) -> bytes:
-        if len(self.starts) == 1:  # most uuids have one interval
+        # Take a shortcut for a single interval, which is what most uuids have.
+        if len(self.starts) == 1:
             return _SINGLE.pack(1, self.starts[0], self.ends[0])
         flat = np.empty((len(self.starts), 2), dtype="<u8")
         flat[:, 0], flat[:, 1] = self._in_numpy()
@@ -268,7 +277,7 @@ _NUMBERS_END: Final = np.uint64(1 << 63)
 def _merge_sorted(one: _Numbers, two: _Numbers) -> _Numbers:
     """Merge two sorted arrays without duplicates."""
     both = np.concatenate((one, two))
-    both.sort(kind="stable")  # merges two sorted runs
+    both.sort(kind="stable")  # A stable sort is fast here, because it merges the two sorted inputs.
     single: _Numbers = both[np.append(True, both[1:] != both[:-1])[: len(both)]]
     return single
 
@@ -344,10 +353,11 @@ class GtidSet:
             return False
         letters = np.frombuffer(text.encode("ascii"), np.uint8)
         signs = np.flatnonzero((letters == _COLON) | (letters == _DASH))
-        digits = np.diff(signs, prepend=-1, append=len(letters)) - 1  # of each number
+        # Compute the number of digits in each number.
+        digits = np.diff(signs, prepend=-1, append=len(letters)) - 1
         if np.count_nonzero(letters - _NOUGHT <= 9) != digits.sum():
             return False
-        # Whether the two numbers around each separator are the ends of one interval.
+        # Mark the separators that are dashes, which join the two ends of one interval.
         spans = letters[signs] == _DASH
         if digits.min() < 1 or digits.max() > 19 or (spans[1:] & spans[:-1]).any():
             return False
@@ -358,7 +368,7 @@ class GtidSet:
         if not rises or firsts[0] == 0 or lasts[-1] > GTID_NUMBER_MAX:
             return False
         ends = lasts + _ONE
-        begins = np.append(True, firsts[1:] > ends[:-1])  # those that touch are joined
+        begins = np.append(True, firsts[1:] > ends[:-1])  # Merge intervals that touch each other.
         stops = np.append(begins[1:], True)
         read = _Intervals.from_numpy(firsts[begins], ends[stops])
         key = UUID(uuid_text).bytes, ""
@@ -455,7 +465,8 @@ class GtidSet:
         for uuid, tag in sorted(self._groups):
             parts.append(uuid)
             if tagged:
-                # A variable-length integer of one byte: 32 characters at most.
+                # The tag's length is a variable-length integer. One byte is enough, because a tag
+                # has at most 32 characters.
                 parts.append(bytes((len(tag) << 1,)) + tag.encode("ascii"))
             parts.append(self._groups[uuid, tag].encode())
         return b"".join(parts)
@@ -483,7 +494,8 @@ class GtidSet:
         if intervals is None or intervals.ends[-1] != first:
             return False
         assert first <= last <= GTID_NUMBER_MAX
-        intervals.ends[-1] = last + 1  # the text of the last interval is never cached
+        # The text cache stays valid, because it never includes the last interval.
+        intervals.ends[-1] = last + 1
         return True
 
     def update(self, other: "GtidSet") -> None:
@@ -626,7 +638,8 @@ def _decode_intervals(view: memoryview, at: int) -> tuple[_Intervals | None, int
         raise MalformedGtidSetError("an encoded GTID set is truncated")
     if count == 0:
         return None, at
-    if count == 1:  # typical for a row; numpy would take twice as long
+    # Decode a single interval, the usual case, without numpy, which would take twice as long.
+    if count == 1:
         start, end = _PAIR.unpack_from(view, at)
         in_order = 0 < start < end <= GTID_NUMBER_MAX + 1
         intervals = _Intervals.of(start, end) if in_order else None

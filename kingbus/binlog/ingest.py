@@ -31,11 +31,15 @@ from kingbus.pb.command_pb2 import SourceSkip
 __all__ = ["BATCH_BYTES", "ENTRY_BYTES_MAX", "IngestStream", "IngestedBatch", "ResumePoint"]
 
 BATCH_BYTES: Final = 1 << 20
-"""The approximate size of a batch under load. Large enough to make the fixed costs negligible (a
-proposal, an fdatasync, some forty numpy calls), and small enough to take only about 10 ms."""
+"""The approximate size of the events in one Raft log entry under load. It is large enough to make
+the fixed costs negligible (a Raft proposal, an fdatasync, some forty numpy calls), and small enough
+to take only about 10 ms.
+"""
 
 ENTRY_BYTES_MAX: Final = PACKET_LENGTH_MAX + PACKET_HEADER
-"""The largest entry that the ingest produces. The longest packet must fit into one entry."""
+"""The size of the largest Raft log entry that is made from the source's stream. The longest MySQL
+packet must fit into one entry.
+"""
 
 
 class IngestStream:
@@ -138,7 +142,9 @@ class IngestStream:
         return None
 
     def take_skipped(self) -> SourceSkip:
-        """Return the `skipped` range as a log entry of its own. Call this after `take`."""
+        """Return a Raft log entry that records the range of the file that the source has skipped
+        (`skipped`). Call this after `take`.
+        """
         assert self.skipped is not None
         return self._batches.skip()
 
@@ -173,7 +179,9 @@ class IngestStream:
         return ready
 
     def is_steady(self, semi_sync: SemiSyncStream | None) -> bool:
-        """Return whether `take_steady` would accept ordinary transactions now."""
+        """Return whether the fast parser for small transactions (`take_steady`) could handle
+        ordinary transactions now.
+        """
         return self._failure is None and self._steady.is_ready(semi_sync)
 
     def take_steady(
@@ -238,7 +246,8 @@ class IngestStream:
             self._batches.emit_visible()
         except SourceError as second:
             self._failure = second
-        self._buffer.base = self._buffer.end  # not needed any more; frees memory for what follows
+        # Discard the remaining bytes, which are no longer needed, to make room for further reads.
+        self._buffer.base = self._buffer.end
 
     @property
     def open_transaction_bytes(self) -> int:

@@ -34,7 +34,8 @@ class LargeEvent:
         body = max(0, min(len(part), checksum_at - self.received))
         self.crc = crc32(part[:body], self.crc)
         for place, value in enumerate(part[body : body + CRC_BYTES], self.received + body):
-            # The four bytes can be in two packets.
+            # Collect the checksum byte by byte, because its four bytes can be split over two
+            # packets.
             self.checksum |= value << (8 * (place - checksum_at)) if place < self.header.size else 0
         self.received += len(part)
 

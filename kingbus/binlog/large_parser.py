@@ -34,7 +34,7 @@ class LargeEventParser:
             text = query_text(event, crc_bytes=state.reader.crc_bytes, size=header.size)
             code = classify_query(text)
         if ONE_BY_ONE[header.type] or code in {EventClass.GTID, EventClass.FILE}:
-            # Only PREVIOUS_GTIDS can be this large, with a million intervals.
+            # Of these events, only a PREVIOUS_GTIDS with a million intervals can be this large.
             raise EventTooLargeError(
                 f"a {name_of(header.type)} event of {header.size} bytes is too large for the "
                 f"relay to read, {state.place()}"

@@ -15,8 +15,8 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES, BytesLike
 from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, Run, key_of
 
-# GTID: sequence u64, domain u32, flags u8; then a commit id, padding, an XID. The server is the
-# header's.
+# The body of a MariaDB GTID event has the sequence number (u64), the domain (u32) and flags (u8),
+# followed by a commit id or padding, and possibly an XID. The server id is in the event header.
 GTID_SERVER: Final = 5
 GTID_SEQUENCE: Final = HEADER_BYTES
 GTID_DOMAIN: Final = HEADER_BYTES + 8
@@ -40,7 +40,7 @@ UNTIL_REACHED: Final = 1 << 28
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MariaDBGtid:
-    """One GTID event."""
+    """The decoded fields of a MariaDB GTID event."""
 
     domain: int
     server: int
@@ -61,7 +61,9 @@ class MariaDBGtid:
 
     @property
     def key(self) -> bytes:
-        """The key of domain and server in GTID sets."""
+        """The 16 bytes that stand for this domain and server id in a `GtidSet`, in place of a MySQL
+        server uuid.
+        """
         return key_of(self.domain, self.server)
 
 

@@ -87,7 +87,8 @@ def _begin(event: BytesLike, *, crc: bool) -> bytes:
     more = len(changed) - _GTID_BYTES
     if more < 0 or more == 1 or more > _TIME_ZONE_BYTES_MAX:
         raise MalformedEventError(f"a GTID event of {len(event)} bytes cannot be replaced by BEGIN")
-    # With a commit id the event is longer; a time zone fills the rest.
+    # A GTID event with a commit id is longer than BEGIN, so pad the replacement with a time zone
+    # status variable.
     status = bytes((_TIME_ZONE, more - 2)) + bytes(more - 2) if more else b""
     body = bytes(11) + len(status).to_bytes(2, "little") + status + b"\0BEGIN"
     changed[HEADER_BYTES:] = body

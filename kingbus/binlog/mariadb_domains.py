@@ -21,7 +21,8 @@ class Domains:
         self._ends = server_ends(resume.executed)
         highest = Position.of(resume.executed).last
         self._highest = {domain: number for domain, (_, number) in highest.items()}
-        # Domains whose position the source has accepted, and of which it has sent nothing yet.
+        # These are the domains for which the source has accepted the relay's start position, but
+        # has not sent a transaction yet.
         self._sought = set() if resume.by_position else set(self._last)
 
     def take(self, runs: Sequence[Run], *, place: str) -> bool:

@@ -32,7 +32,9 @@ _GTID: Final = re.compile(r"(\d{1,10})-(\d{1,10})-(\d{1,20})")
 _U32_MAX: Final = 0xFFFF_FFFF
 
 Run: TypeAlias = tuple[bytes, str, int, int]
-"""Key, tag, first and last number of consecutive transactions."""
+"""A range of consecutive GTIDs: the server uuid (or MariaDB key), the tag, the first number and the
+last number.
+"""
 
 
 class MalformedPositionError(KingbusError):
@@ -104,7 +106,8 @@ class Position:
         """Return the position made of the highest GTID of each domain in a set."""
         last: dict[int, tuple[int, int]] = {}
         if not any(map(is_key, gtids.uuids())):
-            return cls(last)  # a MySQL set can have very many runs
+            # Return early for a MySQL set, which has no domains and can have very many intervals.
+            return cls(last)
         for key, _, _, sequence in gtids.runs():
             if not is_key(key):
                 continue
@@ -151,7 +154,8 @@ class Position:
             }
         )
 
-    # The methods that a dump calls on a replica's set, named as in GtidSet.
+    # The following methods have the same names as those of GtidSet, so that a dump can treat a
+    # MariaDB position like a MySQL replica's GTID set.
 
     def contains(self, gtids: _Runs) -> bool:
         """Return whether all GTIDs of a set are at or before this position."""
@@ -184,7 +188,8 @@ class PositionTracker:
         """The domains in which the reader has not reached the position yet, with their target
         GTIDs.
         """
-        self._ends: dict[bytes, int] = {}  # by key, the last number before the position
+        # For each domain and server, this holds the last sequence number before the position.
+        self._ends: dict[bytes, int] = {}
 
     def end_of(self, key: bytes) -> int:
         """Return the number up to which this server's next transactions are before the position."""
@@ -251,7 +256,9 @@ class SkipWindow:
 
     def __init__(self, had: Position, until: Position | None = None) -> None:
         self.given_up: _GtidSetQueries | None = None
-        """Transactions that were given up, and are skipped wherever they are in the log."""
+        """Transactions that an operator declared lost. They are skipped wherever they are in the
+        log.
+        """
         self.had = PositionTracker(had)
         self.until = None if until is None else PositionTracker(until)
         self.places = (self.had,) if self.until is None else (self.had, self.until)

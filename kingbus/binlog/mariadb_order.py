@@ -17,12 +17,17 @@ from kingbus.binlog.mariadb_gtid import Position, Run, is_key, key_of, split_key
 def server_ends(gtids: GtidSet) -> dict[bytes, int]:
     """Return the last sequence number for each key of domain and server in a set."""
     if not any(map(is_key, gtids.uuids())):
-        return {}  # a MySQL set can have very many runs
+        # Return early for a MySQL set, which has no domains and can have very many intervals.
+        return {}
     return {key: last for key, _, _, last in gtids.runs() if is_key(key)}
 
 
 def position_of(gtids: GtidSet, fallen: str) -> Position:
-    """Return the position at the end of a log with this GTID set and this `fallen` part."""
+    """Return the MariaDB GTID position at the end of a log with this GTID set.
+
+    `fallen` lists the last GTID of the domains whose sequence numbers went down, for which the set
+    alone does not show the position.
+    """
     highest = Position.of(gtids)
     return Position({**highest.last, **Position.parse(fallen).last}) if fallen else highest
 
@@ -45,7 +50,9 @@ def fallen_of(gtids: GtidSet, position: Position) -> str:
 
 
 def fallen_after(gtids: GtidSet, fallen: str, runs: Iterable[Run]) -> str:
-    """Return the `fallen` text after more transactions, in log order. `gtids` must include them."""
+    """Update `fallen`, the last GTIDs of the domains whose sequence numbers went down, after more
+    transactions. `runs` must be in log order, and `gtids` must include them.
+    """
     return fallen_of(gtids, Position.parse(fallen).after(runs))
 
 
@@ -59,11 +66,10 @@ def ending_at(gtids: GtidSet, position: Position) -> GtidSet:
 
 
 def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
-    """Return the position of a log with this set, moved back before transactions that were given
-    up.
+    """Move a log's MariaDB position back to before the transactions that an operator declared lost.
 
-    Where sequence numbers fell, the order of the remaining transactions is not known. A source that
-    is asked for too early a position sends a transaction again, which stops the receiver.
+    Where sequence numbers went down, the order of the remaining transactions is not known. A source
+    that is asked for too early a position sends a transaction again, which stops the receiver.
     """
     if not given_up:
         return position

@@ -7,8 +7,9 @@ import numpy as np
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.receive_buffer import PACKET_HEADER
 
-U32: Final = 0xFFFF_FFFF  # positions in headers wrap at 4 GiB
-EVENT_AT: Final = PACKET_HEADER + 1  # the event's offset in a packet, after the OK byte
+U32: Final = 0xFFFF_FFFF  # Positions in event headers have 32 bits, and wrap at 4 GiB.
+# In a packet, the event starts after the packet header and the OK byte.
+EVENT_AT: Final = PACKET_HEADER + 1
 TYPE_AT: Final = EVENT_AT + 4
 SIZE_AT: Final = EVENT_AT + 9
 LOG_POS_AT: Final = EVENT_AT + 13

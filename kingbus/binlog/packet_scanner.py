@@ -59,7 +59,9 @@ class PacketScanner:
         offsets, stop = buffer.walk(at, max(at + 1, buffer.base + self._batch_bytes))
         is_full = False
         if len(offsets) and stop - buffer.base > self._entry_bytes_max:
-            stop, offsets = int(offsets[-1]), offsets[:-1]  # the last packet gets its own entry
+            # Leave the last packet for the next Raft log entry, because this entry would be too
+            # large.
+            stop, offsets = int(offsets[-1]), offsets[:-1]
             is_full = True
         if len(offsets):
             self._scan(offsets, stop)
@@ -80,7 +82,7 @@ class PacketScanner:
         wrong = numbers != (np.arange(len(numbers)) + state.sequence).astype(np.uint8)
         if state.is_numbered and wrong.any():
             at = int(wrong.argmax())
-            if at:  # keep the packets before it
+            if at:  # Process the valid packets before the wrong packet first.
                 self._scan(offsets[:at], int(offsets[at]))
             raise MalformedStreamError(
                 f"the source sent packet sequence number {numbers[at]} instead of "
@@ -101,7 +103,8 @@ class PacketScanner:
         if state.is_mariadb:
             unplaced &= (buffer.unaligned("<u2")[offsets + FLAGS_AT] & FLAG_ARTIFICIAL) != 0
         special |= unplaced
-        # Removing a packet moves `base`, never the data in the buffer.
+        # The offsets stay valid during this loop, because discarding a packet only advances `base`
+        # and never moves data in the buffer.
         first = 0
         for at in np.flatnonzero(special).tolist():
             if first < at:
@@ -203,7 +206,9 @@ class PacketScanner:
         state = self._state
         if header.log_pos == 0:
             state.check_crc(event, header.type)
-            self._batches.drop(stop)  # a copy, sent before the requested position
+            # Discard the event, because it is only a copy that the source sends before the
+            # requested position.
+            self._batches.drop(stop)
             return
         expects_gtid_list = state.expects_previous_gtids
         self._runs.parse(np.array([at]), np.array([stop]))

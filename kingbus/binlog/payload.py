@@ -46,12 +46,15 @@ class PayloadReader:
     """
 
     def __init__(self) -> None:
-        self._kept = b""  # the start of the header or of a frame
+        # These bytes are the incomplete start of the payload header or of a zstd frame.
+        self._kept = b""
         self._unpack: zstandard.ZstdDecompressionObj | None = None
-        self._compression: int | None = None  # known after the header
-        self._left: int | None = None  # bytes still due of the header's stated size
+        # The compression type is None until the payload header has been read.
+        self._compression: int | None = None
+        # This many bytes of the size stated in the header have yet to be decompressed.
+        self._left: int | None = None
         self._events = bytearray()
-        self._skipped = 0  # bytes still to come of an event that is too large
+        self._skipped = 0  # This many bytes of an oversized event have yet to be skipped.
 
     @property
     def is_complete(self) -> bool:

@@ -76,8 +76,8 @@ class ReceiveBuffer:
 
     def _allocate(self, capacity: int) -> None:
         held = self.view[self.base : self.end]
-        # Memory from the system costs nothing until it is used, so a large buffer can be had at
-        # once instead of in steps that each copy everything.
+        # Use mmap, whose memory costs nothing until it is used. A large buffer can then be
+        # allocated at once, instead of in steps that each copy everything.
         data = mmap(-1, capacity)
         data[: len(held)] = bytes(held)
         self.data = data
@@ -124,7 +124,9 @@ class ReceiveBuffer:
             return _NONE, at
         first, second = at, at + (_first_word(self.data, at)[0] & PACKET_LENGTH_MAX) + PACKET_HEADER
         if second > self.end:
-            return _NONE, at  # for a large packet this may be repeated for every 16 KiB
+            # Return cheaply if the first packet is incomplete. For a large packet this may happen
+            # every 16 KiB.
+            return _NONE, at
         may_guess = self._is_dense and limit - second >= _GUESS_BYTES_MIN
         guessed, at = self._guess(at, limit) if may_guess else (_NONE, at)
         walked: list[int] = []
@@ -158,7 +160,8 @@ class ReceiveBuffer:
         first, last = 0, len(places) - 1
         for last_before in [*np.flatnonzero(stops[:-1] != places[1:]).tolist(), last]:
             if last_before < first:
-                continue  # it only looked like a packet but is inside one
+                # Skip this candidate, which looks like a packet but lies inside another packet.
+                continue
             chain.append(places[first : last_before + 1])
             at = int(stops[last_before])
             first = int(np.searchsorted(places, at))

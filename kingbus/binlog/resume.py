@@ -22,7 +22,9 @@ from kingbus.pb.command_pb2 import FileStart, LastTransaction
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResumePoint:
-    """Where a session resumes, according to the relay state at the session's entry."""
+    """The place in the source's binlog at which the relay resumes replication, according to the
+    relay's state when the new connection to the source was recorded.
+    """
 
     channel: int
     epoch: int
@@ -30,9 +32,11 @@ class ResumePoint:
     by_position: bool
     """Whether the dump starts at a file and position, so that the source skips nothing."""
     file_name: str
-    """The source's name of the relay's last file; empty if the relay has no file of this epoch."""
+    """The source's name for the relay's last binlog file. It is empty if the relay has no file of
+    the current epoch (the series of files from one source).
+    """
     position: int
-    """The position of the visible end in the relay's last file."""
+    """The position at which the last complete transaction ends in the relay's last binlog file."""
     executed: GtidSet
     """The GTIDs that the relay has. The stream owns this set, and adds the transactions that it
     returns.
@@ -49,7 +53,9 @@ class ResumePoint:
     gtid_mode: bool = True
     """Whether every transaction must have a GTID."""
     held_files: Mapping[str, int] = field(default_factory=dict)
-    """Names of the epoch's files and the timestamps of their FORMAT_DESCRIPTION; 0 if purged."""
+    """The names of the binlog files received from this source in the current series (epoch), each
+    with the timestamp of its FORMAT_DESCRIPTION, or 0 if the file is purged.
+    """
     may_repeat: bool = True
     """Whether the source's file may have transactions after `position` that the relay already has,
     which the source then skips.
@@ -59,7 +65,9 @@ class ResumePoint:
     `executed`.
     """
     may_fall: bool = True
-    """Whether all members can serve a MariaDB domain whose numbers do not rise."""
+    """Whether all cluster nodes are new enough to serve a MariaDB domain whose sequence numbers go
+    down.
+    """
 
     @property
     def last_gtids(self) -> Position:
@@ -87,7 +95,8 @@ class StoredPartChecker:
         self._resume = resume
         self._last = last if is_sent_again else None
         self._has_first = self._has_last = False
-        self._has_gtid = False  # a transaction was left out because of its GTID
+        # This is true once a transaction was discarded because the relay already has its GTID.
+        self._has_gtid = False
 
     def differs(self, text: str) -> SourceError:
         """Build the error for a source file that differs from the stored file of that name.
@@ -132,11 +141,14 @@ class StoredPartChecker:
                 "event, and the relay's last event ends there"
             )
         unproven = (classes != EventClass.FILE) & (classes != EventClass.IGNORE)
-        is_incident = classes == EventClass.INCIDENT  # it may stand alone, without a GTID
+        # An INCIDENT event needs special handling, because it may stand alone without a GTID.
+        is_incident = classes == EventClass.INCIDENT
         if resume.by_position:
             unproven &= ~is_incident
             if self._last is not None:
-                unproven &= ends > self._last.end_position  # `compare` decides about the others
+                # Events up to the end of the last stored transaction are checked by `compare`
+                # instead.
+                unproven &= ends > self._last.end_position
         else:
             self._check_gtids(gtids)
             follows_gtid = np.logical_or.accumulate(classes == EventClass.GTID) | self._has_gtid

@@ -32,7 +32,9 @@ _BETWEEN_GROUPS: Final = frozenset(
 
 
 class RunParser:
-    """Adds runs of events to the current batch."""
+    """Parses many consecutive events at once, and adds them to the batch that becomes the next Raft
+    log entry.
+    """
 
     def __init__(self, state: StreamState, batches: BatchCutter, files: FileTracker) -> None:
         self._state = state
@@ -64,7 +66,7 @@ class RunParser:
             wrong = self._wrong_checksum(offsets, stops, ends)
         if wrong is not None:
             at, error = wrong
-            if at:  # keep the events before it
+            if at:  # Process the valid events before the wrong event first.
                 return self._parse_contiguous(offsets[:at], stops[:at])
             raise error
         taken = len(offsets)
@@ -142,7 +144,9 @@ class RunParser:
     def _skip_stored_events(
         self, offsets: Indexes, stops: Indexes, sizes: Indexes, ends: Indexes
     ) -> int:
-        """Check and discard the events before the stored end, and return how many there were."""
+        """Check and discard the events that the relay has already stored, and return how many there
+        were.
+        """
         state = self._state
         starts = ends - sizes
         count = int(np.searchsorted(starts, state.held_end))
@@ -195,7 +199,7 @@ class RunParser:
         )
         if len(split.starts) != len(gtids):
             runs = [Run(uuid=b"", tag="", first=1, last=len(split.starts))]
-        # No errors are raised from here on.
+        # All checks are done. The code below changes the stream's state, and raises no errors.
         if (at := types.tobytes().rfind(EventType.INCIDENT)) >= 0:
             state.incident = f"{state.file}:{ends[at]}"
         self._batches.begin()

@@ -34,9 +34,10 @@ PASSED_ON_FROM: Final = 256 << 10
 """A packet of this length is passed on before it is complete. Otherwise 16 MiB would have to be
 copied at once."""
 
-_MARK_AT: Final = PACKET_HEADER + 1  # after the OK byte
+_MARK_AT: Final = PACKET_HEADER + 1  # The semi-sync magic byte follows the OK byte.
 _NEEDS_ACK_AT: Final = _MARK_AT + 1
-_SIZE_AT: Final = PACKET_HEADER + 1 + MARK_BYTES + 9  # the event's own size
+# This is the offset of the size field in the event's own header.
+_SIZE_AT: Final = PACKET_HEADER + 1 + MARK_BYTES + 9
 _LARGE_AVERAGE_BYTES: Final = 16 << 10
 """From this average packet size on, the bytes between two semi-sync headers are passed on piece by
 piece. For smaller packets a single copy of everything is faster.
@@ -44,7 +45,9 @@ piece. For smaller packets a single copy of everything is faster.
 _PACKET_BYTES_MIN: Final = _SIZE_AT + 4 - PACKET_HEADER
 """The shortest packet that contains an event's size; no event is shorter."""
 _ACKNOWLEDGEMENT: Final = Struct("<IBQ")
-"""Length and number (0) of the packet, the mark and the position; the file's name follows."""
+"""The layout of a semi-sync acknowledgement: the packet's length and sequence number (0), the magic
+byte, and the binlog position. The file name follows.
+"""
 
 
 def acknowledgement(file_name: str, position: int) -> bytes:
@@ -89,10 +92,12 @@ class SemiSyncStream:
             bytes_max=BUFFER_BYTES,
             prefix_bytes=MARK_BYTES,
         )
-        self._sent = 1  # the number of the next packet to pass on
+        self._sent = 1  # This is the sequence number of the next packet that is passed on.
         self._large: _LargeEventSplitter | None = None
-        self._left = 0  # bytes still to come of a packet that is passed on in parts
-        self._is_last = False  # whether that packet ends its event
+        # This many bytes have yet to arrive of a large packet that is passed on in parts.
+        self._left = 0
+        # This is true if the large packet being passed on is the last packet of its event.
+        self._is_last = False
 
     # -- bytes in ---------------------------------------------------------------------------
 
@@ -144,7 +149,9 @@ class SemiSyncStream:
         return self.is_active is not None and buffer.base == buffer.end and self._large is None
 
     def pass_steady(self, next_number: int, packets: int, asked: int) -> None:
-        """Advance the counters past packets that the steady path converts and acknowledges."""
+        """Advance the sequence numbers and counters past packets that the fast parser for small
+        transactions (`steady_parser`) has handled instead of this stream.
+        """
         self.next_number = next_number
         self._sent = (self._sent + packets) & 0xFF
         self.asked += asked
@@ -217,9 +224,8 @@ class SemiSyncStream:
         places = np.arange(count)
         numbers = places + self.next_number
         if len(requests):
-            asked_before = np.searchsorted(
-                requests, places
-            )  # how many requests precede each packet
+            # Count the acknowledgement requests that precede each packet.
+            asked_before = np.searchsorted(requests, places)
             behind = asked_before > 0
             numbers[behind] = places[behind] - requests[asked_before[behind] - 1]
         return numbers & 0xFF
@@ -334,7 +340,8 @@ class _LargeEventSplitter:
         self._size = size
         self._length_max = length_max
         self._event_left = size
-        self._payload_left = 1 + size  # bytes for which no packet was started yet
+        # This many bytes of the event are not yet assigned to a packet.
+        self._payload_left = 1 + size
         self._packet_left = 0
         self._was_full = False
 
@@ -359,7 +366,9 @@ class _LargeEventSplitter:
             self._event_left -= len(now)
             part = part[len(now) :]
         if is_last and not self._packet_left and self._was_full:
-            yield self._begin_packet()  # an empty packet, since a full one always continues
+            # End with an empty packet, because a packet of maximum length always announces another
+            # packet.
+            yield self._begin_packet()
 
     def _begin_packet(self) -> int:
         length = min(self._payload_left, self._length_max)

@@ -57,7 +57,7 @@ _mariadb_gtid: Final = Struct(f"<{mariadb.GTID_SERVER}xI10xQIB").unpack_from
 """Unpacks the server id, sequence number, domain and flags of a MariaDB GTID event."""
 _u32_at: Final = Struct("<I").unpack_from
 
-# Plain numbers, because members of an enum are slow to look up.
+# Keep these values as plain integers, because members of an enum are slow to look up.
 _GTID: Final = int(EventType.GTID)
 _ANONYMOUS: Final = int(EventType.ANONYMOUS_GTID)
 _TAGGED: Final = int(EventType.GTID_TAGGED)
@@ -70,7 +70,9 @@ _CLASS_WITHIN: Final = bytes(
     code if code in {EventClass.PRE_STATEMENT, _STATEMENT, *_ENDS} else 0
     for code in CLASS_OF_TYPE.tolist()
 )
-"""By type, the class of an event that is usual after a GTID event; 0 for the others."""
+"""For each event type, its `EventClass` if such an event is usual inside a transaction, and
+otherwise 0.
+"""
 _LENGTH_AT: Final = GTID_TIMESTAMP + GTID_TIMESTAMP_BYTES
 _SINGLE_STATEMENT_FLAGS: Final = mariadb.STANDALONE | mariadb.COMPLETED_XA
 
@@ -102,7 +104,9 @@ class SteadyParser:
         self._bytes_max = min(STEADY_BYTES_MAX, batch_bytes)
 
     def is_ready(self, semi_sync: SemiSyncStream | None) -> bool:
-        """Return whether the general path has nothing pending, and a transaction may come next."""
+        """Return whether this fast parser may take the next bytes: the general parser has nothing
+        pending, and the stream is between transactions.
+        """
         state = self._state
         transactions = state.transactions
         return (
@@ -256,7 +260,7 @@ class SteadyParser:
             return INCOMPLETE
         if not state.transactions.count_steady(runs, is_mariadb=is_mariadb):
             return None
-        # Nothing was changed up to here, and nothing is refused from here on.
+        # All checks have passed, so the code below updates the stream's state and rejects nothing.
         at, stored, events, came, asked, first_time, last_time = whole[0]
         start, end, first_event, event = whole[1]
         meta = EventBatch()

@@ -41,7 +41,9 @@ class StreamState:
         self.transactions = Transactions(resume.executed, self.domains, gtid_mode=resume.gtid_mode)
 
         self.sequence = 1
-        """The number of the next packet; the dump command had 0."""
+        """The expected sequence number of the source's next packet. It starts at 1, because the
+        dump command had 0.
+        """
         self.file = ""
         self.is_mariadb = False
         self.is_held_file = False
@@ -57,7 +59,9 @@ class StreamState:
         are checked, not stored.
         """
         self.batched_end = 0
-        """The end of the last batch of the file; `held_end` before the first."""
+        """The position in the current binlog file up to which events have been put into batches for
+        the Raft log. Before the first batch it equals `held_end`.
+        """
         self.large: LargeEvent | None = None
         """The event of which only some packets have arrived."""
         self.open_transaction_bytes = 0

@@ -21,10 +21,11 @@ UNPACKED_BYTES_MAX: Final = 32 << 20
 TRUNCATED: Final = "the event is shorter than its content"
 
 METADATA_BYTES: Final = {
-    # FLOAT and DOUBLE; TIMESTAMP2, DATETIME2 and TIME2; MariaDB's compressed BLOB; VECTOR; JSON;
-    # the four sizes of BLOB; GEOMETRY.
+    # These types have one byte of metadata: FLOAT, DOUBLE, TIMESTAMP2, DATETIME2, TIME2, MariaDB's
+    # compressed BLOB, VECTOR, JSON, the four sizes of BLOB, and GEOMETRY.
     **dict.fromkeys((4, 5, 17, 18, 19, 140, 242, 245, 249, 250, 251, 252, 255), 1),
-    # VARCHAR; BIT; MariaDB's compressed VARCHAR; DECIMAL; ENUM and SET; VAR_STRING and STRING.
+    # These types have two bytes of metadata: VARCHAR, BIT, MariaDB's compressed VARCHAR, DECIMAL,
+    # ENUM, SET, VAR_STRING and STRING.
     **dict.fromkeys((15, 16, 141, 246, 247, 248, 253, 254), 2),
 }
 """The size of a column's metadata, by column type. The other types have no metadata."""
@@ -70,7 +71,8 @@ def table_names(event: BytesLike) -> tuple[bytes, bytes, int]:
     """
     try:
         schema_end = BODY_AT + 1 + event[BODY_AT]
-        name_end = schema_end + 2 + event[schema_end + 1]  # a NUL follows each name
+        # Skip the NUL byte that follows the schema name.
+        name_end = schema_end + 2 + event[schema_end + 1]
     except IndexError:
         raise MalformedEventError(TRUNCATED) from None
     schema, name = event[BODY_AT + 1 : schema_end], event[schema_end + 2 : name_end]

@@ -85,8 +85,8 @@ def read_tagged(buffer: ReceiveBuffer, places: Indexes, stops: Indexes) -> Tagge
     reader = _FieldReader(buffer, places + HEADER_BYTES)
     if (reader.unsigned() != 1).any():
         return None
-    reader.unsigned()  # size
-    reader.unsigned()  # the last field that readers must know
+    reader.unsigned()  # Skip the size of the event body.
+    reader.unsigned()  # Skip the id of the last field that readers must understand.
     count = len(places)
     uuids, tags = np.zeros((0, 2), dtype=np.uint64), np.zeros((count, TAG_WORDS), dtype=np.uint64)
     tag_lengths = np.zeros(count, dtype=np.int64)

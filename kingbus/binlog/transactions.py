@@ -36,7 +36,9 @@ class _Start:
 
 
 class Transactions:
-    """The transactions of one stream. `executed` grows with each batch."""
+    """Tracks the open transaction of a source's stream, and adds finished transactions to the
+    executed GTID set.
+    """
 
     __slots__ = (
         "_domains",
@@ -54,7 +56,8 @@ class Transactions:
         self._domains = domains
         self.open: OpenTransaction | None = None
         self._open_start = _Start(position=0, crc=0)
-        self._open_run: Run | None = None  # the open transaction's GTID, from an earlier batch
+        # This is the GTID of the open transaction, if that began in an earlier batch of events.
+        self._open_run: Run | None = None
         self.has_lengths: bool | None = None
         """Whether the file's GTID events contain lengths; None before the first one."""
 
@@ -154,7 +157,7 @@ class Transactions:
         codes = np.array([code], dtype=np.uint8)
         split = self.split(codes, np.array([end]), _NO_EVENTS, position=position, file=file)
         if len(split.starts):
-            # Only without GTID events: the event is a transaction or starts one.
+            # A large event can start a transaction only in a stream without GTID events.
             self.open = OpenTransaction(phase=Phase.BEFORE_STATEMENT)
             self._open_start = _Start(position=position, crc=0)
             run = Run(uuid=b"", tag="", first=1, last=1)
@@ -195,10 +198,11 @@ class Transactions:
         return falls
 
     def count_steady(self, runs: list[Run], *, is_mariadb: bool) -> bool:
-        """Add whole transactions to the executed set, for the steady path.
+        """Add complete transactions to the executed GTID set, for the fast parser of small
+        transactions.
 
         Return False and change nothing if a transaction is repeated or a MariaDB sequence number
-        falls.
+        goes down.
         """
         executed, run, is_alone = self._executed, runs[0], not runs[1:]
         if (

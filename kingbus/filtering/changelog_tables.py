@@ -26,6 +26,7 @@ class WithChangelogTables(TablePatterns):
         if super().matches(db, table):
             return True
         changelog = _CHANGELOG.fullmatch(table)
-        if changelog is None or self.cannot_add(db, table):  # an exclusion always wins
+        # Never add a changelog table that the user's patterns explicitly exclude.
+        if changelog is None or self.cannot_add(db, table):
             return False
         return super().matches(db, changelog[1]) and not is_working_copy(changelog[1])

@@ -30,7 +30,7 @@ _XA_START: Final = b"XA START"
 _XID_BYTES: Final = 8
 
 _HeldEvent = tuple[bytes, int]
-"""An event, and the position of its end."""
+"""An event that the filter holds back, together with the binlog position of its end."""
 
 
 class NeedsEarlierLogError(Exception):
@@ -63,7 +63,8 @@ class EventFilter:
     def __init__(self, patterns: TablePatterns, out: Outbox) -> None:
         self._patterns = patterns
         self.statements = StatementFilter(patterns)
-        self._has_asked = False  # whether NeedsEarlierLogError was raised
+        # This is true once NeedsEarlierLogError has been raised, which happens only once.
+        self._has_asked = False
         self._out = out
         self.is_begun = False
         """Whether the filter is inside a transaction that ends with an event of its own, such as
@@ -72,13 +73,19 @@ class EventFilter:
         self.is_empty = False
         """Whether no event of the current transaction was added after its BEGIN."""
         self.emptied: dict[bytes, bool] = {}
-        """For prepared XA transactions, whether they were sent as ordinary empty ones."""
+        """For each prepared XA transaction, by XID, whether the filter removed all its changes and
+        sent it as an ordinary empty transaction.
+        """
         self._begin_end = 0
-        self._xa: list[_HeldEvent] | None = None  # from XA START on, until rows are kept
+        # The events of an XA transaction are held here from XA START on, until a row event passes
+        # the filter.
+        self._xa: list[_HeldEvent] | None = None
         self._xid = b""
         self._gtid: _HeldEvent | None = None
         self._context: list[_HeldEvent] = []
-        self._tables: dict[int, bool] = {}  # by id, which is valid for one statement
+        # This says for each table id whether the user may see the table. An id is valid for one
+        # statement.
+        self._tables: dict[int, bool] = {}
         self._maps: list[_HeldEvent] = []
         self._savepoints = Savepoints()
         self._maps_sent = 0
@@ -95,7 +102,9 @@ class EventFilter:
 
     @property
     def withholds(self) -> bool:
-        """Whether nothing of the current transaction was added yet."""
+        """Whether the filter still holds back the current transaction's GTID event, so that nothing
+        of the transaction has been output.
+        """
         return self._gtid is not None
 
     def note_run(self, *, ends_any: bool, is_begun: bool, is_empty: bool) -> None:
@@ -147,7 +156,8 @@ class EventFilter:
     def _add(self, event: BytesLike, end: int, size: int = 0) -> None:
         log_pos = None
         if self._payload is not None:
-            # A client that resumes inside the stored event gets all of it again.
+            # Give the decompressed events a position inside the compressed event, so that a client
+            # that resumes there gets the whole transaction again.
             first_end = self._payload.start + len(event) + self._out.crc_bytes
             log_pos = self._payload_log_pos = self._payload_log_pos or min(first_end, end - 1)
             self._out.has_grown = True
@@ -236,7 +246,8 @@ class EventFilter:
             elif len(event) == size:
                 self._rows = bytes(event), end
             else:
-                # Too large to wait. If more rows are kept, they become a statement of their own.
+                # This event is too large to hold back, so mark it as the end of its statement. Any
+                # further rows that pass the filter become a statement of their own.
                 self._add(_with_statement_end(event[:BODY_AT]), end, size)
                 self._out.more(memoryview(event)[BODY_AT:])
                 self._ended_early = True

@@ -1,4 +1,6 @@
-"""What the filter does with each type of event. A type that is not listed ends the dump."""
+"""Classifies binlog event types by how the table filter handles them. An event of an unlisted type
+ends the dump.
+"""
 
 from typing import Final
 
@@ -6,7 +8,8 @@ from kingbus.binlog.event_types import ROWS_TYPES, EventType
 from kingbus.binlog.events import TABLE_ID_BYTES
 from kingbus.binlog.header import HEADER_BYTES
 
-# Plain numbers, because numpy compares with them several times as fast as with an enum.
+# The kinds are plain integers, because numpy compares with them several times as fast as with an
+# enum.
 UNKNOWN, GTID, END, QUERY, MAP, ROWS, DROPPED, FILE, CONTEXT, PAYLOAD, INCIDENT = range(11)
 
 _TYPES: Final = {
@@ -17,7 +20,8 @@ _TYPES: Final = {
     ROWS: " ".join(
         each.name for each in EventType if each in ROWS_TYPES or "ROWS_COMPRESSED" in each.name
     ),
-    # The text of a statement can quote any table, also if it changes only those of the user.
+    # Drop these events, because a statement's text can quote any table even if it changes only the
+    # user's tables.
     DROPPED: "ROWS_QUERY ANNOTATE_ROWS BEGIN_LOAD_QUERY APPEND_BLOCK DELETE_FILE IGNORABLE"
     " TRANSACTION_CONTEXT VIEW_CHANGE",
     FILE: "FORMAT_DESCRIPTION PREVIOUS_GTIDS ROTATE STOP GTID_LIST BINLOG_CHECKPOINT"

@@ -32,8 +32,8 @@ class UnfilterableError(KingbusError):
 
 
 class NeedsGtidsError(UnfilterableError):
-    """Filtering makes a transaction longer, so a replica by position would resume at a wrong
-    one.
+    """Filtering makes a transaction longer, so a replica that uses file and position would resume
+    at a wrong position. The replica must use GTIDs.
     """
 
 
@@ -44,7 +44,9 @@ class WrongTablesError(UnfilterableError):
 
 
 class NoEventThereError(KingbusError):
-    """The dump of a replica that adds up lengths starts where no event can have ended."""
+    """A replica asked to start at a position at which no filtered event can have ended. Only
+    replicas that compute their position from event lengths get this error.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,15 +96,17 @@ class Outbox:
         """
         self.start = 0
         self.position = 0
-        """The end of the last event that was added."""
+        """The binlog position at which the last added event ends."""
         self.has_grown = False
-        """Whether more bytes may have been added than the positions account for."""
+        """Whether filtering may have made the output longer than the original events, so that a
+        replica that adds up event lengths has counted too far.
+        """
         self.size = 0
-        """Bytes that wait to be taken, without fillers."""
+        """The number of bytes that wait to be returned by `take`, not counting filler events."""
         self._items: list[tuple[bytearray, int] | range | Packets | Overrun] = []
-        self._whole = 0  # how many items belong to complete transactions
+        self._whole = 0  # This many of the items belong to complete transactions.
         self._server_id = 0
-        # An event that is added in parts.
+        # The following fields track a large event that is added in parts.
         self._packet = bytearray()
         self._left = self._crc = self._end = 0
         self._is_continued = False
@@ -177,7 +181,9 @@ class Outbox:
             raise NoEventThereError("no event starts at this position")
 
     def overrun(self) -> None:
-        """Record that the transaction that has just ended got longer."""
+        """Record that filtering made the transaction that has just ended longer, so that the
+        replica's position must be corrected.
+        """
         if self.position > self.start:
             self._items.append(Overrun(self.position))
 

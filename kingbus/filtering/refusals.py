@@ -29,14 +29,18 @@ class Refusal:
 
 
 def refusal_text(transaction: str, reason: str, way_past: str) -> str:
-    """Write the error; `way_past` is "" if the transaction must not be skipped."""
+    """Format the error message for a transaction that the table filter cannot handle. `way_past`
+    tells the user how to skip the transaction, and is "" if it must not be skipped.
+    """
     advice = f" Wait until all before it is applied, {way_past}." if way_past else ""
     # The reason is last, because MySQL 5.6 shows only 320 characters.
     return f"{_HEAD.format(transaction)}.{advice}{_REASON}{reason}"
 
 
 def refusal_in(text: str) -> Refusal | None:
-    """Find the error in a replica's message."""
+    """Parse the table filter's refusal out of a replica's error message (Last_IO_Error). Return
+    None if the message is about something else.
+    """
     found = _TEXT.search(text)
     return found and Refusal(transaction=found[1], reason=found[3], may_skip=bool(found[2]))
 

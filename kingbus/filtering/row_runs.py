@@ -77,8 +77,8 @@ class RowRuns:
         self._odd = np.append(np.flatnonzero(is_odd), len(kind))
 
     def _read_frames(self, queries: Indexes) -> Indexes:
-        """Return the `Frame` of each QUERY event, and record the new tail of those that must
-        change.
+        """Classify QUERY events by whether they begin or end a transaction, and remember the
+        replacement bytes for those that must be rewritten.
         """
         sizes = self._sizes[queries] - (_TAIL_AT + self._crc_bytes)
         tails, which = _distinct_strings(self._data, self._offsets[queries] + _TAIL_AT, sizes)
@@ -90,11 +90,11 @@ class RowRuns:
         return np.array([frame for frame, _ in read], np.int64)[which]
 
     def run_from(self, first: int) -> tuple[int, int]:
-        """Return where a run from the event `first` ends, and the next event that no run may
-        contain.
+        """Return the end of the range of events from `first` on that can be filtered in bulk, and
+        the index of the next event that cannot.
 
-        A run ends with a transaction, or with a statement of a transaction that continues in the
-        next batch.
+        The range ends with a transaction, or with a statement of a transaction that continues in
+        the next batch.
         """
         odd = int(self._odd[self._odd.searchsorted(first)])
         ends = self.ends_transaction[first:odd]
@@ -105,8 +105,8 @@ class RowRuns:
     def filtered(
         self, first: int, last: int, position: int, *, is_for_mysql: bool
     ) -> Packets | None:
-        """Filter a run that starts at `position`. Return None if it must be filtered event by
-        event.
+        """Filter events `first` to `last` - 1, which start at the binlog `position`, in bulk.
+        Return None if they must be filtered one by one.
         """
         kind, is_last = self._kinds[first:last], self._is_last[first:last]
         offsets, sizes = self._offsets[first:last], self._sizes[first:last]
@@ -133,7 +133,9 @@ class RowRuns:
             is_empty = np.append(self.is_empty, is_begin[:-1])
             commits = np.flatnonzero(is_empty & (kind[kept] == kinds.END))
             if keep[np.maximum(kept[commits] - 1, 0)].any():
-                return None  # COMMIT is longer than XID, and needs the space of a dropped event
+                # Fall back to filtering one by one, because COMMIT is longer than XID and needs the
+                # space of a dropped event.
+                return None
             tails[commits] = len(self._tails) - 1
         self.is_empty = bool(is_begin[-1])
         changed = np.flatnonzero(tails >= 0)
@@ -173,7 +175,8 @@ class RowRuns:
             wanted = np.array([is_wanted(self._patterns, bytes(BODY_AT) + each) for each in names])
         except UnfilterableError:
             return None
-        # A table's id has 48 bits and is valid for one statement.
+        # Combine the 48-bit table id with the statement's number, because an id is valid for only
+        # one statement.
         words = _unaligned(data, "<u8")
         map_keys, row_keys = (
             words[offsets[each] + (EVENT_AT + ROWS_FLAGS_AT - 8)] >> np.uint64(16)
@@ -209,7 +212,9 @@ class RowRuns:
 
 @lru_cache(maxsize=1024)
 def _frame(tail: bytes) -> tuple[int, bytes]:
-    """Return the `Frame` of a QUERY event with this tail, and the tail to send instead."""
+    """Return whether a QUERY event begins or ends a transaction (its `Frame`), and the bytes to
+    send instead of `tail`. `tail` is the event from its schema length field on.
+    """
     try:
         query = Query.decode(bytes(QUERY_SCHEMA_LENGTH) + tail)
     except MalformedEventError:

@@ -36,7 +36,9 @@ from kingbus.texts import plain
 
 
 class Action(Enum):
-    """What is done with a statement."""
+    """What the table filter does with a logged statement: keep it, drop it, replace its text, or
+    refuse the transaction.
+    """
 
     KEEP = auto()
     DROP = auto()
@@ -50,7 +52,7 @@ class Ruling:
 
     action: Action
     text: bytes = b""
-    """The replacement, in the statement's character set."""
+    """The statement text to send instead of the original, in the statement's character set."""
     reason: str = ""
     """Why the transaction is refused. It may be shown to the user."""
     is_lasting: bool = False
@@ -58,7 +60,9 @@ class Ruling:
     says what to do instead.
     """
     database: str | None = None
-    """The default database to send, if the statement's own is not the user's to see."""
+    """The default database to send with the statement, if the user may not see the original default
+    database. None keeps the original.
+    """
     loses_keys: bool = field(default=False, compare=False)
     """Whether foreign keys to tables outside the user's list were cut out of the statement."""
     parents: Sequence[Name] = field(default=(), compare=False, repr=False)
@@ -191,10 +195,14 @@ class _Judge:
         if statement.kind not in {"", DDL} or statement.effect is Effect.CALLS:
             return self._judge_data_change(was_not_run, opened)
         if what in _WITHOUT_ROWS and (verb, what) != ("DROP", "VIEW"):
-            return _DROP  # whatever follows these words
+            # Drop DDL for views, stored programs and server objects, however the statement
+            # continues.
+            return _DROP
         if statement.is_unreadable or (statement.effect is Effect.NONE and verb):
             raise unreadable()
-        if not what:  # accounts and caches, or a comment that MariaDB logs in place of an event
+        # Drop statements without an object: those about accounts and caches, and comments that
+        # MariaDB logs in place of an event.
+        if not what:
             return _DROP
         if what == "DATABASE":
             return self._database()
@@ -216,7 +224,9 @@ class _Judge:
         return self._patterns.matches(name.db, name.table)
 
     def _judge_data_change(self, was_not_run: bool, opened: Sequence[str]) -> Ruling:
-        """Leave out a change that is logged as a statement, if it stays among other tables."""
+        """Judge a data change in statement format. It is dropped only if it cannot have touched the
+        user's tables, and is otherwise refused.
+        """
         statement = self.statement
         kind = bookkeeping_of(self._reader, statement, was_not_run=was_not_run)
         if kind is Bookkeeping.EMPTYING:
@@ -230,8 +240,8 @@ class _Judge:
         if kind is Bookkeeping.CHECKSUM and not known.writing_has_side_effects(
             table.db, table.table
         ):
-            # The tool makes its table without triggers. A database that the statement opens
-            # without naming it shows that somebody has added one.
+            # pt-table-checksum creates its table without triggers. If the statement opens a
+            # database without naming it, somebody has added a trigger.
             reach = reach_in(self._reader)
             named = {each.schema.casefold() for each in (*statement.tables, *reach.sources)}
             reads_view = any(
@@ -253,7 +263,8 @@ class _Judge:
             return _DROP
         must_exist = statement.verb == "DROP" and "EXISTS" not in statement.options
         if must_exist and not self._patterns.names_database(db):
-            # A seed for `*.orders` may lack the databases that had no such table.
+            # Add IF EXISTS, because a replica that was copied for `*.orders` may lack the databases
+            # that had no such table.
             return _replacement(b"DROP DATABASE IF EXISTS", reader.text(end - 1, end))
         return _KEEP
 
@@ -267,7 +278,8 @@ class _Judge:
         own = [name for name in names if self._is_own(name)]
         if not own:
             return _DROP
-        # A replica has views and leftovers of online schema changes only if its seed had them.
+        # The DROP may fail on the replica, which has views and leftovers of online schema changes
+        # only if its initial copy had them.
         may_fail = must_exist and (
             is_view or not all(self._patterns.pattern_of(name.db, name.table) for name in own)
         )
@@ -305,12 +317,16 @@ class _Judge:
                 away[new.db, new.table] = here
         if not steps:
             return _DROP
-        if len(steps) == len(away):  # to this user, the tables are dropped
+        # All the user's tables are renamed to names outside the filter, so send a DROP TABLE for
+        # them.
+        if len(steps) == len(away):
             is_conditional = self.statement.verb == "RENAME" and "EXISTS" in self.statement.options
             drop = b"DROP TABLE IF EXISTS" if is_conditional else b"DROP TABLE"
             gone = _replacement(drop, b",".join(old.written for old, _ in steps))
             return replace(gone, other_names=others)
-        if away:  # foreign keys follow a table, and its cascades would go unseen
+        # Refuse the rename, because foreign keys follow the renamed table, and the user would not
+        # see their cascades.
+        if away:
             refusal = _refusal(
                 _depends_on_other_error(
                     next(iter(away.values())), "becomes a table", self._patterns
@@ -346,14 +362,16 @@ class _Judge:
         """Cut the foreign keys to other tables out of a statement that has been read to its end."""
         outward = [key for key in keys if not self._is_own(key.parent)]
         parents = [key.parent for key in outward]
-        if any(key.changes_rows for key in outward):  # cascaded changes are not in the log
+        # Refuse a cascading foreign key, because cascaded changes are not in the binlog.
+        if any(key.changes_rows for key in outward):
             error = _depends_on_other_error(
                 table, "gets a cascading foreign key to a table", self._patterns
             )
             return _refusal(error, parents)
         if not outward:
             return _KEEP
-        # An online schema change only carries over keys that a replica lacks already.
+        # Treat the working copy of an online schema change specially, because it only carries over
+        # keys that the replica already lacks.
         is_copy = is_working_copy(table.table)
         if not is_copy and only_recreates_keys(self._reader, outward, body):
             return replace(_DROP, loses_keys=True)

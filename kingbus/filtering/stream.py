@@ -47,8 +47,8 @@ class Pause(Enum):
 
 @dataclass(frozen=True, slots=True)
 class UnknownXid:
-    """A request to look up an XA transaction that ends at `position`, and to put it into
-    `emptied`.
+    """The filter's request to look up whether it sent the earlier XA PREPARE of `xid` as an empty
+    transaction. The caller searches the log before `position`, and stores the answer in `emptied`.
     """
 
     xid: bytes
@@ -76,8 +76,8 @@ class FilteredStream:
         self.position = 0
         """The end of the last event that was read, or is being read."""
         self.packet = 0
-        """The packet that is being read."""
-        self._start = 0  # the start of the event that is being read
+        """The index of the packet that the filter is reading, within the current batch."""
+        self._start = 0  # This is the binlog position at which the current event starts.
         self._patterns = patterns
         self._run_events_min = run_events_min
         self._events = EventFilter(patterns, self.out)
@@ -85,7 +85,9 @@ class FilteredStream:
         self._work = self._pauses = 0
         self._payload: PayloadReader | None = None
         self._unpacked = bytearray()
-        self._unpacked_left = 0  # bytes still due of a large event in a payload
+        # This many bytes of a large event inside a compressed transaction have yet to be
+        # decompressed.
+        self._unpacked_left = 0
 
     @property
     def is_in_transaction(self) -> bool:
@@ -115,7 +117,9 @@ class FilteredStream:
         """
         if position != self.position:
             self.position = self.out.position = position
-            self.emptied.clear()  # a skipped part may reuse XIDs
+            # Forget the known XA transactions, because the skipped part of the log may reuse their
+            # XIDs.
+            self.emptied.clear()
 
     def take(self, data: memoryview, offsets: Indexes, first: int, last: int) -> Iterator[Step]:
         """Filter packets `first` to `last` - 1, and yield the packets to send and other steps.

@@ -73,7 +73,8 @@ class AnswerReader:
             counts = reader.uint(2, "number of columns"), reader.uint(2, "number of parameters")
             self._lists_left = sum(map(bool, counts))
         elif reader.lenenc_int("number of columns"):
-            self._lists_left = 2  # columns and rows
+            # A result set has two lists that each end with an EOF packet: the columns and the rows.
+            self._lists_left = 2
         else:
             reader.lenenc_int("affected rows")
             reader.lenenc_int("last id")

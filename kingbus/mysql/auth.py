@@ -46,7 +46,7 @@ def _xor(left: bytes, right: bytes) -> bytes:
 
 
 def _sha1(*parts: bytes) -> bytes:
-    # The protocol requires this hash.
+    # Use SHA-1 despite its weakness, because mysql_native_password requires it.
     return hashlib.sha1(b"".join(parts)).digest()  # noqa: S324
 
 
@@ -138,7 +138,7 @@ class PrivateKey:
 
 
 def _oaep() -> padding.OAEP:
-    # The protocol requires SHA-1 here, too.
+    # Use SHA-1, because caching_sha2_password requires it for the RSA padding.
     sha1 = hashes.SHA1()  # noqa: S303
     return padding.OAEP(mgf=padding.MGF1(sha1), algorithm=sha1, label=None)
 
@@ -184,7 +184,9 @@ class Verifier:
 
     @property
     def sha2(self) -> bytes:
-        """The salted part: version 1, 20 bytes of salt, 32 bytes of digest."""
+        """The stored form of the salted password hash: the version byte 1, 20 bytes of salt, and 32
+        bytes of scrypt digest.
+        """
         return _SHA2_VERSION + self.salt + self.digest
 
     @classmethod

@@ -57,14 +57,14 @@ class CloseStatement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResetStatement:
-    """COM_STMT_RESET."""
+    """The COM_STMT_RESET command, with which a client resets a prepared statement."""
 
     statement_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """COM_PING."""
+    """The COM_PING command, with which a client checks that the connection is alive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ class SetOption:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InitDb:
-    """COM_INIT_DB."""
+    """The COM_INIT_DB command, with which a client selects its default database."""
 
     name: str
 
@@ -127,7 +127,7 @@ class BinlogDumpGtid:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnknownCommand:
-    """An unsupported command."""
+    """A client command that the relay does not support. `code` is the command's first byte."""
 
     code: int
 
@@ -205,7 +205,9 @@ def _sql(text: bytes, charset: int) -> str:
 
 
 _TEMPORAL_TYPES = frozenset({0x07, 0x0A, 0x0B, 0x0C})
-"""Timestamp, date, time, datetime: a length byte, and that many bytes."""
+"""The column types TIMESTAMP, DATE, TIME and DATETIME. In the binary protocol their values have a
+length byte, followed by that many bytes.
+"""
 
 
 def _skip_query_attributes(reader: PayloadFieldReader) -> None:

@@ -48,7 +48,9 @@ BytesLike = bytes | bytearray | memoryview
 
 
 class Codec(Protocol):
-    """One algorithm at one level. Not thread-safe."""
+    """Compresses and decompresses protocol frames with one algorithm at one level. It is not
+    thread-safe.
+    """
 
     def compress(self, data: BytesLike) -> bytes: ...
 
@@ -58,7 +60,7 @@ class Codec(Protocol):
 
 
 class ZlibCodec:
-    """zlib, for CLIENT_COMPRESS."""
+    """The zlib codec, for connections with the CLIENT_COMPRESS capability."""
 
     def compress(self, data: BytesLike) -> bytes:
         compressed: bytes = isal_zlib.compress(data, _ZLIB_LEVEL)
@@ -80,7 +82,7 @@ class ZlibCodec:
 
 
 class ZstdCodec:
-    """zstd, for CLIENT_ZSTD_COMPRESSION_ALGORITHM."""
+    """The zstd codec, for connections with the CLIENT_ZSTD_COMPRESSION_ALGORITHM capability."""
 
     def __init__(self, level: int = ZSTD_LEVEL_DEFAULT) -> None:
         self._level = level
@@ -178,7 +180,8 @@ class FrameReader:
         length = int.from_bytes(buffer[:3], "little")
         sequence = buffer[3]
         size = int.from_bytes(buffer[4:7], "little")
-        if self._checks_numbers and sequence not in {0, self._next}:  # 0: a new command
+        # Always accept the number 0, with which a new command begins.
+        if self._checks_numbers and sequence not in {0, self._next}:
             raise PacketsOutOfOrderError(sequence, self._next)
         end = HEADER_SIZE + length
         if len(buffer) < end:

@@ -6,7 +6,9 @@ PROTOCOL_VERSION = 10
 """The only handshake version since MySQL 3.21."""
 
 PROBE_FILE = "kingbus-probe.000000"
-"""The file that a server asks for to try its login at a relay. No binary log has the number 0."""
+"""The binlog file name that a database server requests when kingbus only tests its login at the
+relay. No real binlog file has the number 0.
+"""
 
 SALT_SIZE = 20
 """Bytes of random salt (the "scramble") in a greeting; both auth plugins use exactly these."""
@@ -95,9 +97,9 @@ PyMySQL and mariadb-binlog use TLS whenever it is offered. Clients compress only
 to. Not offered are SESSION_TRACK, which changes OK packets, and MULTI_STATEMENTS."""
 
 FORMAT_CAPABILITIES = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
-"""Capabilities that change the format of commands and answers, and that some sources lack. The
-greeting is sent before the user and its channel are known, so they are not offered while any user's
-statements pass through.
+"""The capabilities that change the format of commands and answers, and that some sources lack. The
+greeting is sent before the user is known, so they are not offered while any user's queries are
+forwarded to the source.
 """
 
 SESSION_CAPABILITIES = Capability.FOUND_ROWS | Capability.IGNORE_SPACE | Capability.INTERACTIVE
@@ -140,7 +142,9 @@ class DumpFlag(IntFlag):
 
 
 MARIADB_SEND_ANNOTATE_ROWS = 0x0002
-"""The meaning of USE_HEARTBEAT_EVENT_V2's bit from a MariaDB client."""
+"""The dump flag with which a MariaDB client asks for ANNOTATE_ROWS events. MySQL uses the same bit
+for USE_HEARTBEAT_EVENT_V2.
+"""
 
 
 class ServerStatus(IntFlag):
@@ -185,7 +189,7 @@ NULL_BITMAP_OFFSET = 2
 
 CHARSET_BINARY = 63
 CHARSET_UTF8MB4 = 255
-"""utf8mb4_0900_ai_ci, the default of MySQL 8 and 9."""
+"""The id of the collation utf8mb4_0900_ai_ci, the default of MySQL 8 and 9."""
 
 LATIN1_CHARSETS = frozenset({5, 8, 15, 31, 47, 48, 49, 94})
 """Collation ids of latin1. Text in all other character sets is read as UTF-8."""

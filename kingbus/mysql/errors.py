@@ -513,7 +513,9 @@ def fatal_dump_error(text: str, stop: DumpStop | None = None) -> MySQLError:
 
 
 def gap_reached(missing: str, following: str, *, by_position: bool) -> MySQLError:
-    """Build error 1236 for a replica that has been sent everything before an accepted gap."""
+    """Build error 1236 for a replica that has reached a gap in the log: transactions that the relay
+    never received, and whose loss an operator has accepted.
+    """
     then = f"attach it at {following}, position 4" if by_position else "start it again"
     return fatal_dump_error(
         f"The relay never received the transactions '{missing}', which come next (an accepted "
@@ -524,7 +526,9 @@ def gap_reached(missing: str, following: str, *, by_position: bool) -> MySQLErro
 
 
 def gap_ahead() -> MySQLError:
-    """Build error 1105 for a new gap, which makes a replica reconnect with its current GTID set."""
+    """Build error 1105 for a gap in the log that appeared during the dump. The replica then
+    reconnects with its current GTID set, which may already include the missing transactions.
+    """
     return internal_error("A gap was accepted since this dump began; connect again")
 
 
@@ -568,7 +572,7 @@ def replica_has_more(extra: str) -> MySQLError:
     """
     shown = extra if len(extra) <= _SET_LENGTH_MAX else f"{extra[:_SET_LENGTH_MAX]}..."
     return fatal_dump_error(
-        # "the the" is how the server writes it.
+        # The doubled word in "the the" is deliberate, because MySQL's own message has it.
         "Replica has more GTIDs than the source has, using the source's SERVER_UUID. "
         f"The source lacks '{shown}'. This may "
         "indicate that the the last binary log file was truncated or lost, e.g., after a power "

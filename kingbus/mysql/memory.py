@@ -35,8 +35,8 @@ class ClientMemory:
         self.held = 0
 
     def change(self, before: int, after: int) -> None:
-        """Account for a share that changes its size. Raises error 4081 if the limit would be
-        exceeded.
+        """Update the total when one client's memory use changes from `before` to `after` bytes.
+        Raises error 4081 if the limit would be exceeded.
         """
         held = self.held + after - before
         if after > before and held > self._all_max:
@@ -58,7 +58,9 @@ class Share:
         self.held = 0
 
     def hold(self, size: int) -> None:
-        """Set the size. Raises MemoryExceededError, after which nothing has changed."""
+        """Set the number of bytes that this client uses for this purpose. Raises
+        MemoryExceededError, and changes nothing, if all clients together would exceed the limit.
+        """
         if size != self.held:
             self._memory.change(self.held, size)
             self.held = size

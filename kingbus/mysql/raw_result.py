@@ -23,7 +23,9 @@ _TYPE_AT: Final = 7
 
 @dataclass(slots=True)
 class RawColumn:
-    """The six names of a column definition, and its other fields."""
+    """An undecoded column definition from a server's result: its six names (catalog, schema, table,
+    original table, label, original name), and the bytes of its other fields.
+    """
 
     names: list[bytes]
     fields: bytes

@@ -30,7 +30,7 @@ _TEXTS = {
 }
 
 _WIDTHS = {ColumnType.LONG: 4, ColumnType.LONGLONG: 8}
-"""Bytes per number in a binary row."""
+"""The size in bytes of each integer type in a row of the binary protocol."""
 
 _DIGITS = {
     ColumnType.LONG: 11,
@@ -45,7 +45,9 @@ _DIGITS = {
 """The display width of numbers and times, as servers report it."""
 
 Value = str | int | Decimal | None
-"""A value; None is NULL, which crashes a replica if it expects a value."""
+"""The value of one cell in a result set. None stands for NULL, which crashes a replica that expects
+a value.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,7 +168,9 @@ def _binary_row(
 
 
 def _binary_datetime(text: str) -> bytes:
-    """Encode `2026-11-21 16:00:00`, with up to six decimal places, or only a date."""
+    """Encode a date or datetime for the binary protocol. The text looks like `2026-11-21 16:00:00`,
+    with up to six decimal places, or is only a date.
+    """
     whole, _, digits = text.partition(".")
     year, *parts = whole.replace(" ", "-").replace(":", "-").split("-")
     microseconds = int(digits.ljust(6, "0"))
@@ -177,7 +181,9 @@ def _binary_datetime(text: str) -> bytes:
 
 
 def _binary_time(text: str) -> bytes:
-    """Encode `-838:59:59`, with up to six decimal places."""
+    """Encode a TIME value for the binary protocol. The text looks like `-838:59:59`, with up to six
+    decimal places.
+    """
     whole, _, digits = text.partition(".")
     hours, minutes, seconds = map(int, whole.removeprefix("-").split(":"))
     microseconds = int(digits.ljust(6, "0"))

@@ -67,20 +67,22 @@ _NO_PASSWORD = frozenset({b"", b"\0"})
 
 
 class Phase(Enum):
-    """The phase of a connection. Those marked * wait for the caller, not for the client."""
+    """The phase of a client connection. In some phases the protocol waits for the calling code
+    instead of the client.
+    """
 
-    GREETING = auto()  # *
+    GREETING = auto()  # The caller must send the greeting.
     LOGIN = auto()
-    TLS = auto()  # *
-    ACCOUNT = auto()  # *
+    TLS = auto()  # The caller must start TLS.
+    ACCOUNT = auto()  # The caller must look up the user's account.
     AUTH_SWITCH = auto()
     FULL_AUTH = auto()
-    CHECK_PASSWORD = auto()  # *
-    VERDICT = auto()  # *
+    CHECK_PASSWORD = auto()  # The caller must check the password.
+    VERDICT = auto()  # The caller must accept or refuse the login.
     COMMAND = auto()
-    ANSWER = auto()  # *
+    ANSWER = auto()  # The caller must answer the client's command.
     DUMP = auto()
-    FAILED = auto()  # *
+    FAILED = auto()  # The caller must send the error.
     CLOSED = auto()
 
 
@@ -246,7 +248,8 @@ class ServerConnection:
             return PAUSED
         try:
             packet = self._reader.next_packet()
-            self._share.hold(self._reader.buffered)  # also releases the last answer's memory
+            # Count the buffered input, which also releases the last answer's memory.
+            self._share.hold(self._reader.buffered)
             if packet is None:
                 return NEED_DATA
             self._sequence = (packet.sequence + 1) & 0xFF
@@ -291,8 +294,8 @@ class ServerConnection:
         return decode_command(payload, capabilities=self.capabilities, charset=self.charset)
 
     def take_command(self) -> bytes:
-        """Return and forget the last command's payload, for a user whose statements pass
-        through.
+        """Return and forget the raw payload of the last command. It is kept only for users whose
+        queries are forwarded to the source.
         """
         command, self._last_command = self._last_command, b""
         return command
@@ -356,15 +359,16 @@ class ServerConnection:
             if response.auth_response or self._plugin == self._greeting.auth_plugin:
                 self._check_scramble(response.auth_response)
             else:
-                # Clients that go by another plugin than the greeting names send no scramble and
-                # wait to be asked: 5.6 and MariaDB in front of MySQL, MySQL 8 in front of MariaDB.
+                # Ask for the scramble. A client whose default plugin differs from the greeting's
+                # sends none and waits: MySQL 5.6 and MariaDB clients if the greeting is MySQL's,
+                # and MySQL 8 clients if it is MariaDB's.
                 self._switch()
         else:
             self._plugin = self._greeting.auth_plugin
             self._switch()
 
     def _switch(self) -> None:
-        # The same salt as in the greeting, because some clients ignore a new one.
+        # Reuse the salt of the greeting, because some clients ignore a new salt.
         switch = encode_auth_switch(self._plugin, self._greeting.salt)
         self._reply(switch, then=Phase.AUTH_SWITCH)
 
@@ -377,7 +381,8 @@ class ServerConnection:
         if self._plugin == MYSQL_NATIVE_PASSWORD:
             for each in account.with_retained:
                 native = each.verifier.native if each.verifier is not None else None
-                # The computation takes equally long for an unknown user.
+                # Run the check even for an unknown user, so that the timing does not reveal whether
+                # the user exists.
                 matches = auth.check_native(scramble, salt, native or bytes(auth.SHA1_SIZE))
                 if matches and native is not None:
                     self._account = each
@@ -401,7 +406,7 @@ class ServerConnection:
         if self._tls:
             password = auth.cleartext_password(payload)
         elif payload == _REQUEST_PUBLIC_KEY and not self._key_sent:
-            # Only once, so that a client cannot request it for ever.
+            # Send the public key only once, so that a client cannot keep requesting it.
             self._key_sent = True
             self._reply(encode_auth_more_data(self._rsa_key.public_pem), then=Phase.FULL_AUTH)
             return
@@ -550,7 +555,8 @@ class ServerConnection:
         assert isinstance(command, (BinlogDump, BinlogDumpGtid))
         self.phase = Phase.DUMP
         self._read_dump_input = read_input
-        # Only acknowledgements are expected now: a position and a file name.
+        # Lower the packet limit, because the client now sends only semi-sync acknowledgements,
+        # which hold a position and a file name.
         self._reader.payload_bytes_max = 1024
         if not read_input:
             self._reader.take_unread()

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 SOURCE_LISTS: Final = (8, 0, 23)
-"""The first MySQL whose replicas move between sources by a managed list."""
+"""The first MySQL version whose replicas can fail over between sources by a managed source list."""
 GREETING_PREFIX: Final = "5.5.5-"
 """MariaDB 10 greets with this before its version, because old replicas read only one digit."""
 _NUMBERS: Final = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9}))?")
@@ -21,7 +21,7 @@ class Version:
 
     @property
     def flavor(self) -> str:
-        """`mysql` or `mariadb`."""
+        """The kind of server, `mysql` or `mariadb`."""
         return "mariadb" if self.is_mariadb else "mysql"
 
     @property
@@ -44,7 +44,9 @@ class Version:
 
 @functools.lru_cache(maxsize=64)
 def version_of(text: str) -> Version:
-    """Read a version. Any text is accepted."""
+    """Parse a server's version string, such as `8.4.6-log`. Any text is accepted; a text without a
+    release number gives empty `numbers`.
+    """
     found = _NUMBERS.search(text.removeprefix(GREETING_PREFIX))
     return Version(
         numbers=tuple(int(number or 0) for number in found.groups()) if found else (),

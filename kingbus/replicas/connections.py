@@ -37,12 +37,16 @@ SLEEP, QUERY, CONNECT = "Sleep", "Query", "Connect"
 """Values of the Command column of SHOW PROCESSLIST."""
 
 _RemainingBytes: TypeAlias = tuple[int | None, int | None]
-"""Bytes from the beginning of a file to the visible end, and bytes until that file is purged."""
+"""Two byte counts for a binlog file: from its start to the end of the log that replicas can read,
+and how much more can be written before the file is purged.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class RunningDump:
-    """One dump: its request, its progress, and the scope to cancel."""
+    """The state of one running binlog dump: the request, the progress, and the cancel scope that
+    ends the dump.
+    """
 
     request: DumpRequest
     progress: DumpProgress
@@ -54,7 +58,8 @@ class RunningDump:
     """The error that ends the dump because its user has lost the right to replicate."""
     failure: MySQLError | None = None
     """The error with which the dump has ended, if any."""
-    stuck_at: tuple[str, int] | None = None  # purged file and bytes sent, at the last check
+    # This holds the purged file and the number of bytes sent at the last check for hanging dumps.
+    stuck_at: tuple[str, int] | None = None
     noticed: tuple[tuple[str, int], float] | None = None
     """The dump's file and position, and the time, when the dump was first seen to lag with no
     transaction being sent. `lag_seconds` counts from that time.
@@ -73,7 +78,9 @@ class RunningDump:
 
     @property
     def acknowledged(self) -> tuple[str, int]:
-        """The last acknowledged position. Like `progress`, it has the file's served name."""
+        """The binlog file and position that the semi-sync replica acknowledged last. The file has
+        the name under which the relay serves it, as in `progress`.
+        """
         names, acks = self.request.rising_names, self.acks
         return names().served_name(acks.file) if names else acks.file, acks.position
 
@@ -86,8 +93,8 @@ class RunningDump:
     def key(self) -> tuple[str, object] | None:
         """The value that identifies the replica across its dumps, or None for an anonymous client.
 
-        The key includes a recovery's end, because a server that is being recovered may have the
-        uuid of the server that was backed up.
+        The key includes the end of a point-in-time recovery, because a server that is being
+        recovered may have the uuid of the server that was backed up.
         """
         request = self.request
         if request.replica_uuid:
@@ -120,8 +127,8 @@ class ReplicaStatus:
     tls: str = ""
     """The connection's TLS version; empty without TLS."""
     seen_as: str = ""
-    """The identity under which purging tracks this replica: its uuid, or a substitute if it has
-    none.
+    """The name under which the relay remembers which files this replica still needs: the replica's
+    uuid, or a substitute if it has none.
     """
 
 
@@ -145,9 +152,13 @@ class Connection:
     since: float = 0.0
     stopping: bool = False
     end: LogEnd | None = None
-    """For a user of a recovery: the end of the log that is shown."""
+    """The point at which the binlog ends for this client. It is set only for the user of a
+    point-in-time recovery.
+    """
     killed: "Connection | None" = None
-    """Another user's connection that this one has ended, until the audit log has a line for it."""
+    """Another user's connection that this connection has killed. It is kept until the KILL is
+    written to the audit log.
+    """
     interrupt: Callable[[], Awaitable[None]] | None = None
     """A function that ends this connection's running statement on the source. It is set only if the
     connection's statements are passed on to the source.
@@ -182,7 +193,9 @@ class ConnectionRegistry:
         self._clock = clock
         self._started_at = clock()
         self._connections: dict[int, Connection] = {}
-        self._left: dict[str, tuple[float, Departure]] = {}  # see `take_left`; by uuid, with times
+        # Ended dumps wait here, by replica uuid and with their end time, until `take_left` collects
+        # them.
+        self._left: dict[str, tuple[float, Departure]] = {}
         self._last_thread_id = first_thread_id
         self._empty = trio.Event()
         self._empty.set()
@@ -212,8 +225,8 @@ class ConnectionRegistry:
         self._last_thread_id += count
 
     def take(self, connection: Connection) -> bool:
-        """Take over a connection from another registry. Return False if its thread id is in use
-        here.
+        """Take over a connection from the binlog server of another replication channel. Return
+        False if the connection's thread id is already in use here.
         """
         if connection.thread_id in self._connections:
             return False
@@ -259,7 +272,9 @@ class ConnectionRegistry:
     def _record_departure(self, connection: Connection, dump: RunningDump) -> None:
         request = dump.request
         if connection.end is not None or request.non_blocking:
-            return  # these clients do not reconnect
+            # Recoveries and non-blocking clients do not reconnect, so their departure is not
+            # recorded.
+            return
         # Refusals are recorded only for identified replicas. All runs of `mysqlbinlog` share one
         # name, and a replica whose dump was replaced is still attached.
         is_identified = (request.is_server or bool(request.replica_uuid)) and not dump.replaced
@@ -271,7 +286,7 @@ class ConnectionRegistry:
             is_server=request.is_server,
         )
         if not left.file and not left.refusal:
-            return  # there is nothing to report
+            return  # The dump neither read a file nor was refused, so there is nothing to report.
         self._left[left.replica] = self._clock(), left
         if len(self._left) > DEPARTURES_MAX:
             del self._left[next(iter(self._left))]
@@ -403,9 +418,8 @@ class ConnectionRegistry:
 
     def replicas(self) -> Sequence[ReplicaStatus]:
         """Return the status of the replica of each running dump."""
-        found: dict[
-            tuple[int, str], _RemainingBytes
-        ] = {}  # a thousand replicas read the same few files
+        # Cache the byte counts for each file, because many replicas read the same few files.
+        found: dict[tuple[int, str], _RemainingBytes] = {}
 
         def left_from(properties: ServerProperties, file: str) -> _RemainingBytes:
             key = id(properties), file
@@ -448,8 +462,8 @@ class ConnectionRegistry:
                 yield connection.secured.valid_until, _host(connection)
 
     def _readers(self) -> Iterator[tuple[str, Connection, RunningDump]]:
-        """Yield the uuid, connection and dump of each replica, except servers that are being
-        recovered.
+        """Yield the uuid, connection and dump of each attached replica, except servers that are in
+        a point-in-time recovery.
         """
         for connection in self:
             if connection.dump is not None and connection.end is None:
@@ -468,8 +482,8 @@ class ConnectionRegistry:
         return identity_of("", request.server_id) if request.is_server else dump.label
 
     def reading_sessions(self) -> Iterator[Session]:
-        """Yield the sessions that have a running dump, except those of servers that are being
-        recovered.
+        """Yield the sessions that have a running binlog dump, except those of servers in a
+        point-in-time recovery.
         """
         for connection in self:
             if connection.dump is not None and connection.end is None and connection.session:
@@ -482,8 +496,9 @@ class ConnectionRegistry:
         left_from: Callable[[ServerProperties, str], _RemainingBytes],
     ) -> ReplicaStatus:
         registered, progress = connection.registered, dump.progress
-        # `progress` has the served file names. A session's own properties may show renumbered
-        # ("rising") names instead, so they are used only for a recovery.
+        # `progress` has the relay's normal file names. A session's own properties may show the
+        # renumbered names for connectors instead, so they are used only for a point-in-time
+        # recovery.
         properties = self._properties
         if connection.end is not None and connection.session is not None:
             properties = connection.session.properties
@@ -498,13 +513,15 @@ class ConnectionRegistry:
             uuid=dump.request.replica_uuid,
             server_id=dump.request.server_id,
             host=_host(connection),
-            # Never the client's own port: commands take this for the address of a server.
+            # Report only the registered port, never the client socket's port, because commands
+            # connect to this address as a database server.
             port=registered.port if registered is not None else 0,
             state=progress.state,
             connect_time=connection.connected_at,
             last_gtid=progress.last_gtid,
             lag_bytes=lag_bytes,
-            # Known only if it is zero: counting transactions would need the packets.
+            # The lag in transactions is known only when it is zero, because counting would mean
+            # reading the unsent events.
             lag_transactions=0 if lag_bytes == 0 else None,
             lag_seconds=lag_seconds,
             heartbeat_period=dump.request.heartbeat_period_s,
@@ -528,8 +545,8 @@ def _host(connection: Connection) -> str:
 
 
 def _bytes_to_visible_end(properties: ServerProperties, file: str) -> int | None:
-    """Return the bytes of the log from the start of `file` to the visible end, or None if
-    unknown.
+    """Return the number of binlog bytes from the start of `file` to the end of the log that
+    replicas can read, or None if unknown.
     """
     end = properties.visible_position()
     if end is None or not file:
@@ -545,7 +562,7 @@ def _bytes_to_visible_end(properties: ServerProperties, file: str) -> int | None
 
 
 def _lag(bytes_from_file: int | None, position: int) -> int | None:
-    """Return the bytes from `position` to the visible end, given the bytes from the file's
-    start.
+    """Return how many bytes a replica at `position` has yet to read. `bytes_from_file` is the
+    distance from the start of the replica's file to the end of the log.
     """
     return None if bytes_from_file is None else max(0, bytes_from_file - position)

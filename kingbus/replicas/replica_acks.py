@@ -13,7 +13,7 @@ from kingbus.mysql.packet import HEADER_SIZE
 
 ACK_BYTES_MAX: Final = 1024
 """The largest acknowledgement: a position, and a file name that MySQL limits to 512 bytes."""
-_NAME_AT: Final = 9  # after the mark and the position
+_NAME_AT: Final = 9  # The file name follows the magic byte and the 8-byte position.
 
 
 class ReplicaAcks:
@@ -48,7 +48,7 @@ class ReplicaAcks:
                 return
             number, payload = buffer[3], bytes(buffer[HEADER_SIZE:end])
             del buffer[:end]
-            if number == 0:  # a MySQL source ignores packets with other numbers
+            if number == 0:  # Accept only packets with sequence number 0, as a MySQL source does.
                 self._take(payload)
 
     def _take(self, payload: bytes) -> None:

@@ -101,7 +101,8 @@ def times_of(
     latest = np.where(is_exact & (time == logged), time, time + MICROSECONDS - 1)
     arrived = batch.receipts.caught_up[chosen] * 1000
     if (is_fresh := arrived > 0).any():
-        # A logged time that agrees is kept, so that it is the same when read from the archive.
+        # Keep a logged time that agrees with the time of arrival, so that the result is the same
+        # when the transaction is read from the archive.
         rounding = np.where(is_exact, 0, MICROSECONDS)
         agrees = (logged - SLACK <= arrived) & (arrived <= logged + rounding + SLACK)
         time = np.where(is_fresh, np.where(agrees, logged, arrived), time)
@@ -155,7 +156,7 @@ def _exact_commit_times(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, N
     if (has_original := immediate >= _HAS_ORIGINAL).any():
         immediate = immediate & (_HAS_ORIGINAL - 1)
         second = batch.numbers_at(at + GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_BYTES)
-        # A replica of an older server logs 0.
+        # Use the original timestamp only if it is set, because a replica of an older server logs 0.
         original = np.where(has_original & (second > 0), second, immediate)
     for number in np.flatnonzero(types == EventType.GTID_TAGGED).tolist():
         try:

@@ -33,9 +33,10 @@ or in the next batch.
 
 _QUERIES: Final = type_table(*QUERIES)
 _ID_BYTES: Final = 4
-# MariaDB's GTID event: sequence u64, domain u32, flags u8. Each later field is there only with its
-# flag: commit id u64; XA format u32, two lengths u8 and the parts; more flags u8; engines u8; the
-# sequence of an ALTER's start u64; connection u32.
+# A MariaDB GTID event begins with the sequence number (u64), the domain (u32) and flags (u8). Each
+# later field is present only if its flag is set: the commit id (u64), the XID (format u32, two
+# lengths u8, and the parts), more flags (u8), the engines (u8), the sequence number of an ALTER's
+# start (u64), and the connection id (u32).
 _FLAGS_AT: Final = HEADER_BYTES + 12
 _HAS_COMMIT_ID, _HAS_XID = 0x02, 0xC0
 _HAS_ENGINES, _ENDS_ALTER, _HAS_CONNECTION = 0x01, 0x0C, 0x10
@@ -107,7 +108,7 @@ async def restarts(log: Readable, first: str, last: str) -> Sequence[FileRow]:
 
 
 def _follows(former: FileRow, file: FileRow) -> bool:
-    """Return whether `file` directly follows `former`, by file number and epoch.
+    """Return whether `file` is the next binlog file that the same source wrote after `former`.
 
     A source does not send an empty file again, and a missing file may be the one that showed a
     restart.

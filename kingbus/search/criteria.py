@@ -72,13 +72,14 @@ class Criteria:
             return not self.tables or any(map(table.meets, self.tables))
         if _is_listed(self.patterns, table):
             return True
-        # The other names of a renamed table are only in `tables`.
+        # Check `tables` too, because the other names of a renamed table are only listed there.
         is_named = any(table.meets(each) for each in self.tables if each.name != ALL_TABLES)
         return is_named and not self.patterns.excludes(table.schema, table.name)
 
 
 def _is_listed(patterns: TablePatterns, table: Table) -> bool:
-    if table.name == ALL_TABLES:  # as in DROP DATABASE
+    # A change of all tables, such as DROP DATABASE, matches if any table of that schema is listed.
+    if table.name == ALL_TABLES:
         return patterns.has_any_of(table.schema)
     return bool(patterns.pattern_of(table.schema, table.name))
 

@@ -23,7 +23,7 @@ STATEMENT_CHARS_MAX: Final = 1000
 """The most characters that are kept of a statement's text."""
 UNCOUNTED_BYTES_MAX: Final = 4 << 20
 _SERVER_ID_AT: Final = 5
-# Plain integers, because looking up enumeration members is slow.
+# Keep these event types as plain integers, because looking up enumeration members is slow.
 _TABLE_MAP: Final = int(EventType.TABLE_MAP)
 _PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
 _GTID_MARIADB: Final = int(EventType.GTID_MARIADB)
@@ -98,7 +98,9 @@ class Description:
         self._is_unreadable = self._has_unknown_tables = False
         self._criteria = criteria
         self._phrase = phrase_of(criteria.text)
-        self._annotation = ""  # an unmatched statement whose tables follow
+        # This holds a logged statement that has not matched yet, until the following TABLE_MAP
+        # events reveal its schema.
+        self._annotation = ""
         self._known = tables
         self._tables: dict[int, TableRows] = {}
         self._payload: PayloadReader | None = None
@@ -182,7 +184,9 @@ class Description:
         try:
             if type_ == _TABLE_MAP:
                 table = self._tables[table_id(event)] = self._known.of(event)
-                if self._annotation:  # the annotation lacks the current schema
+                # Match the statement again with this table's schema, because ROWS_QUERY and
+                # ANNOTATE_ROWS events do not name the default schema.
+                if self._annotation:
                     self._say(self._annotation, table.schema)
             elif type_ in ROW_EVENTS:
                 self._read_rows(event, is_whole=is_whole)
@@ -204,7 +208,9 @@ class Description:
     def _read_rows(self, event: bytes, *, is_whole: bool) -> None:
         table = self._tables.get(table_id(event))
         if table is None:
-            return  # the last event of a statement may only mark its end
+            # Ignore a row event without a known table, because the last event of a statement may
+            # only mark its end.
+            return
         kind = ROW_EVENTS[event[4]]
         name = Table(table.schema, table.name)
         # An event of 16 MiB has one row, because servers start new events much earlier.

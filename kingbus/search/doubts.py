@@ -1,4 +1,5 @@
-"""Checks whether the commit times around a chosen end of the log make that end uncertain.
+"""Checks whether the commit times around the cut-off of a point-in-time recovery make that cut-off
+uncertain.
 
 This module does no I/O.
 """
@@ -45,23 +46,32 @@ class _Transaction:
 
 
 class EndUncertainty:
-    """Collects evidence that the end of the log at the time `limit` may be in the wrong position.
+    """Collects evidence that cutting the log off at the time `limit` may include or exclude the
+    wrong transactions.
 
-    Pass the transactions before the end, and then some after the end, in log order.
+    Pass the transactions before the cut-off, and then some after it, in log order.
     """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self._last: _Transaction | None = None
-        self._ahead: _Transaction | None = None  # first of the last transactions stamped too late
+        # This starts the final series of transactions before the cut-off that have a timestamp
+        # after `limit`.
+        self._ahead: _Transaction | None = None
         self._next: _Transaction | None = None
-        self._behind: _Transaction | None = None  # last of the next transactions that may be early
-        self._stray: _Transaction | None = None  # may be early, but follows a late transaction
+        # This ends the first series of transactions after the cut-off that may have committed by
+        # `limit`.
+        self._behind: _Transaction | None = None
+        # This transaction may have committed by `limit`, but follows a transaction that did not.
+        self._stray: _Transaction | None = None
         self._is_past = False
-        self._is_skipped = False  # `_last` is known to be early enough
+        # This is true if the search skipped `_last` because it is known to be early enough.
+        self._is_skipped = False
 
     def take_before(self, batch: ServedBatch, times: Times, count: int) -> None:
-        """Record the first `count` transactions of the batch, which are before the end."""
+        """Record the first `count` transactions of a batch of events, which lie before the
+        recovery's cut-off.
+        """
         if not count:
             return
         self._last = _Transaction(batch, times, count - 1)
@@ -71,15 +81,17 @@ class EndUncertainty:
             self._ahead = _Transaction(batch, times, count - ahead) if ahead else None
 
     def take_last(self, batch: ServedBatch, times: Times) -> None:
-        """Record the batch's last transaction as the last before the end, if the search skipped
-        it.
+        """Record the batch's last transaction as the last before the recovery's cut-off, if the
+        search skipped that transaction.
         """
         last = _Transaction(batch, times, len(times.time) - 1)
         if self._last is None or self._last.gtid != last.gtid:
             self._last, self._ahead, self._is_skipped = last, None, True
 
     def take_after(self, batch: ServedBatch, times: Times, place: int) -> None:
-        """Record the batch's transactions from index `place` on, which are after the end."""
+        """Record the transactions of a batch of events from index `place` on, which lie after the
+        recovery's cut-off.
+        """
         self._next = self._next or _Transaction(batch, times, place)
         is_early = np.minimum(times.time, times.first)[place:] <= self.limit
         if not self._is_past:
@@ -87,15 +99,15 @@ class EndUncertainty:
             if early:
                 self._behind = _Transaction(batch, times, place + early - 1)
             self._is_past = early < len(is_early)
-        # A statement that only began early, and is known to have ended late, is rightly after the
-        # end.
+        # Ignore a statement that merely began early and is known to have ended late, because it
+        # rightly lies after the cut-off.
         is_early &= (times.is_replicated | (times.time <= self.limit))[place:]
         if self._is_past and self._stray is None and is_early.any():
             self._stray = _Transaction(batch, times, place + int(is_early.argmax()))
 
     def sentence(self) -> str:
-        """Return a warning about the uncertain end with advice, without a full stop, or "" if
-        none.
+        """Return a warning with advice if the recovery's cut-off is uncertain, and otherwise "".
+        The text has no final full stop.
         """
         reasons = [
             each for each in (self._why_end_may_be_late(), self._why_end_may_be_early()) if each
@@ -146,6 +158,7 @@ def _count_leading_true(flags: Flags) -> int:
 
 
 def _time_text(time: int) -> str:
-    seconds = min(time // MICROSECONDS, 1 << 37)  # a session can set any timestamp
+    # Cap the value to a valid date, because a session can set any timestamp.
+    seconds = min(time // MICROSECONDS, 1 << 37)
     moment = datetime.fromtimestamp(seconds, UTC) + timedelta(microseconds=time % MICROSECONDS)
     return moment.isoformat(sep=" ")

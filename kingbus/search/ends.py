@@ -26,11 +26,13 @@ from kingbus.state.gaps import purged_before_first_file
 
 
 class EndError(KingbusError):
-    """The log has no such end; the message says why."""
+    """The requested cut-off (a time or a GTID) cannot be found in the log. The message says why."""
 
 
 class NothingBeforeError(EndError):
-    """The transaction is the first one in log and archive."""
+    """Nothing precedes the requested transaction, because it is the first transaction in the log
+    and the archive.
+    """
 
 
 def before_all(moment: float, files: Sequence[FileRow]) -> EndError:
@@ -125,7 +127,9 @@ async def find_moment(
 
 
 class _EndSearch:
-    """A search for an end in the log's current files, which are numbered from 0."""
+    """Searches the binlog files for the position at which a point-in-time recovery should stop. The
+    files are numbered from 0.
+    """
 
     def __init__(self, log: Readable) -> None:
         if not log.state.files:
@@ -137,10 +141,11 @@ class _EndSearch:
     async def _last_before(
         self, number: int, doubts: EndUncertainty | None = None
     ) -> LogEnd | None:
-        """Return the end after the last transaction in the files before the file `number`.
+        """Return the position after the last transaction in the files before the file `number`, or
+        None.
 
-        The end includes the accepted gaps from there to that file, because a recovery needs them
-        too.
+        The result's GTID set includes the transactions missing in accepted gaps from there to that
+        file, because a recovery needs them too.
         """
         for file in reversed(self._files[:number]):
             scan = FileScan(self._log, file)

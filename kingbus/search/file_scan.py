@@ -42,8 +42,10 @@ class FileScan:
         encoded = log.state.previous_gtids(file)
         if not encoded:
             raise PurgedWhileReadingError(f"{file.served_name} has been purged")
-        self._executed = GtidSet.decode(encoded)  # before the last row
-        # MariaDB's position before and after the last row.
+        # This is the GTID set that was executed before the last index row that the scan passed.
+        self._executed = GtidSet.decode(encoded)
+        # These are the MariaDB GTID positions before and after the last index row that the scan
+        # passed.
         self._position = self._passed = position_of(self._executed, file.fallen)
         self._current: Row | None = None
         self._last: Row | None = None
@@ -67,7 +69,7 @@ class FileScan:
             return
         self._executed = self._executed_before()
         self._last = row
-        # Archived batches can only be read in order.
+        # Keep an archived batch now, because the archive can only be read in order.
         self._last_batch = await self.batch(row) if row.index >= INDEX_BASE else None
         if begins_transaction(row):
             self._last_begun, self._last_begun_batch = row, self._last_batch
@@ -108,7 +110,9 @@ class FileScan:
         return await self._end(batch, executed, self._passed, stop=stop)
 
     async def last_end(self) -> LogEnd | None:
-        """Return the end after the last transaction that the scan has passed, or None."""
+        """Return the position and GTID set after the last transaction that the scan has passed, or
+        None if there is none.
+        """
         if self._last is None:
             return None
         batch = self._last_batch or await self.batch(self._last)
@@ -190,5 +194,7 @@ def position_at(batch: ServedBatch, packet: int) -> int:
 
 
 def begins_transaction(row: Row) -> bool:
-    """Return whether a visible transaction starts in the index row."""
+    """Return whether a committed transaction starts in the events that this row of the log's index
+    covers.
+    """
     return row.row.first_transaction < row.row.packets

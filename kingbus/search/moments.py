@@ -18,7 +18,9 @@ NEAR_BYTES: Final = 16 << 20
 """A moment is searched by bisection until this many bytes of a file are left."""
 BEYOND_BYTES: Final = 16 << 20
 BEYOND_ROWS: Final = 4096
-"""How many bytes and index rows after an end are searched for transactions with earlier times."""
+"""How many bytes and index rows after a recovery's cut-off are searched for transactions with
+earlier timestamps.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,8 +73,8 @@ class Moments:
     async def scan_for_earlier_times(
         self, later: FirstLaterTransaction, doubts: EndUncertainty
     ) -> None:
-        """Scan up to BEYOND_BYTES past the end for earlier timestamps, and record them in
-        `doubts`.
+        """Scan up to BEYOND_BYTES past a recovery's cut-off for transactions with earlier
+        timestamps, and record them in `doubts`, so that the user can be warned.
         """
         first, size, rows = later.row.first, 0, 0
         for file in self.files[later.file :]:

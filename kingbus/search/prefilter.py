@@ -183,8 +183,10 @@ def _maps_of(table: Table, batch: ServedBatch, maps: Numbers) -> Numbers:
 
 
 def may_match(criteria: Criteria, contents: Contents | None) -> bool:
-    """Return False only if `Prefilter.packets` would find nothing in a log part with these
-    contents.
+    """Return whether a part of the log may contain a match, judging only by the stored summary of
+    its `contents`.
+
+    The result is False only if `Prefilter.packets` would find nothing there.
     """
     if contents is None or contents.has_compressed:
         return True
@@ -205,7 +207,8 @@ def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: Contents) -> 
     events = [each for each in contents.tables if not kind or _ROWS[kind][each[2]]]
     if not tables:
         return bool(events)
-    # An event without names is of a table that was mapped in the batch before.
+    # A row event without names belongs to a table whose TABLE_MAP was in the previous batch, so it
+    # may match.
     return any(
         _is_same_table(table, schema, name) or (kind and not name)
         for schema, name, _ in events
@@ -220,7 +223,9 @@ def _is_same_table(table: Table, schema: bytes, name: bytes) -> bool:
 
 
 def _statement_keywords(tables: tuple[Table, ...]) -> list[bytes]:
-    """Return texts of which every statement about the tables contains one; none if uncertain."""
+    """Return keywords of which every statement about these tables contains at least one. The list
+    is empty if no such keywords are certain.
+    """
     names = names_in_text(tables)
     # Servers log any call of a function that writes as a SELECT, even a call by DO or SET.
     return [*names, b"database", b"schema", b"select"] if names else []
@@ -230,7 +235,8 @@ def names_in_text(tables: tuple[Table, ...]) -> list[bytes]:
     """Return the tables' names as they appear in a lower-cased statement; none if uncertain."""
     if not tables or any(table.name == ALL_TABLES for table in tables):
         return []
-    # Other character sets and quotation marks are encoded differently.
+    # Give up for non-ASCII letters and quotation marks, whose bytes in a statement depend on its
+    # character set and quoting.
     if not all(letter.isascii() and letter not in '`"]' for letter in "".join(map(str, tables))):
         return []
     return [table.name.lower().encode() for table in tables]

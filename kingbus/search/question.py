@@ -54,7 +54,9 @@ Report = Callable[[Sequence[Facts]], Awaitable[None]]
 
 
 class QuestionError(KingbusError):
-    """Invalid options; the message begins with the option."""
+    """The options of a transaction search are invalid. The message begins with the name of the
+    option.
+    """
 
 
 class Question:
@@ -120,7 +122,9 @@ def text_for_search(gtids: GtidSet) -> str:
 
 
 def _of_tables(text: str) -> Criteria:
-    """Read a list as `--tables` takes it, or one name that has unusual characters unquoted."""
+    """Build the search criteria for the `table` option. The text is either a list as `--tables`
+    takes it, or one unquoted name with unusual characters.
+    """
     if not text:
         return Criteria()
     try:

@@ -30,10 +30,10 @@ STATEMENTS_MAX: Final = 50_000
 
 RENAMING: Final = (b"rename",)
 NAMING: Final = (*RENAMING, b"create", b"drop")
-"""The words of which one is in every statement that gives a table a name or takes it away."""
+"""Every statement that gives a table a name or takes a name away contains one of these words."""
 
 _LogPosition = tuple[int, int]
-"""A file's ordinal, and a position."""
+"""A place in the log: the ordinal number of a binlog file, and a position in that file."""
 
 
 class Renames:
@@ -56,13 +56,15 @@ class Renames:
         self._has_match = False
         self._files: set[int] = set()
         self.criteria = criteria
-        """The search's criteria. Once the passes are over, they have all names of its tables."""
+        """The search's criteria. Once all renames have been followed, they include every name that
+        the requested tables have had.
+        """
         self.unread = ""
         """The reason why a part of the log could not be read; empty if all of it was read."""
 
     def may_match(self, ordinal: int) -> bool:
-        """Return whether the search needs a file, which saves reading the file's notes a second
-        time.
+        """Return whether the search needs to read this binlog file. The answer is remembered from
+        the scan for renames, which saves reading the file's summary again.
         """
         return ordinal in self._files or self.criteria != self._criteria or bool(self.unread)
 
@@ -75,7 +77,8 @@ class Renames:
         self._has_match = False
         try:
             step = await self._steps.next()
-        except KingbusError as error:  # the search itself fails if it needs this file
+        # Only record the error here. The search itself fails later if it needs this file.
+        except KingbusError as error:
             step, self.unread = None, str(error)
         if step is not None:
             if self._has_match or step.parts:
@@ -152,7 +155,7 @@ class Renames:
         names = [dict.fromkeys(criteria.tables) for _ in range(history.now + 1)]
         for table in criteria.tables:
             for name, start, end in history.spans(table):
-                # The statement that creates a table comes before its first point.
+                # Start one step earlier for a new table, so that its CREATE statement is included.
                 is_new = start > 0 and not history.name_at(name, start - 1, start - 1)
                 for point in range(start - is_new, end or len(names)):
                     if not (has_period and history.name_at(table, point, point)):

@@ -51,7 +51,9 @@ class _OpenTransaction:
 
 
 class FileScanner:
-    """The search in one file. `tables` is shared by all files of a search."""
+    """Searches one binlog file for matching transactions. The cache `tables` is shared by all files
+    of a search.
+    """
 
     def __init__(
         self,
@@ -72,7 +74,9 @@ class FileScanner:
         self._has_window = criteria.since is not None or criteria.until is not None
         self._open: _OpenTransaction | None = None
         self.is_past = False
-        """Whether everything after the last batch was committed too late."""
+        """Whether the scan has passed the end of the requested time range, so that the rest of the
+        file can be skipped.
+        """
         self.unnamed = 0
         """The number of transactions that might match if the log named their connection."""
 
@@ -114,7 +118,8 @@ class FileScanner:
             if len(found) >= limit:
                 return found
             if turn % YIELD_EVERY == 0:
-                time.sleep(0)  # otherwise the event loop waits 5 ms for the interpreter
+                # Release the interpreter lock, for which the event loop would otherwise wait 5 ms.
+                time.sleep(0)
             start = int(starts[number])
             begun = self._begin(batch, start, gtid, int(times[number]))
             begun.matters = True
@@ -153,7 +158,8 @@ class FileScanner:
         times = times_of(batch, count, file=self._file) if self._has_window else None
         if times is not None and self._criteria.until is not None:
             allowed &= times.time <= self._criteria.until
-            # Timestamps may fall again; what arrives after a fresh batch is no older than it.
+            # Stop by the time of arrival, because timestamps may go down again. Nothing that
+            # arrives after the relay was caught up can be older than that moment.
             arrived = batch.meta.caught_up_time * 1000
             self.is_past = arrived > self._criteria.until + 2 * SLACK
         if times is not None and self._criteria.since is not None:

@@ -29,7 +29,9 @@ from kingbus.statements.statement import ALL_TABLES
 
 
 class Search:
-    """One search up to the visible end at its start. Finds at most `limit` transactions."""
+    """One search for transactions, up to where the log ended when the search began. It finds at
+    most `limit` transactions.
+    """
 
     def __init__(
         self, log: Readable, criteria: Criteria, *, limit: int, follows_renames: bool = False
@@ -86,8 +88,8 @@ class Search:
         return FilteredWalk(self._log, files, self._needs, end=self._end, first=first)
 
     async def _choose_files(self) -> tuple[Sequence[FileRow], int]:
-        """Return the files that the requested GTIDs and times allow, and the entry to begin
-        with.
+        """Return the binlog files that the requested GTIDs and times allow, and the index of the
+        Raft log entry at which to begin.
         """
         moments, criteria = Moments(self._log), self._criteria
         files, first = moments.files, 0
@@ -101,8 +103,8 @@ class Search:
             files = [each for each in files if each.ordinal in left]
             if files:
                 first = await moments.near(files[0], criteria.since - 1)
-        # Copy the last file's row. That file may be cut while renames are followed, and its walk
-        # must notice the cut.
+        # Copy the last file's record. The beginning of that file may be purged while renames are
+        # followed, and the reader must notice that.
         return [*files[:-1], *map(copy_of, files[-1:])], first
 
     async def _with_gtids(self, files: Sequence[FileRow], gtids: GtidSet) -> list[FileRow]:
@@ -117,7 +119,8 @@ class Search:
         async def had(number: int) -> int:
             """Return how many of the wanted GTIDs were executed when a file began."""
             if number not in counts:
-                await trio.lowlevel.checkpoint()  # a set can take ten milliseconds
+                # Let other tasks run, because decoding one GTID set can take ten milliseconds.
+                await trio.lowlevel.checkpoint()
                 before = GtidSet.decode(state.previous_gtids(files[number]))
                 counts[number] = gtids.intersect(before).count()
             return counts[number]

@@ -79,7 +79,8 @@ class _TransactionPicker:
 
     def _of_batch(self, batch: ServedBatch, count: int) -> bytes:
         starts = batch.transaction_packets[batch.transaction_packets < count]
-        # Transactions count from 1; 0 is the one that began in an earlier batch.
+        # Number each packet by its transaction, counting from 1. The number 0 stands for a
+        # transaction that began in an earlier batch.
         owners = np.searchsorted(starts, np.arange(count), side="right")
         keeps = np.full(len(starts) + 1, not self._filters)
         for each in self._filters:

@@ -33,7 +33,8 @@ _BEFORE_NOW: Final = re.compile(r"-(\d{1,9})(s|m|h|d|w)")
 _UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 _YEAR_FIRST: Final = re.compile(r"(\d{4})([-/.])(\d\d?)\2(\d\d?)")
 _YEAR_LAST: Final = re.compile(r"(\d\d?)([-/.])(\d\d?)\2(\d{4})")
-_SHORT: Final = re.compile(r"#?(\d\d)(\d\d)(\d\d)")  # mysqlbinlog's
+# This matches a date as mysqlbinlog prints it, such as `#261223`.
+_SHORT: Final = re.compile(r"#?(\d\d)(\d\d)(\d\d)")
 _BETWEEN_WORDS: Final = re.compile(r"[\s,]+|(?<=\d)-(?=[a-z])|(?<=[a-z])-(?=\d{4})", re.IGNORECASE)
 _DAY: Final = re.compile(r"(\d\d?)(?:st|nd|rd|th)?")
 _TEXT_MAX: Final = 100
@@ -92,7 +93,8 @@ class _TimeParser:
                 self._date(has_clock=clock is not None), _time_of_day(clock)
             )
             found.astimezone(UTC)
-        except (ValueError, OverflowError):  # in another time zone it is in the year 0 or 10000
+        # The conversion fails if the time would lie in the year 0 or 10000 in another time zone.
+        except (ValueError, OverflowError):
             raise self._refused("has a date that does not exist") from None
         return found
 
@@ -193,7 +195,9 @@ class _TimeParser:
         return timezone(timedelta(minutes=-minutes if offset[1] == "-" else minutes))
 
     def _unambiguous(self, local: datetime, zone: tzinfo) -> datetime:
-        """Refuse a time in the hour that is repeated when clocks are set back, or left out."""
+        """Attach a time zone to a local time. Raise TimeError if a change of daylight saving time
+        makes that time occur twice or not at all.
+        """
         first, second = (local.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
         offsets = first.utcoffset() or timedelta(), second.utcoffset() or timedelta()
         if offsets[0] == offsets[1]:

@@ -64,7 +64,9 @@ async def whole_log(
 
     held = live.state.files
     if held and catalogue.file(held[0].ordinal - 1) is None:
-        await refresh()  # another member may have archived and purged it a moment ago
+        # Reload the archive's catalogue, because another node may have archived and purged the
+        # previous file a moment ago.
+        await refresh()
     return ExtendedLog(live, catalogue, refresh=refresh, fetch=fetch)
 
 
@@ -81,13 +83,15 @@ def _threads() -> trio.CapacityLimiter:
 
 
 async def _with_retries(call: Callable[[], Awaitable[_T]], seconds_max: float) -> _T:
-    """Retry the call for a while. Raises StoreError."""
+    """Call the archive's store, and retry for up to `seconds_max` while the call fails. Raises the
+    last StoreError.
+    """
     give_up_at = trio.current_time() + seconds_max
     while True:
         try:
             return await call()
         except ArchiveKeyError:
-            raise  # waiting does not help
+            raise  # Do not retry, because waiting does not fix a wrong encryption key.
         except StoreError:
             if trio.current_time() + RETRY_SECONDS > give_up_at:
                 raise

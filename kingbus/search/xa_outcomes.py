@@ -70,7 +70,8 @@ async def with_outcomes(log: Readable, every: Sequence[Found]) -> list[Found]:
 
 
 def _needs(_gtids: GtidSet, contents: Contents | None) -> bool:
-    # The text of a statement that changes rows is never that of XA COMMIT.
+    # Ignore the statement texts that annotate row events, because XA COMMIT and XA ROLLBACK change
+    # no rows.
     return may_match(_XA, contents and replace(contents, has_annotations=False))
 
 

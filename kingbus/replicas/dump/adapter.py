@@ -9,7 +9,9 @@ from kingbus.replicas.dump.request import DumpRequest
 
 
 class Adapter:
-    """Adapts the events of one dump. An event that is left out may continue in the next batch."""
+    """Replaces or omits the MariaDB events that one dump's client does not understand. The object
+    keeps state, because an omitted event may continue in the next batch of packets.
+    """
 
     def __init__(self, request: DumpRequest) -> None:
         self._capability = request.mariadb_capability
@@ -23,13 +25,15 @@ class Adapter:
         return bool(self._to_change.any())
 
     def adapted(self, pieces: list[Piece], batch: ServedBatch, *, crc: bool) -> list[Piece]:
-        """Return `pieces` with every event that the client does not know replaced or left out.
+        """Return the dump's output `pieces` with every event that the client does not understand
+        replaced or omitted.
 
-        Unknown events of 16 MiB or more are always left out. Only ANNOTATE_ROWS, a comment, can be
+        Unknown events of 16 MiB or more are always omitted. Only ANNOTATE_ROWS, a comment, can be
         so long, and these clients do not compute positions from lengths.
         """
         packets = np.flatnonzero(self._to_change[batch.event_types] & batch.begins_event)
-        held = 0  # the packets before this one belong to an event that is left out
+        # Packets before the index `held` belong to an omitted event from the previous batch.
+        held = 0
         if self._leaves_out:
             held = batch.next_event_packet(-1)
             self._leaves_out = batch.event_continues_after(held - 1)

@@ -70,10 +70,13 @@ UNTHROTTLED_BYTES: Final = 4 << 20
 that merely reconnects never waits.
 """
 GATHER_BYTES: Final = 64 << 10
-"""Small batches are sent together up to this size."""
+"""A dump collects small groups of events up to this many bytes, and sends them to the replica
+together.
+"""
 ASK_BYTES: Final = 1 << 20
-"""Bytes sent to a semi-sync replica before an acknowledgement is requested: about a batch under
-load."""
+"""The number of bytes sent to a semi-sync replica before an acknowledgement is requested. It is
+about one Raft log entry under load.
+"""
 HEARTBEAT_SECONDS_MIN: Final = 0.001
 """The smallest heartbeat period that a replica can be configured with."""
 
@@ -98,7 +101,8 @@ async def run_dump(
     must belong to `relay`.
     """
     if request.end is not None:
-        # No catching up is needed: a node that knows a recovery's end has applied the log up to it.
+        # A point-in-time recovery needs no catching up with the cluster, because a node that knows
+        # the recovery's end has applied the log up to that end.
         relay, catch_up, sender = _log_ending_at(request.end, relay, progress), None, None
     start = StartSearch(
         relay, request, identity=identity, progress=progress, sink=sink, reports=reports
@@ -141,7 +145,7 @@ def _reading(relay: Readable, session: DumpSession) -> Iterator[None]:
 
 
 class _Dump:
-    """One dump after its start was found."""
+    """Sends the binlog to one replica, once the starting file and position have been decided."""
 
     def __init__(
         self,
@@ -155,8 +159,8 @@ class _Dump:
     ) -> None:
         self.session = session
         self.place = relay.state.visible
-        """The visible end up to which the dump has sent the log, while it waits for the shared
-        sender.
+        """The position up to which the dump has sent the log. It is kept current while the shared
+        sender, which serves all caught-up replicas together, serves this dump.
         """
         self._sender = sender
         self._relay = relay
@@ -173,11 +177,15 @@ class _Dump:
                 relay=relay,
             )
         self._progress = progress
-        self._index = 0  # the index of the current entry
-        self._packet = 0  # how many packets of that entry are done
+        self._index = 0  # This is the index of the Raft log entry that is being sent.
+        # This many packets of the current Raft log entry have been sent or skipped.
+        self._packet = 0
         visible = relay.state.visible
-        self._newest = visible.file, visible.index  # the log's end when the dump began
-        self._alone_until = 0  # entries up to this index are read singly, not as a span
+        # Remember where the log ended when the dump began, to recognize transactions that arrive
+        # later.
+        self._newest = visible.file, visible.index
+        # Raft log entries up to this index are read one at a time instead of in joined groups.
+        self._alone_until = 0
         self._pace = relay.pacing.reader(free_bytes=UNTHROTTLED_BYTES)
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
 
@@ -210,8 +218,9 @@ class _Dump:
         self._progress.file, self._progress.position = file.served_name, begin.position
 
     async def _record_first_transaction(self, file: FileRow) -> None:
-        """Report the file's first transaction to the session, searching only the first index
-        rows.
+        """Tell the session the GTID of the first transaction in the file, from which it infers
+        whether the replica has read this file before. Only the first rows of the log's index are
+        searched.
         """
         for row in await self._relay.read_rows(file.first_index - 1, ROWS):
             if row.row.file != file.ordinal:
@@ -227,7 +236,9 @@ class _Dump:
         row = await self._row_at(begin)
         if row is None:
             if begin.file.cut_position and self.session.is_unpurged_in(self._relay.state):
-                return  # nothing is stored between the cut and the position
+                # No events are stored between the purged part of the file and the requested
+                # position.
+                return
             raise self.session.purged()
         if self._filtered is not None and (
             start := await start_around(self._relay, begin.file, row, begin.position)
@@ -238,7 +249,8 @@ class _Dump:
             return
         self._index, self._packet = row.index, row.row.packets
         if begin.position > row.row.end_position:
-            return  # the position follows a gap, and nothing later is visible yet
+            # The requested position follows a gap in the file, and no later event is readable yet.
+            return
         packet = (await self._batch(row)).packet_at(begin.position)
         if packet is not None:
             self._packet = packet
@@ -296,14 +308,15 @@ class _Dump:
                         await self._out.send([last])
                         return
                 if row.joined_from and self.session.may_end_in(row, is_new=self._is_new(row)):
-                    # The dump may end inside this span. Read its entries singly, so that the
-                    # replica gets every transaction up to that point.
+                    # The dump may end inside this group of Raft log entries. Read the entries one
+                    # at a time, so that the replica gets every transaction up to that point.
                     self._alone_until, moved = row.index, True
                     break
                 moved |= await self._send_row(row)
             await self._out.flush()
-            # Join the shared sender as soon as possible. Under load the log grows during each
-            # round, so a round that finds nothing new may never come.
+            # Hand the dump to the shared sender, which serves all caught-up replicas together, as
+            # soon as possible. Under load the log grows during each iteration, so an iteration that
+            # finds nothing new may never come.
             if moved and not self._can_use_shared_sender(visible):
                 await self._keep_alive()
                 continue
@@ -314,7 +327,8 @@ class _Dump:
                 await self._out.send([last])
                 return
             await self._out.send(self.session.at_end(visible))
-            self._progress.position = self.session.position  # the file may end in a gap
+            # Take the position from the session, because the file may end in a gap.
+            self._progress.position = self.session.position
             self._progress.state, self._progress.unsent_time = ALL_SENT, 0
             if self._request.non_blocking:
                 return
@@ -327,7 +341,9 @@ class _Dump:
             raise self.session.purged()
 
     def _is_new(self, row: Row) -> bool:
-        """Return whether the index row ends with an entry that was added after the dump began."""
+        """Return whether the row of the log's index covers events that arrived after the dump
+        began.
+        """
         return (row.row.file, row.index) > self._newest
 
     async def _send_row(self, row: Row) -> bool:
@@ -414,7 +430,8 @@ class _Dump:
             beats = 0
         packets: PacketFile | None = None
         if out.next_sequence == row.row.first_sequence and not self._has_read(row):
-            # Without checksums in the events, nobody would notice damage to unread bytes.
+            # Send directly from the file only if the events have checksums. Otherwise nobody would
+            # notice damage to bytes that the relay does not read.
             packets = self._relay.stored(row) if file.start.checksum_algorithm else None
         if packets is None or not await out.send_from_file(
             packets, row.row.packets, self._relay.in_thread
@@ -428,8 +445,8 @@ class _Dump:
             self._progress.last_transaction = gtid.uuid, gtid.tag, gtid.last
 
     async def _send(self, pieces: Sequence[Piece], batch: ServedBatch, row: Row) -> None:
-        """Send the given pieces of `batch`, and update the dump's progress. `row` ends the
-        batch.
+        """Send the selected stored packets and generated events for one batch of the log, and
+        update the dump's progress. `row` is the index row at which the batch ends.
         """
         # Estimate the lag from the batch's first event, unless that event is misleadingly old: it
         # may have been sent before an idle period, or be the first event of a file.
@@ -469,7 +486,8 @@ class _Dump:
 
     async def _batch(self, row: Row) -> ServedBatch:
         if self._read is None or not self._has_read(row):
-            self._read = None  # free the old batch before reading the next
+            # Free the old batch before reading the next batch, to limit memory use.
+            self._read = None
             self._read = (row.first, row.index), await self._relay.read_batch(row)
         return self._read[1]
 
@@ -517,8 +535,8 @@ class _Dump:
     # -- served by the shared sender ----------------------------------------------------------
 
     def _can_use_shared_sender(self, visible: VisibleEnd) -> bool:
-        """Return whether the shared sender can serve this dump from `visible` on, which may be
-        stale.
+        """Return whether this dump has sent everything up to `visible` and can be handed to the
+        shared sender, which serves all caught-up replicas together. `visible` may be stale.
         """
         if self._sender is None or self._request.non_blocking or not self._out.sends_at_once:
             return False

@@ -1,6 +1,8 @@
-"""Sends empty transactions in place of those that a recovery of MariaDB leaves out.
+"""Sends empty transactions in place of the transactions that a point-in-time recovery of MariaDB
+omits.
 
-MariaDB has a position and no set, so it cannot be told beforehand to skip single transactions.
+MariaDB has a GTID position and no GTID set, so it cannot be told beforehand to skip single
+transactions.
 """
 
 from typing import Final
@@ -36,7 +38,9 @@ class Emptier:
         self._is_inside = False
 
     def emptied(self, pieces: list[Piece], batch: ServedBatch, *, crc: bool) -> list[Piece]:
-        """Return `pieces` with each chosen transaction reduced to its GTID event and a COMMIT."""
+        """Return the dump's output `pieces` with each transaction that is to be omitted reduced to
+        its GTID event and a COMMIT.
+        """
         starts, found = batch.transaction_packets, list[Piece]()
         for piece in pieces:
             if isinstance(piece, GeneratedEvent):

@@ -61,11 +61,11 @@ class FilteredOutput(Output):
         self._request = request
         self._session = session
         self._names = session.made
-        self._file = 0  # the ordinal of the file that is being sent
+        self._file = 0  # This is the ordinal number of the binlog file that is being sent.
         self._tables = request.tables
         self._relay = relay
         self._adapter = Adapter(request)
-        self._position = FIRST_POSITION  # the position that the client has reached
+        self._position = FIRST_POSITION  # This is the binlog position that the client has reached.
         self._is_in_event = False
 
     @property
@@ -171,7 +171,8 @@ class FilteredOutput(Output):
         held_until = trio.current_time() + _HOLD_SECONDS
 
         async def pause() -> None:
-            if trio.current_time() > held_until:  # a heartbeat cannot overtake held events
+            # Send the held-back events now, because a heartbeat must not overtake them.
+            if trio.current_time() > held_until:
                 for step in self.stream.out.take():
                     if isinstance(step, Packets):
                         await self._send_packets(step, ask=False)
@@ -229,8 +230,9 @@ class FilteredOutput(Output):
 
 
 def _marked_event(batch: ServedBatch, first: int, last: int) -> int | None:
-    """Return the packet that begins the event that spans a multiple of MARK_BYTES, if there is
-    one.
+    """Return the first packet of the event that crosses a multiple of MARK_BYTES in the file, or
+    None. CDC clients get a heartbeat before such an event, so that their heartbeats are at the same
+    positions in every dump.
     """
     packets = (first + np.flatnonzero(batch.begins_event[first:last])).data
     if not len(packets):

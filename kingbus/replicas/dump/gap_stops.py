@@ -1,7 +1,8 @@
-"""Stops a dump at an accepted gap in the log, unless the replica has the gap's transactions.
+"""Stops a replica at a gap in the log, unless the replica already has the missing transactions.
 
-This module does no I/O. A replica that attaches by file and position does not report its GTIDs, so
-it is always stopped, and an operator attaches it again after the gap.
+A gap consists of transactions that the relay never received, and whose loss an operator has
+accepted. A replica that attaches by file and position does not report its GTIDs, so it is always
+stopped, and an operator attaches it again after the gap. This module does no I/O.
 """
 
 from itertools import pairwise
@@ -60,7 +61,8 @@ def refusal_of_announced(request: DumpRequest, state: ServedState) -> DumpRefuse
     A replica asks for such a file because the ROTATE event right before the gap names it.
     """
     for file, following in pairwise(state.files):
-        # If the source is not past the next file name, this node may yet receive that file.
+        # Skip a gap that ends before the next file name, because this node may yet receive that
+        # file.
         if not following.missing_before or following.name < _next_file_name(file.name):
             continue
         served = state.served_name_after(file, _next_file_name(file.name))

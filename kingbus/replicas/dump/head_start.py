@@ -63,7 +63,8 @@ class HeadStart:
         known.
         """
         self._session = state.source
-        # A restored log is continued in a new epoch, also by the source that it came from.
+        # A log restored from a backup continues in a new epoch (series of binlog files) even with
+        # the same source, so its epoch cannot identify the source.
         is_restored = state.source is None or not state.source.member_id
         self._epoch = None if is_restored else state.files[-1].epoch
         self._was_coming = False

@@ -1,8 +1,8 @@
-"""Checks a MariaDB replica's position by MariaDB's own rules.
+"""Checks a MariaDB replica's GTID position by MariaDB's own rules, without any I/O.
 
-Pure. As in `check_slave_start_position` and `gtid_find_binlog_file` of MariaDB's sql_repl.cc, each
-domain is checked separately. A domain that the log does not have at the start is checked when its
-first transaction arrives.
+As in `check_slave_start_position` and `gtid_find_binlog_file` of MariaDB's sql_repl.cc, each domain
+is checked separately. A domain that the log does not have at the start is checked when its first
+transaction arrives.
 """
 
 from bisect import bisect_left
@@ -28,7 +28,9 @@ class ServablePosition:
     file: FileRow
     """The binlog file in which the dump starts."""
     unknown_domains: frozenset[int]
-    """Domains that the log does not have yet, from another or an earlier source of the replica."""
+    """The domains in the replica's position that the log does not have yet. They come from another
+    or an earlier source of the replica.
+    """
 
 
 def fit(position: Position, request: DumpRequest, state: ServedState) -> ServablePosition:
@@ -38,9 +40,9 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
     """
     executed, ends, files = state.executed, state.mariadb_position.last, state.files
     target = Position({**_deleted_domains(state), **position.last})
-    # Transactions that were given up count only when deciding whether a needed file is purged.
-    # Subtracting them may hide the order of the others, and a dump that starts a file too early
-    # loses nothing.
+    # Transactions that an operator declared lost count only when deciding whether a needed file is
+    # purged. Subtracting them may hide the order of the other transactions, and a dump that starts
+    # a file too early loses nothing.
     is_late = partial(begins_after, target, state=state, given_up=GtidSet())
     count = bisect_left(files, True, key=is_late)
     if not count and begins_after(target, files[0], state, state.given_up):
@@ -58,7 +60,8 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
                 raise refused(errors.mariadb_missing(gtid))
             continue
         if request.ignores_duplicates and ends[domain][1] < sequence:
-            continue  # the replica got it from another source; this log will receive it too
+            # The replica got this GTID from another source, and this log will receive the GTID too.
+            continue
         if _is_past_until(request.until, domain, executed):
             continue
         # Even a sequence number below the log's last number may still arrive.
@@ -80,8 +83,8 @@ def begins_after(position: Position, file: FileRow, state: ServedState, given_up
     passed = passed_domains(position, before, last)
     if passed and given_up:
         rest = passed_domains(position, before.subtract(given_up), without(last, before, given_up))
-        # A GTID that was given up is missing from the remaining set, so a replica at that GTID
-        # would wrongly seem to be past the set.
+        # A GTID that an operator declared lost is missing from the remaining set, so a replica at
+        # that GTID would wrongly seem to be past the set.
         lost = {
             domain
             for domain, (server, sequence) in position.last.items()

@@ -1,4 +1,5 @@
-"""Prepares the packets that follow a visible end, once for all dumps that have reached that end.
+"""Prepares newly committed binlog packets once for all replicas that have read everything before
+them.
 
 This module does no I/O. Each form of the packets is built when the first dump needs it: without the
 events that a MariaDB client does not know, with semi-sync headers, and with each starting sequence
@@ -60,7 +61,7 @@ class SharedPackets:
 
     @property
     def bounds(self) -> Numbers:
-        """The offsets, followed by the size."""
+        """The offset at which each packet starts, followed by the total size, as a numpy array."""
         if self._bounds is None:
             self._bounds = np.array((*self.offsets, self.size), np.int64)
         return self._bounds
@@ -72,7 +73,9 @@ class SharedPackets:
             data, bounds = np.frombuffer(self.data, np.uint8), self.bounds
             types = data[bounds[:-1] + (_EVENT_AT + EVENT_TYPE_AT)]
             kept = ~types_to_change(capability, annotate=annotate)[types]
-            if capability < GTID:  # for newer clients nothing is replaced
+            # Only clients without GTID support need replacement events; for newer clients, events
+            # are only omitted.
+            if capability < GTID:
                 data = data.copy()
                 for packet in np.flatnonzero(~kept).tolist():
                     event = data.data[bounds.item(packet) + _EVENT_AT : bounds.item(packet + 1)]
@@ -138,9 +141,10 @@ class NextPackets:
 
 
 def next_packets_steady(batch: SteadyBatch) -> NextPackets | None:
-    """Prepare the packets of the newest steady batch for dumps that have sent everything before it.
+    """Prepare the packets of the batch that was just committed, for dumps that have sent everything
+    before that batch.
 
-    This is a faster equivalent of `next_packets` for that case.
+    This is a faster equivalent of `next_packets` for ordinary batches (the steady path).
     """
     row, packets = batch.row, batch.packets
     type_at = batch.offsets[-1] + _EVENT_AT + EVENT_TYPE_AT

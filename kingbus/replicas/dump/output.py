@@ -28,8 +28,10 @@ from kingbus.replicas.wire.streams import FileNotSendableError, InThread
 from kingbus.storage.errors import CorruptRecordError
 
 SLICE_BYTES: Final = 576 << 10
-"""Bytes copied and sent at once. Large enough that a span takes two sends, and small enough that a
-thousand stalled replicas hold little more than half a gigabyte."""
+"""The number of bytes that a dump copies and sends at once. It is large enough that a typical read
+of 1 MiB takes two sends, and small enough that a thousand stalled replicas hold little more than
+half a gigabyte.
+"""
 NO_ACK_HEADER: Final = bytes((MARK, 0))
 """The semi-sync header of an event that needs no acknowledgement."""
 ACK_REQUEST_SECONDS: Final = 0.25
@@ -93,7 +95,9 @@ class Output:
         """Bytes of stored packets since the last requested acknowledgement."""
         self.owes_request = False
         """Whether `send_at_once` has left the request for an acknowledgement to a heartbeat."""
-        self._asked_in = -1.0  # the ASK_SECONDS period of the last request
+        # This numbers the period of ACK_REQUEST_SECONDS in which an acknowledgement was last
+        # requested.
+        self._asked_in = -1.0
         self._sink = sink
         self._file_sink: FileSink | None = None
         if isinstance(sink, FileSink) and sink.takes_files and not marks:
@@ -101,7 +105,7 @@ class Output:
         self._direct_sink: SinkAtOnce | None = None
         if isinstance(sink, SinkAtOnce) and sink.sends_at_once:
             self._direct_sink = sink
-        self._unfinished = 0  # the size of a buffer that is only partly sent
+        self._unfinished = 0  # This is the size of a buffer that has been sent only in part, or 0.
         self.marks = marks
         self._large: LargeSemiSyncEvent | None = None
         self._progress = progress
@@ -170,7 +174,8 @@ class Output:
             await self._send_semi_sync(batch, first, last, ask=ask)
             return
         if len(self._gathered) + int(offsets[last] - offsets[first]) <= self._gather_bytes:
-            # A single transaction: the usual case for a dump that waits for more.
+            # Buffer a small range of packets. A single transaction is the usual case for a replica
+            # that has caught up.
             self._gathered += renumbered(batch, first, last, self._sequence).data
             self._sequence += last - first
             return
@@ -230,7 +235,9 @@ class Output:
         payload = batch.packets[start + PACKET_HEADER : end]
         if self._large is None:
             if not batch.begins_event[packet]:
-                return  # an empty closing packet; the event has been sent
+                # Skip the empty packet that closes a large event, because the whole event has been
+                # sent.
+                return
             self._large = LargeSemiSyncEvent(payload)
             payload = payload[1:]
         for part in self._large.take(payload):
@@ -266,13 +273,16 @@ class Output:
         try:
             await self._file_sink.send_file(packets, in_thread)
         except KingbusError as error:
-            self._sequence = before  # none of the packets was sent
+            # Restore the sequence number, because none of the packets was sent.
+            self._sequence = before
             self._progress.next_sequence = self.next_sequence
             if isinstance(error, FileNotSendableError):
                 self._file_sink = None
                 return False
             if isinstance(error, CorruptRecordError):
-                return False  # reading the entry reports the damage, and waits for its repair
+                # Fall back to reading the log entry, which reports the damage and waits for its
+                # repair.
+                return False
             raise
         self._sent(packets.length)
         self._progress.file_bytes_sent += packets.length

@@ -63,11 +63,11 @@ class DumpRequest:
     semi_sync: bool = False
     """Whether events get the semi-sync header, with which some request an acknowledgement."""
     end: LogEnd | None = None
-    """For a recovery, the point after which nothing is sent, so that the client sees the log as it
-    was then.
+    """For a point-in-time recovery, the position after which nothing is sent, so that the client
+    sees the log as it was then.
     """
     tables: TablePatterns | None = None
-    """The only tables whose changes are sent."""
+    """The patterns of the tables whose changes the client may receive, or None for all tables."""
     emptied: GtidSet | None = None
     """The GTIDs of MariaDB transactions that are sent as empty transactions."""
     second_reader: Callable[[], Readable] | None = None
@@ -75,8 +75,8 @@ class DumpRequest:
     reader of the archive can only move forward.
     """
     rising_names: Callable[[], RisingNames] | None = None
-    """Provides file names with ever-increasing numbers, for a client that gets them instead of the
-    served names.
+    """A function that provides renumbered file names, whose numbers keep increasing across changes
+    of the source. It is set for connectors, which see these names instead of the normal ones.
     """
 
     @property
@@ -90,8 +90,8 @@ class DumpRequest:
         return self.kind == "position" and self.replica_uuid[14:15] not in {"", "5"}
 
     def not_needed(self, given_up: GtidSet) -> ReplicaGtids | None:
-        """Return the GTIDs not to send: the replica's own set and the transactions that were given
-        up.
+        """Return the GTIDs that the dump skips: the replica's own set, and the transactions that an
+        operator declared lost.
 
         Return None for a dump by position.
         """

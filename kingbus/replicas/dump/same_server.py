@@ -21,7 +21,9 @@ from kingbus.sql.replica_status import ReceiverRow
 
 
 class Receiver(Protocol):
-    """Returns the status of the leader's receiver."""
+    """A callable that returns the status of the receiver, the task on the leader that pulls the
+    binlog from the source.
+    """
 
     async def __call__(self) -> ReceiverRow | None: ...
 
@@ -77,7 +79,7 @@ def would_skip(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
     if isinstance(had, GtidSet):
         gtids = gtids.subtract(had)
     elif not gtids:
-        return True  # anonymous transactions
+        return True  # The transactions have no GTIDs, so assume that the replica lacks them.
     if is_new or had is None:
         return bool(gtids.uuids() - _replica_uuids(request))
     return bool(gtids)

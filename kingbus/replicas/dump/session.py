@@ -75,21 +75,30 @@ class DumpSession:
         self._window: SkipWindow | None = None
         if isinstance(request.gtid_set, Position):
             self._excluded = self._window = SkipWindow(request.gtid_set, request.until)
-        self._first_file = ""  # for error messages
+        # The file and position at which the dump started are kept for error messages.
+        self._first_file = ""
         self._first_position = 0
-        self._adapts = False  # the file may have events that this client does not know
-        self._shares_id = False  # the file was written by a server with the replica's server id
+        # This is true if the current file may have events that the client does not understand.
+        self._adapts = False
+        # This is true if the current file was written by a server with the replica's server id.
+        self._shares_id = False
         self._has_position = isinstance(request.gtid_set, Position)
         # The file ordinal and position that the dump has reached in the relay's log.
         self.file = 0
         self.position = 0
         self._skipping = False
         self._owes_heartbeat = False
-        self._was_here = False  # the client has received this file's FORMAT_DESCRIPTION before
-        self._unknown_domains: dict[int, tuple[int, int]] = {}  # see `mariadb_start`
-        self._phased = 0, 0  # file and position of the last `beats`
+        # This is true if the client has received the current file's FORMAT_DESCRIPTION before.
+        self._was_here = False
+        # These are the replica's GTIDs in MariaDB domains that the log does not have yet; see
+        # `mariadb_start`.
+        self._unknown_domains: dict[int, tuple[int, int]] = {}
+        # Heartbeats were last inserted at this file and position to align the packet sequence
+        # numbers.
+        self._phased = 0, 0
         self._inspected: Row | None = None
-        self._met = False  # the result of `_meets` for that row
+        # This caches the result of `_has_skipped_gtids` for the row in `_inspected`.
+        self._met = False
 
     @property
     def made(self) -> ArtificialEvents:
@@ -103,8 +112,8 @@ class DumpSession:
         return where_to_begin(self._request, state, caught_up=caught_up)
 
     def leave_out(self, given_up: GtidSet) -> None:
-        """Skip the transactions in `given_up` from the next transaction on, if the replica uses
-        GTIDs.
+        """Make the dump skip the transactions that an operator declared lost (`given_up`). This
+        takes effect with the next transaction, and only if the replica uses GTIDs.
         """
         if given_up == self._given_up:
             return
@@ -245,7 +254,9 @@ class DumpSession:
         self._shares_id = self._request.is_server and writer == self._request.server_id
 
     def skipping_refusal(self, row: Row, *, is_new: bool) -> DumpRefusedError | None:
-        """Return an error if the replica would skip transactions of this row; see `same_server`."""
+        """Return an error if the replica would silently skip transactions of this index row because
+        they carry the replica's own server id; see `same_server`.
+        """
         if not self._shares_id or not would_skip(row.row, self._request, is_new=is_new):
             return None
         return refused(errors.equal_server_ids(self._request.server_id, self._made.file_name))
@@ -274,8 +285,8 @@ class DumpSession:
                 place.begin_file(before, position_of(before, file.fallen))
 
     def needs_order(self, row: Row) -> bool:
-        """Return whether a tracked MariaDB position lies in this row, which then needs
-        `note_order`.
+        """Return whether the MariaDB replica's start or stop GTID lies among the transactions of
+        this index row. The caller must then read the row's events and call `note_order`.
         """
         window = self._window
         return window is not None and any(
@@ -283,7 +294,9 @@ class DumpSession:
         )
 
     def note_order(self, row: Row, batch: ServedBatch) -> None:
-        """Locate the tracked MariaDB positions among the row's visible transactions."""
+        """Locate the MariaDB replica's start and stop GTIDs among the committed transactions of
+        this index row, because the order decides which transactions are skipped.
+        """
         assert self._window is not None
         self._inspected = None
         for place in self._window.places:
@@ -318,11 +331,11 @@ class DumpSession:
     # -- rows -------------------------------------------------------------------------------
 
     def skips(self, row: Row, first: int, file: FileRow) -> bool:
-        """Skip the row from packet `first` on if none of it is to be sent, and return whether it
-        was.
+        """Skip the packets of an index row, from packet `first` on, if the replica needs none of
+        them. Return whether they were skipped.
 
-        A skipped row need not be read. The last row of a file is never skipped, because it may end
-        with a ROTATE.
+        A skipped row need not be read from disk. The last row of a file is never skipped, because
+        it may end with a ROTATE.
         """
         if self._excluded is None or row.index >= file.last_index:
             return False
@@ -333,7 +346,7 @@ class DumpSession:
             if not self._has_skipped_gtids(row) or not self._excluded.contains(gtids):
                 return False
         elif row.row.first_transaction < row.row.packets:
-            return False  # anonymous transactions are in no GTID set
+            return False  # Anonymous transactions are in no GTID set, so they are never skipped.
         self._move_to_row(row.row, first, file)
         self._skipping = True
         self._owes_heartbeat = True
@@ -453,8 +466,9 @@ class DumpSession:
         return missing
 
     def beats(self, count: int) -> list[GeneratedEvent]:
-        """Build `count` aligning heartbeats at the current position, which is between
-        transactions.
+        """Build `count` heartbeats at the current position, which must be between transactions.
+        They advance the packet sequence number until it matches the stored packets, which can then
+        be sent unchanged.
         """
         self._phased = self.file, self.position
         return [self.heartbeat()] * count
@@ -475,8 +489,8 @@ class DumpSession:
         return [StoredPackets(first=0, last=start), *beats, StoredPackets(first=start, last=last)]
 
     def takes_all_after(self, visible: VisibleEnd) -> bool:
-        """Return whether the client is at this visible end, and `take` can handle the later
-        packets.
+        """Return whether the client has read exactly up to `visible`, and later packets need no
+        inspection for this client, so that `take` can handle them.
         """
         is_there = (self.file, self.position) == (visible.file, visible.position)
         inspects = self._shares_id or self._request.until or self._emptier is not None
@@ -627,7 +641,9 @@ class DumpSession:
     def may_beat_early(self) -> bool:
         """Whether a heartbeat may be sent although none is due."""
         if self._made.is_mariadb and not self._request.heartbeat_period_s:
-            return False  # MariaDB sends none unasked, and mariadb-binlog fails on one
+            # A MariaDB server sends no unrequested heartbeats, and mariadb-binlog fails if it gets
+            # one.
+            return False
         return self._made.may_beat(self.position)
 
     def heartbeat(self) -> GeneratedEvent:

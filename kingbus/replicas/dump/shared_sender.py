@@ -52,7 +52,8 @@ class NewestLog(Protocol):
 
 
 class WaitingDump(Protocol):
-    """A dump that has sent everything up to the visible end `place`.
+    """A binlog dump that has sent everything up to the log position `place` and waits for new
+    transactions.
 
     `take` and `beat` do not wait. They return False if the dump has to continue in its own task.
     """
@@ -92,9 +93,9 @@ class SharedSender:
     def __init__(self, log: NewestLog) -> None:
         self._log = log
         self._waiting: dict[_Waiting, None] = {}
-        self._beats_at = math.inf  # no heartbeat is due before this time
+        self._beats_at = math.inf  # No waiting dump needs a heartbeat before this time.
         self._until_beat = trio.CancelScope()
-        self._asking = 0  # how many of the dumps ask for acknowledgements
+        self._asking = 0  # This counts the waiting dumps that request semi-sync acknowledgements.
         self._turn_bytes = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -113,10 +114,11 @@ class SharedSender:
                 await self._send_heartbeats()
 
     async def wait(self, dump: WaitingDump, *, asks: bool = False) -> None:
-        """Serve a dump that is at a recent visible end, until it has to continue in its own task.
+        """Serve a dump that has reached the end of the log, until the dump has to continue in its
+        own task.
 
-        `asks` marks a semi-sync dump, which may need a heartbeat ASK_SECONDS after any `take`.
-        Exceptions of the dump's `take` and `beat` are raised here.
+        `asks` marks a semi-sync dump, which may need a heartbeat ACK_REQUEST_SECONDS after any
+        `take`. Exceptions of the dump's `take` and `beat` are raised here.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         if dump.place is not self._log.state.visible and not self._catch_up(dump):
@@ -158,7 +160,8 @@ class SharedSender:
         """Call `serve` for each dump, and let other tasks run after each group of dumps."""
         self._turn_bytes = 0
         for number, each in enumerate(dumps, 1):
-            if each in self._waiting:  # the dump may have ended while other tasks ran
+            # Check that the dump still waits, because it may have ended while other tasks ran.
+            if each in self._waiting:
                 try:
                     stays = serve(each.dump)
                 except Exception as error:  # noqa: BLE001 - it ends this dump, and no other
@@ -177,7 +180,7 @@ class SharedSender:
     def _send_steady(self, newest: SteadyBatch) -> bool:
         """Send the log up to the end of the newest batch to all waiting dumps, without waiting.
 
-        Return False, with nothing sent, if that would exceed TURN_DUMPS or TURN_BYTES.
+        Return False, with nothing sent, if that would exceed DUMPS_PER_ROUND or BYTES_PER_ROUND.
         """
         if not self._waiting:
             return True
@@ -187,7 +190,9 @@ class SharedSender:
         for each in tuple(self._waiting):
             if each.dump.place is newest.end:
                 continue
-            if each.dump.place is not place:  # several batches were applied together
+            # This dump is at another position, which happens if several batches were applied
+            # together.
+            if each.dump.place is not place:
                 place = each.dump.place
                 packets = self._next(place)
             try:
@@ -200,13 +205,17 @@ class SharedSender:
         return True
 
     async def _send_after(self, visible: VisibleEnd) -> None:
-        """Send the new packets to every waiting dump that has not reached this visible end."""
+        """Send the new packets to every waiting dump that has not yet reached the log position
+        `visible`.
+        """
         prepared: dict[VisibleEnd, NextPackets | None] = {}
         place, packets = visible, None
 
         def take(dump: WaitingDump) -> bool:
             nonlocal place, packets
-            if dump.place is not place:  # most dumps are at the same position
+            # Look up the packets only when the position changes, because most dumps are at the same
+            # position.
+            if dump.place is not place:
                 place = dump.place
                 if place not in prepared:
                     prepared[place] = self._next(place)

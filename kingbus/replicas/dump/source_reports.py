@@ -33,9 +33,9 @@ class SourceReport:
     quiet_seconds: float | None = None
     """How long ago the source last told the receiver that it had nothing more."""
     skipped: Sequence[int] = ()
-    """A range of a file that the relay skips because it has the transactions from an earlier
-    source: the file's ordinal, its end at the relay, and its end at the source. Empty once the log
-    records that gap.
+    """The range of a binlog file that the relay skips because it has the transactions from an
+    earlier source. The three numbers are the file's ordinal, its end at the relay, and its end at
+    the source. The sequence is empty once the log records that gap.
     """
     asked_at: float = 0.0
     """The time at which this node requested the report, on trio's clock."""

@@ -1,7 +1,7 @@
 """Decides where a binlog dump starts, or why it is refused.
 
-Pure: a request and the state go in. It follows MySQL's `Binlog_sender::check_start_file`. MariaDB's
-rules for positions are in `mariadb_start`.
+The decision depends only on the request and the log's state, and follows MySQL's
+`Binlog_sender::check_start_file`. MariaDB's rules for positions are in `mariadb_start`.
 """
 
 from dataclasses import dataclass
@@ -43,8 +43,8 @@ class DumpStart:
     file: FileRow
     position: int
     counted: int = 0
-    """The replica's true position if no event starts at `position`; 0 if none. See
-    `_position_across_gaps`.
+    """The corrected position of a replica that added up event lengths across a gap in the file, or
+    0. It is used if no event starts at `position`; see `_position_across_gaps`.
     """
     unknown_domains: frozenset[int] = frozenset()
     """Domains of a MariaDB replica's position that the log does not have yet."""
@@ -105,7 +105,8 @@ def _begin(request: DumpRequest, state: ServedState) -> DumpStart:
         error = errors.position_past_end()
         raise refused(error) if file.closed else PerhapsBehindError(error)
     counted = _position_across_gaps(request, file)
-    # Only a relay uses this name, so no replica can have a valid position in a gap of that file.
+    # Correct the position only if the relay has renamed the file. No replica can have read that
+    # name from the source, so none can have a valid position inside a gap of the file.
     certain = counted if file.served_name != file.name else 0
     refusal = refusal_in_gap(file, request.position, counted)
     if refusal is not None and not certain:
@@ -131,7 +132,8 @@ def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
     if request.position > FIRST_POSITION:
         raise refusal
     if not request.file_name:
-        return DumpStart(file=file, position=file.cut_position)  # any oldest event will do
+        # The client named no file, so start at the oldest event that is still stored.
+        return DumpStart(file=file, position=file.cut_position)
     # To find a time, Flink CDC reads the first event of listed files, and waits for it for ever.
     return DumpStart(file=file, position=FIRST_POSITION, refusal=refusal)
 
@@ -144,14 +146,15 @@ def _check_set(state: ServedState, gtids: GtidSet) -> None:
     """
     config = state.source_config
     if config is not None and config.mode == "position":
-        raise refused(errors.gtid_mode_not_on("OFF"))  # the caller's error names the mode
+        # The caller replaces this error by an error that names the source's real gtid_mode.
+        raise refused(errors.gtid_mode_not_on("OFF"))
     extra = gtids.only(source_uuids(state)).subtract(state.executed)
     if extra:
         raise PerhapsBehindError(errors.replica_has_more(str(extra)), extra)
     missing = state.purged.subtract(gtids)
-    if missing and missing.overlaps(
-        purged_before_first_file(state)
-    ):  # a later gap stops the dump there
+    # Refuse only for purged transactions. If the missing transactions are in a later gap, the dump
+    # stops there.
+    if missing and missing.overlaps(purged_before_first_file(state)):
         raise refused(errors.purged_required(str(gtids), str(missing)))
     early = gtids_by_position(state.source).subtract(gtids)
     if early:

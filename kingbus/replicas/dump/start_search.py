@@ -54,7 +54,7 @@ ROWS: Final = 256
 
 
 class ServedIdentity(Protocol):
-    """The server id for artificial events."""
+    """An object that provides the server id that the relay writes into artificial events."""
 
     @property
     def server_id(self) -> int: ...
@@ -77,7 +77,9 @@ class ClusterReads(Protocol):
 
 @runtime_checkable
 class KnowsReceiver(Protocol):
-    """An identity that also knows the receiver's status."""
+    """An object that can report the status of the receiver, the task that pulls the binlog from the
+    source.
+    """
 
     async def receiver(self) -> ReceiverRow | None:
         """Return the status of the leader's receiver, or None if there is no source."""
@@ -107,8 +109,10 @@ class StartSearch:
         self._arrived = trio.current_time()
         self._own_clock = SourceReport(clock=int(time.time()), asked_at=self._arrived)
         self._head_start: HeadStart | None = None
-        self._extra: GtidSet | None = None  # the GTIDs by which the replica was last ahead
-        self._seen_index = 0  # the log's last visible index at that check
+        # These are the GTIDs that the replica had and the log lacked at the last check.
+        self._extra: GtidSet | None = None
+        # This is the index of the last readable Raft log entry at the last check.
+        self._seen_index = 0
         self._give_up_at = math.inf
         self._is_held = False
 
@@ -231,14 +235,17 @@ class StartSearch:
             return
         if extra is None:
             what, written = f"file {begin.file.served_name}", begin.file.start.created
-            # a rising name implies the epoch
+            # A renumbered file name already identifies the source that wrote the file, so such a
+            # name needs no check.
             names_epoch = self._request.file_name != begin.file.served_name
             if not names_epoch and head_start.is_of_other_source(begin.file):
                 raise refused(errors.replaced_meanwhile(what))
         else:
             what, written = f"'{extra}'", await self._time_of(extra)
         if trio.current_time() - self._arrived <= CLOCK_SECONDS:
-            return  # a later time could only come from another clock
+            # The replica has only just connected, so a later event timestamp could only be due to a
+            # different clock.
+            return
         if head_start.arrived_at_source is None:
             head_start.note_clock(await self._wait_for_source_report() or self._own_clock)
         if head_start.is_later(written):
@@ -285,10 +292,12 @@ class StartSearch:
         return found
 
     def _start_after_skipped_range(self) -> DumpStart | None:
-        """Return the client's position as the start if it is the end of a new source that is still
-        idle.
+        """Accept the client's position as the start if a new, still idle source ends there.
+        Otherwise return None.
 
-        The log records that end a moment later, and never while a member runs an earlier version.
+        The relay skipped the source's file up to that position, because it already had the
+        transactions. The log records the skip a moment later, and never while a cluster member runs
+        an earlier version.
         """
         file = self._relay.state.file_named(self._request.file_name)
         if self._reports is None or file is None:
@@ -337,8 +346,8 @@ class StartSearch:
         )
 
     async def _settled(self, begin: DumpStart) -> DumpStart:
-        """Choose between the requested position and `begin.counted`, by where an event really
-        starts.
+        """Choose between the requested position and the position corrected for gaps
+        (`begin.counted`), by checking at which of them an event starts.
         """
         if not begin.counted or await self._begins_event(begin.file, begin.position):
             return begin
@@ -359,7 +368,7 @@ class StartSearch:
                 return position in {row.row.end_position, *(gap.end for gap in file.gaps)}
             batch = await self._relay.read_batch(row)
         except PurgedWhileReadingError:
-            return False  # the dump will report the purge
+            return False  # The file was purged meanwhile, which the dump itself will report.
         return batch.packet_at(position) is not None
 
     async def _catch_up(self, node: ClusterReads, seconds_max: float) -> bool:

@@ -40,7 +40,8 @@ async def side_effects_before(
     `pause` is called between the steps of the search.
     """
     for _ in range(_RETRIES):
-        with suppress(PurgedWhileReadingError):  # the oldest file may be purged at any time
+        # Search again after a purge, because the oldest file may be purged at any time.
+        with suppress(PurgedWhileReadingError):
             return await _search(log, end, pause)
     return await _search(log, end, pause)
 

@@ -35,7 +35,9 @@ def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
     can_take = [node for node in nodes if node.takes_replicas]
     takers = [node for node in can_take if not node.leads] or can_take
     if not takers or any(node.replicas is None for node in can_take):
-        return {}  # a node of an earlier version does not report its replicas
+        # Move no replica if no node accepts replicas, or if a node of an earlier version does not
+        # report its replicas.
+        return {}
     alike = _indistinguishable(nodes)
     moving = _in_order(
         replica for node in nodes if node not in takers for replica in node.replicas or ()
@@ -53,7 +55,8 @@ def moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
             moving += may_go
     found = {}
     for replica in moving:
-        if replica in alike:  # indistinguishable replicas all get the same answer
+        # Replicas that cannot be told apart must all be sent to the same node.
+        if replica in alike:
             found[replica] = max(takers, key=lambda node: _rank(f"{replica} {node.name}")).name
         else:
             found[replica] = max(room, key=lambda name: room[name])

@@ -34,12 +34,13 @@ LEAVE_POLL_SECONDS: Final = 0.05
 REMOVAL_SECONDS_MAX: Final = 10.0
 """If the removal of a member fails, it accepts replicas again after this time."""
 STUCK_SECONDS: Final = 30.0
-"""A node stays stuck this long after its fault, so that a disk that stalls again and again does not
-send replicas back and forth."""
+"""A node that could not store transactions keeps reporting the fault for this long, so that a disk
+that stalls again and again does not send replicas back and forth.
+"""
 
 
 class Listener(Protocol):
-    """One channel's listener on this node."""
+    """The server that accepts replica connections for one replication channel on this node."""
 
     def attached(self) -> Sequence[str]:
         """Return the identifier (`Session.replica`) of each replica that has a dump."""
@@ -187,7 +188,8 @@ class Neighbours:
             # Any other status comes from an earlier version without this call.
             self._sent[member] = body
         except (KingbusError, ValueError, KeyError, TypeError, AttributeError) as error:
-            self._sent.pop(member, None)  # unknown whether the report arrived
+            # It is unknown whether the report arrived, so send the report again later.
+            self._sent.pop(member, None)
             _log.debug("a member does not report its replicas", member=f"{member:x}", why=error)
 
     async def handle_call(self, caller: int, body: bytes) -> bytes:
@@ -196,7 +198,8 @@ class Neighbours:
         self._heard[caller] = MemberReport.decode(body)
         own = self._own().encode()
         if self._sent.get(caller) != own:
-            self._sent.pop(caller, None)  # the reply may be lost, so report again
+            # The reply may be lost, so also send this node's report in a call of its own.
+            self._sent.pop(caller, None)
         return own
 
     # Leaving -------------------------------------------------------------------------------------

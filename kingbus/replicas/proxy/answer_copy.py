@@ -42,7 +42,8 @@ class AnswerCopy:
         self._ended = trio.Event()
         self._is_whole = True
         self._is_awaited = False
-        self._copied = 0  # bytes copied since the last command
+        # This counts the bytes that were copied to the client since its last command.
+        self._copied = 0
 
     @property
     def is_idle(self) -> bool:

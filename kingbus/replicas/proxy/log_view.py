@@ -66,7 +66,9 @@ class LogView:
     def __init__(self, source: SourceSession, session: Session) -> None:
         self._source = source
         self._session = session
-        self._source_names: dict[str, str] = {}  # served name -> source's name, last position
+        # For the last binlog position given to the client, this maps the relay's file name to the
+        # source's file name.
+        self._source_names: dict[str, str] = {}
 
     def names_given_file(self, sql: str) -> bool:
         """Return whether the statement names the file of the last binlog position given to the
@@ -90,7 +92,8 @@ class LogView:
         def variable(name: str) -> str | None:
             variables = self._session.system_variables
             if name not in SEMI_SYNC_SWITCHES and name not in variables.names():
-                return None  # this server flavor has no such variable
+                # This kind of server has no such variable, so leave the statement unchanged.
+                return None
             value = variables.select(name)
             is_late = prepares and name == "gtid_purged"
             return f"CONVERT({_PURGED} USING ascii)" if is_late else constant(value, charset)

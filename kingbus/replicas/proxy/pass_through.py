@@ -1,6 +1,7 @@
-"""Answers the commands of a user whose statements pass through, as `sql.routes` decides.
+"""Routes the commands of a user whose queries are forwarded to the source (`--queries-as`).
 
-Only the commands that are named here reach the source: no dump, and no change of user.
+`sql.routes` decides who answers each statement. Only the commands that are named in this module
+reach the source, which excludes binlog dumps and changes of user.
 """
 
 from collections.abc import Awaitable, Callable
@@ -70,7 +71,8 @@ class PassThrough:
         self._view = LogView(source, session)
         self._database = session.database
         self._prepared = PreparedStatements()
-        self._amendments: dict[int, Amendment] = {}  # by the source's statement id
+        # The edits for the results of prepared statements are keyed by the source's statement id.
+        self._amendments: dict[int, Amendment] = {}
         self._last_id = _LAST_ID
         self._was_passed = False
 
@@ -119,7 +121,8 @@ class PassThrough:
 
     def _use(self, database: str) -> None:
         self._database = database
-        self._session.database = ""  # forget the login's database; it may not exist
+        # Forget the database that was named at login, because it may not exist.
+        self._session.database = ""
 
     async def _route(self, sql: str) -> RoutedStatement:
         if self._session.is_filtered and may_show_events(sql):
@@ -152,7 +155,9 @@ class PassThrough:
             try:
                 data = await self._own_answer(sql, routed)
             except MySQLError:
-                if not is_set:  # the source may know a setting that the relay does not
+                # Forward a failed SET to the source, which may know a setting that the relay does
+                # not.
+                if not is_set:
                     raise
             else:
                 if is_set:
@@ -193,7 +198,8 @@ class PassThrough:
     # Prepared statements -------------------------------------------------------------------------
 
     async def _prepare(self, sql: str, command: bytes) -> bytes:
-        # an unused id, so that a failure does not leave an earlier statement as the last
+        # Set an unused id first, so that after a failed PREPARE an earlier statement does not count
+        # as the last one prepared.
         self._last_id = 0
         routed = await self._route(sql)
         is_own = self._is_answered_by_relay(sql, routed) and routed.route is not Route.PREVIOUS
@@ -209,7 +215,8 @@ class PassThrough:
             self._last_id = _LAST_ID
             return data
         await self._settle()
-        await self._view.set_variables(amendment)  # MySQL fixes their types at PREPARE
+        # Set the user variables first, because MySQL fixes their types at PREPARE.
+        await self._view.set_variables(amendment)
         command = await self._view.spelled(command, routed)
         payloads = await (await self.source.connected()).exchange(command)
         self._last_id = int.from_bytes(payloads[0][_ID], "little")
@@ -247,7 +254,9 @@ class PassThrough:
         sql = self._prepared.text(number)
         if code == Command.STMT_EXECUTE:
             routed = await self._route(sql)
-            if isinstance(routed.statement, Set | Kill):  # OK is the same in both protocols
+            # Run these statements as plain queries, because an OK packet is the same in the text
+            # and binary protocols.
+            if isinstance(routed.statement, Set | Kill):
                 return await self._query(sql, query_command(sql))
             return await self._own_answer(sql, routed, binary=True)
         if code == Command.STMT_FETCH:

@@ -25,7 +25,9 @@ LOGIN_SECONDS_MAX: Final = 15.0
 give up after 30 s without showing a reason.
 """
 PROBE_SECONDS: Final = 10.0
-"""How long all sessions reuse the result of `is_frozen`."""
+"""How long all sessions reuse the result of the check whether the source has stopped answering
+logins (`is_frozen`).
+"""
 _LOGINS_MAX: Final = 16
 """The most logins at the source that run at once.
 
@@ -165,7 +167,8 @@ class SourceAccess:
             user=account.user,
             password=Secret(await self._unseal(account.sealed_password)),
             tls=config.tls,
-            is_trusted=True,  # it is the stored source
+            # The address is trusted because it is the source stored in the relay's configuration.
+            is_trusted=True,
             seconds=seconds,
             contexts=self._contexts,
             traits=traits,

@@ -107,7 +107,8 @@ def amend_account(result: RawResult, account: str, *, may_replicate: bool) -> No
     The account's password is hidden, because the user must not learn it.
     """
     own = re.compile(rb"(?: TO|^CREATE USER) [`'\"]%b[`'\"]@" % re.escape(account.encode()))
-    is_first = True  # the second line about *.* has MySQL's dynamic privileges
+    # Edit only the first grant on *.*, because the second lists MySQL's dynamic privileges.
+    is_first = True
     for row in result.rows:
         line = row[0] or b""
         if not own.search(line):
@@ -150,7 +151,9 @@ def with_later_files(
         if later[-1][0] == newest:
             rows = [*held.rows[:-1], *reversed(later)]
             break
-    else:  # it is not known yet with which file of a new source the relay will begin
+    # List only the source's newest file, because it is not known yet with which file of a new
+    # source the relay will begin.
+    else:
         rows = [*held.rows, *later[:1]]
     count = len(at_source.columns)
     return ResultSet(columns=held.columns[:count], rows=[row[:count] for row in rows])

@@ -1,4 +1,5 @@
-"""Manages the session on the source for a client whose statements pass through.
+"""Manages the session on the source for a client whose queries are forwarded there
+(`--queries-as`).
 
 The session begins with the first statement for the source. It is never replaced, because the client
 would go on without its locks and its snapshot. If the session is lost, the client's connection ends
@@ -70,8 +71,8 @@ class SourceSession:
         self._next_try_at = float("-inf")
         self.link: StatementLink | None = None
         self.charset: Charset | None = None
-        """The character set of results at the last `settle`; None until a command has been passed
-        on.
+        """The character set in which the source returned results when `settle` last waited for it.
+        It is None until a command has been forwarded to the source.
         """
 
     @property
@@ -81,7 +82,7 @@ class SourceSession:
 
     @property
     def is_busy(self) -> bool:
-        """Whether an answer seems to be on its way."""
+        """Whether the source seems to be still answering a forwarded command."""
         return self._copy is not None and not self._copy.is_idle
 
     @property
@@ -199,7 +200,8 @@ class SourceSession:
         self._nursery.start_soon(self._guarded, self._watch_silence)
 
     async def _prepare(self, link: StatementLink) -> None:
-        await link.ask("SET autocommit = 1")  # as the client was told at its login
+        # Turn autocommit on, because the relay reported that state to the client at login.
+        await link.ask("SET autocommit = 1")
         if self._session.database:
             await link.ask(bytes((Command.INIT_DB,)) + self._session.database.encode())
         try:
@@ -228,7 +230,9 @@ class SourceSession:
                 await self._access.changed().wait()
             self._check_source()
             if self._copy is not None or self._connection.command == SLEEP:
-                self._session.check_login()  # not while the user changes their own password
+                # Check the login only at these times, and never while the user changes their own
+                # password.
+                self._session.check_login()
             if poll.poll(0):
                 raise trio.BrokenResourceError("the client has closed")
 
@@ -247,7 +251,8 @@ class SourceSession:
         while True:
             await trio.sleep(_CHECK_SECONDS)
             is_frozen = is_overdue() and await self._access.is_frozen(server, self._account())
-            if is_frozen and is_overdue():  # the answer may have arrived meanwhile
+            # Check again, because the answer may have arrived during the test login.
+            if is_frozen and is_overdue():
                 raise SourceUnreachableError(
                     f"{server.address} has sent nothing for {link.silent_seconds:.0f} s, "
                     "and does not answer a new login"
@@ -281,8 +286,8 @@ class SourceSession:
             await self.settle()
 
     async def settle(self) -> None:
-        """Wait until all passed-on commands are answered, so that the relay may use both
-        connections.
+        """Wait until the source has answered all forwarded commands, so that the relay may itself
+        write to the client or query the source.
         """
         if self._copy is not None:
             self.charset = await self._copy.settle()

@@ -73,7 +73,7 @@ def rewritten(
     """
     if len(text) > STATEMENT_CHARS_MAX:
         return text
-    # Bytes that are not UTF-8 come back as they were.
+    # Decode with surrogateescape, so that bytes that are not UTF-8 survive the rewrite unchanged.
     sql = text.decode(errors="surrogateescape")
     if first_words(sql)[0] not in _REWRITABLE_VERBS or not any(
         map(sql.lower().__contains__, _REWRITE_KEYWORDS)
@@ -165,7 +165,8 @@ def _alias_edits(sql: str, tokens: Sequence[Token], edits: Sequence[_Edit]) -> I
 
 def _columns(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
     """Yield the indexes of the first and last token of each column of each SELECT."""
-    starts: list[int | None] = [None]  # the current column's first token, by depth
+    # For each depth of parentheses, this holds the index of the current column's first token.
+    starts: list[int | None] = [None]
     for at, token in enumerate(tokens):
         operator = token.text if token.kind is Kind.OPERATOR else ""
         is_clause = token.is_word(*_CLAUSES) and tokens[at - 1].text != "."

@@ -135,16 +135,20 @@ class BinlogServer:
         accounts.
         """
         self.gone = gone
-        """Returns the error for replicas when there is nothing to read any more."""
+        """A function that returns the error to send to replicas if this server has nothing left to
+        serve, and otherwise None.
+        """
         self.tell_members = tell_members
-        """Reports the dumps that have ended (see `take_left`) to the other members."""
+        """A function that reports the ended binlog dumps (see `take_left`) to the other nodes of
+        the cluster.
+        """
         self.source_access = source_access
         self.passes_through = False
         """Whether any user's statements go to the source."""
         self._handed_over: set[Connection] = set()
         self.recovered: set[str] = set()
-        """The recovery users whose server has received everything and disconnected. A caller
-        collects and removes them.
+        """The users of point-in-time recoveries whose database server has received everything and
+        disconnected. A caller collects and removes the names.
         """
         self.properties = properties
         self.dumper = dumper
@@ -210,7 +214,9 @@ class BinlogServer:
         Returns the address with the real port. After a ListenError nothing has changed.
         """
         async with self._changing:
-            with trio.move_on_after(BEGIN_SECONDS_MAX):  # the channel may have just been added
+            # Wait briefly for `run` to begin, because the replication channel may have just been
+            # added.
+            with trio.move_on_after(BEGIN_SECONDS_MAX):
                 await self._begun.wait()
             if self._nursery is None:
                 raise ListenError(f"not listening on {address} yet", hint="repeating is safe")
@@ -255,7 +261,9 @@ class BinlogServer:
             self._end_refused()
         for connection in (*self.connections, *self._handed_over):
             if is_gone and connection.dump is not None:
-                continue  # it ends as soon as the replica has received the error
+                # Leave this dump running, because it ends as soon as the replica has received the
+                # error.
+                continue
             connection.stopping = True
             connection.scope.cancel()
 

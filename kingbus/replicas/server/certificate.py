@@ -144,7 +144,8 @@ class LoginKey:
         key = serialization.load_pem_private_key(
             pem.reveal().encode(),
             password=None,
-            unsafe_skip_rsa_key_validation=True,  # takes 0.1 s; the cluster made the key
+            # Skip the validation, which takes 0.1 s, because the cluster generated this key itself.
+            unsafe_skip_rsa_key_validation=True,
         )
         assert isinstance(key, rsa.RSAPrivateKey), "it was made here"
         self._keys = (auth.PrivateKey(key), *self._keys[:1])

@@ -90,7 +90,9 @@ class Client:
 
     @property
     def server(self) -> ServerContext:
-        """The server that has the connection now; a login may pass it to another channel."""
+        """The binlog server that currently owns the connection. A login may move the connection to
+        the server of another replication channel.
+        """
         return self._login.server
 
     async def run(self) -> None:
@@ -177,8 +179,8 @@ class Client:
         at_login = login.queries
 
         def account() -> SourceAccount:
-            """Return the account with its current sealed password, which a new cluster key
-            changes.
+            """Return the user's account on the source, with its current encrypted password. The
+            ciphertext changes when the cluster gets a new key.
             """
             now = self.server.users.since(login)
             return now.queries if now and now.queries and now.queries == at_login else at_login
@@ -296,7 +298,8 @@ class Client:
     def _register(self, event: RegisterReplica) -> bytes:
         session = self._session
         if REPLICATION not in session.rights:
-            # A source answers 1045 here, and 1227 to a dump command.
+            # A MySQL source answers an unprivileged COM_REGISTER_SLAVE with error 1045, and a dump
+            # command with error 1227.
             self._login.note_attempt(is_refused=True)
             raise access_denied(session.user, session.host, using_password=True)
         self._connection.registered = event
@@ -317,8 +320,8 @@ class Client:
             return
         self._login.note_attempt(is_refused=False)
         if request.file_name == PROBE_FILE:
-            # This is kingbus's own trial login. It must not end the server's real dump, nor be
-            # recorded.
+            # This request is kingbus's own test of a login. It must not end the server's real dump,
+            # nor be recorded.
             await self._send_final_error(
                 fatal_dump_error("The trial login of kingbus has succeeded")
             )

@@ -51,7 +51,8 @@ class ClientDump:
         self._stream = stream
         if connection.login is not None and connection.login.tables:
             folds = server.properties.variable("lower_case_table_names") not in {None, "0"}
-            is_replica = request.is_server and connection.end is None  # and not a recovery
+            # A server in a point-in-time recovery does not count as a replica.
+            is_replica = request.is_server and connection.end is None
             kind = WithChangelogTables if is_replica else TablePatterns
             tables = kind.of(connection.login.tables, ignore_case=folds)
             request = replace(request, tables=tables)
@@ -89,7 +90,9 @@ class ClientDump:
             _log.info("dump ends", thread_id=thread_id)
 
     def _measure_acks(self) -> None:
-        """Update the semi-sync metrics when a dump starts or ends; one replica may have two."""
+        """Update the semi-sync metrics when a dump starts or ends. A replica that reconnects may
+        briefly have two dumps.
+        """
         dump = self._dump
         if not dump.request.semi_sync:
             return
@@ -174,7 +177,8 @@ class ClientDump:
         dump = self._dump
         try:
             if (plain := socket_of(self._stream)) is not None:
-                # Most replicas never send anything, and waiting in `receive_some` takes 2 kB more.
+                # Wait for the socket to become readable first. Most replicas never send anything,
+                # and waiting in `receive_some` takes 2 kB more memory.
                 await trio.lowlevel.wait_readable(plain)
             while data := await self._stream.receive_some(RECEIVE_BYTES):
                 if dump.request.semi_sync:

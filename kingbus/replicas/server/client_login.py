@@ -58,12 +58,15 @@ class ClientLogin:
         self._wire = wire
         self._protocol = wire.protocol
         self._slot = slot
-        self.is_server = False  # whether its attributes look like a server's
+        # This is true if the client's connection attributes look like those of a database server.
+        self.is_server = False
         self._is_prompt = False
         self._replica = ""
-        self._tool_process = ""  # only for a tool that repeats its refused logins
+        # This identifies the client's process, but only for a tool that repeats its refused logins.
+        self._tool_process = ""
         self.user = ""
-        self._owes_password = False  # whether the full password was requested
+        # This is true while the client has been asked for the full password and has not sent it.
+        self._owes_password = False
         self._delayed_seconds = 0.0
 
     async def run(self) -> bool:
@@ -170,7 +173,8 @@ class ClientLogin:
             return False
         server = self.server
         if server.has_identity and not await server.has_identity() and self.is_server:
-            # A replica would remember a server uuid that is about to change.
+            # Refuse replicas until the cluster's identity is known, because a replica would
+            # remember a server uuid that is about to change.
             await self._wire.farewell(
                 internal_error("this node is still starting; try again later")
             )
@@ -191,7 +195,8 @@ class ClientLogin:
             bound_to=login.channel,
             is_filtered=bool(login.tables),
             properties=properties,
-            # Both restart the packet numbers; see the decision on compression.
+            # Do not offer semi-sync on a compressed connection, because both features restart the
+            # packet sequence numbers.
             offers_semi_sync=properties.semi_sync and codec is None,
             offers_tls=server.ssl_context is not None,
             tls=(connection.secured.protocol, connection.secured.cipher),
@@ -219,7 +224,8 @@ class ClientLogin:
         elif self._protocol.capabilities & FORMAT_CAPABILITIES:
             raise internal_error(f"user {login.name} has changed during the login; connect again")
         else:
-            session.database = database  # checked by the source, if it is ever needed
+            # The source checks the database name later, if a statement is ever forwarded.
+            session.database = database
 
     async def _delay(self, seconds: float) -> None:
         """Wait until this login has been delayed by `seconds` in all."""
@@ -231,7 +237,8 @@ class ClientLogin:
             await trio.sleep(seconds - before)
 
     def note_attempt(self, *, is_refused: bool) -> None:
-        if self.is_server:  # a person's typing error is no fault of the cluster
+        # Record only database servers, because a person's mistyped password is no cluster problem.
+        if self.is_server:
             host = self._connection.host
             self.server.attempts.note(host, is_refused=is_refused, now=trio.current_time())
 

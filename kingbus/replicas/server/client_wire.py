@@ -32,14 +32,16 @@ VERSION_CHARACTERS_MAX = 60
 """MySQL's limit for the version string."""
 
 ANSWER_SECONDS_MAX = 60.0
-"""MySQL's net_write_timeout, for answers; dumps have a longer one, see `streams`."""
+"""The time limit for sending an answer to a client, like MySQL's net_write_timeout. Binlog dumps
+have a longer limit; see `streams`.
+"""
 
 FAREWELL_SECONDS_MAX = 1.0
 """The time limit for sending the last packet of a connection that is being closed."""
 
 
 class ClientGoneError(Exception):
-    """The client closed, or stopped reading."""
+    """The client closed the connection or stopped reading from it."""
 
 
 class ClientWire:
@@ -74,7 +76,7 @@ class ClientWire:
     async def farewell(self, error: MySQLError) -> None:
         """Send an error as the last packet of the connection, if the client still reads."""
         if self.is_sending:
-            return  # the error would land inside an unfinished answer
+            return  # Send nothing, because the error would land inside an unfinished answer.
         with trio.move_on_after(FAREWELL_SECONDS_MAX, shield=True):
             await self.stream.send_all(self.protocol.send_error(error))
 

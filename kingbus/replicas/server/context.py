@@ -47,7 +47,7 @@ class ServerContext(Protocol):
     tell_members: Callable[[], Awaitable[None]]
     source_access: SourceAccess | None
 
-    # Logins
+    # The following attributes are used for logins.
     passes_through: bool
     users: Users
     revoked: Revocations
@@ -62,7 +62,7 @@ class ServerContext(Protocol):
     @property
     def login_context(self) -> ssl.SSLContext | None: ...
 
-    # Handing a connection over to another channel
+    # The following methods move a connection to the server of another replication channel.
     @property
     def server_of(self) -> "Callable[[int], ServerContext | None]": ...
     def note_handed_over(self, connection: Connection) -> None: ...

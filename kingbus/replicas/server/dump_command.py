@@ -66,7 +66,8 @@ def request_of(
         not in {"0", "OFF"},
         wants_annotations=is_mariadb and bool(flags & MARIADB_SEND_ANNOTATE_ROWS),
         non_blocking=_is_non_blocking(command),
-        # This bit has another meaning for MariaDB's clients.
+        # Ignore the heartbeat flag for MariaDB, whose clients use the same bit with another
+        # meaning.
         heartbeat_v2_accepted=bool(flags & DumpFlag.USE_HEARTBEAT_EVENT_V2)
         and not variables.speaks_mariadb
         and not is_mariadb,

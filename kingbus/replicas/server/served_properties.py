@@ -115,7 +115,7 @@ class ClusterIdentity:
 
 
 class ReceiverStatus(Protocol):
-    """The status of the receiver."""
+    """The status of the receiver, the task on the leader that pulls the binlog from the source."""
 
     @property
     def status(self) -> str: ...
@@ -128,7 +128,9 @@ class ReceiverStatus(Protocol):
 
 
 class Purge(Protocol):
-    """Makes the cluster purge files; returns notes, raises MySQLError."""
+    """A callable that makes the cluster purge binlog files. It returns notes for the client, and
+    raises MySQLError.
+    """
 
     async def __call__(self, *, to: str, before: float | None) -> Sequence[Note]: ...
 
@@ -204,8 +206,9 @@ class ServedProperties(ClusterIdentity):
         """The files that are served from the archive; None if there is no archive."""
         self.hostname = hostname
         self.rising_names: Callable[[], RisingNames] | None = None
-        """Provides file names with ever-increasing numbers, for a client that is shown them instead
-        of the served names.
+        """A function that provides renumbered file names, whose numbers keep increasing across
+        changes of the source. It is set for connectors, which see these names instead of the normal
+        ones.
         """
 
     def with_rising_names(self) -> "ServedProperties":
@@ -244,7 +247,8 @@ class ServedProperties(ClusterIdentity):
         """
         own, servers = self._own_address(), dict(self._state().servers)
         if own is not None:
-            servers[0] = ServerConfig(started=True, address=str(own))  # not the id of any member
+            # Store this node's listener under the key 0, which is not the id of any cluster member.
+            servers[0] = ServerConfig(started=True, address=str(own))
         return reported_address(servers, 0, hostname=self.hostname, source=source)
 
     def node_for(self, replica: str) -> str:
@@ -271,8 +275,9 @@ class ServedProperties(ClusterIdentity):
             return "OFF" if config is not None and config.mode == POSITION else "ON"
         if source.mode != POSITION:
             return "ON"
-        # ON would promise dumps by GTID set. Each step towards ON starts a new file, whose
-        # transactions show the mode before the source is queried again.
+        # Never report ON here, because ON would promise dumps by GTID set. Each step of the source
+        # towards ON starts a new file, whose transactions reveal the mode before the source is
+        # queried again.
         has_gtids = source.gtid_mode == "ON" or self._has_gtids()
         return "ON_PERMISSIVE" if has_gtids else source.gtid_mode or "OFF"
 
@@ -285,7 +290,9 @@ class ServedProperties(ClusterIdentity):
 
     @property
     def flavor(self) -> str:
-        """`mysql` or `mariadb`: the source's, or the configured one before a source is known."""
+        """The kind of server that the relay presents itself as, `mysql` or `mariadb`. It is the
+        source's kind, or the configured kind before a source is known.
+        """
         state = self._state()
         given = state.source_config.flavor if state.source_config is not None else ""
         detected = state.source.flavor if state.source is not None else ""
@@ -293,7 +300,7 @@ class ServedProperties(ClusterIdentity):
 
     @property
     def binlog_checksum(self) -> str:
-        """CRC32 or NONE, as in the newest file."""
+        """The checksum algorithm of the newest binlog file: CRC32 or NONE."""
         files = self._state().files
         return "NONE" if files and files[-1].start.checksum_algorithm == 0 else "CRC32"
 
@@ -359,7 +366,9 @@ class ServedProperties(ClusterIdentity):
         return [(self._name_of(row), row.end_position) for row in (*before, *self._state().files)]
 
     def visible_position(self) -> tuple[str, int] | None:
-        """Return the file and position of the visible end, or None if there is no file."""
+        """Return the file and position at which the last complete, committed transaction ends, or
+        None if there is no file.
+        """
         state = self._state()
         return (self._name_of(state.files[-1]), state.visible.position) if state.files else None
 

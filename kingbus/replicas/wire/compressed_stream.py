@@ -28,9 +28,10 @@ _threads = trio.CapacityLimiter(COMPRESS_THREADS_MAX)
 
 
 class CompressedStream:
-    """Implements `streams.Stream` and `streams.SendsAtOnce`.
+    """A connection that uses MySQL's compressed protocol. It implements `streams.Stream` and
+    `streams.SendsAtOnce`.
 
-    One task may send while another one receives.
+    One task may send while another task receives.
     """
 
     takes_files = False

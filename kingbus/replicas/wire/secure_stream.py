@@ -30,9 +30,10 @@ RECEIVED_BYTES: Final = 16 << 10
 
 
 class SecureStream:
-    """Implements `streams.Stream` and `streams.SendsAtOnce`, over another stream.
+    """A TLS connection on top of another stream. It implements `streams.Stream` and
+    `streams.SendsAtOnce`.
 
-    One task may send while another one receives.
+    One task may send while another task receives.
     """
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, *, unread: bytes) -> None:

@@ -37,8 +37,8 @@ AT_ONCE_BYTES_MAX = 64 << 10
 """The largest buffer that `SendingSink.send` sends without letting other tasks run."""
 
 PIECE_BYTES = 384 << 10
-"""How many bytes are read from a file and encrypted at once: a third of a batch, which stays in the
-processor's cache.
+"""How many bytes are read from a file and encrypted at once. This much stays in the processor's
+cache.
 """
 
 SAMPLE_BYTES = 64 << 10
@@ -151,7 +151,8 @@ class SendingSink:
         self._direct = direct(stream)
         self._sending: trio.CancelScope | None = None
         self._seconds_max = SEND_SECONDS_MAX
-        self._sent_at_once = 0  # bytes sent since other tasks last ran
+        # This counts the bytes sent since other tasks last had a chance to run.
+        self._sent_at_once = 0
         self.is_broken = False
 
     @property
@@ -300,7 +301,8 @@ class _BufferedFileSender(_FileSender):
         except OSError as error:
             if may_block:
                 raise StorageError(f"cannot read packets of a segment: {error}") from error
-            return False  # also if the file system cannot read without blocking
+            # Let a thread retry. This also covers file systems that cannot read without blocking.
+            return False
         return may_block or self._count > 0
 
 
@@ -338,7 +340,8 @@ class _SendfileSender(_FileSender):
             for at in (*range(self._offset, end, SAMPLE_BYTES), end - 1):
                 read_cached(self._file, _SAMPLE, at)
         except OSError:
-            return False  # also if the check is unsupported; the thread reports real errors
+            # Use a thread, also if the check is unsupported. The thread reports any real error.
+            return False
         return True
 
     def _send_rest(self) -> bool:
