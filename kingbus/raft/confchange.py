@@ -24,7 +24,10 @@ from kingbus.raft.types import (
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The voters and learners; all ids in learners_next vote in the outgoing half."""
+    """The voters and learners of a Raft cluster.
+
+    `learners_next` are outgoing voters that become learners when the joint configuration is left.
+    """
 
     voters: JointConfig = field(default_factory=JointConfig)
     learners: frozenset[int] = frozenset()
@@ -64,7 +67,9 @@ class _ConfigurationDraft:
 
 
 class Changer:
-    """Computes the configuration and progress map after a change."""
+    """Computes the Raft membership, and the leader's replication progress for each member, that
+    result from a membership change.
+    """
 
     def __init__(
         self,
@@ -94,7 +99,11 @@ class Changer:
     def simple(
         self, changes: Iterable[ConfChangeSingle]
     ) -> tuple[Configuration, dict[int, Progress]]:
-        """Alter at most one voter and any number of learners. Raises ConfChangeError."""
+        """Compute a Raft membership change that needs no joint configuration: at most one voter and
+        any number of learners.
+
+        Raises ConfChangeError.
+        """
         draft = self._draft()
         if draft.outgoing:
             raise ConfChangeError("can't apply simple config change in joint config")

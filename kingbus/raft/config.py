@@ -52,26 +52,35 @@ class ReadOnlyOption(Enum):
 
 @dataclass(slots=True, kw_only=True)
 class RaftConfig:
-    """The parameters of one node. Sizes are in bytes."""
+    """The settings of one Raft node. Sizes are in bytes, and times are in ticks of the caller's
+    clock.
+    """
 
     id: int
     storage: Storage
     random: random.Random
-    """The source of election jitter. Each node needs its own seed, or all campaign at once."""
+    """The random generator that varies election timeouts. Each node needs its own seed, because
+    otherwise all nodes would start elections at once.
+    """
     election_tick: int = 10
     """The number of ticks without a leader before an election. The actual timeout is random, from
     this value up to twice this value.
     """
     heartbeat_tick: int = 1
-    """Ticks between the leader's heartbeats."""
+    """The number of clock ticks between two heartbeats of the Raft leader."""
     applied: int = 0
-    """The last applied index. Entries up to this index are not given to the host to apply again."""
+    """The index of the last Raft log entry that was applied before this start. Entries up to this
+    index are not applied again.
+    """
     conf_index: int = 0
-    """The index of the storage's ConfState, if that is above `applied`."""
+    """The Raft log index at which the stored membership (`ConfState`) took effect, if that index is
+    above `applied`.
+    """
     async_storage_writes: bool = False
     max_size_per_msg: int = 1 << 20
-    """Limit for the entries of one append message, so that a probe or a slow connection costs
-    little."""
+    """The maximum bytes of log entries in one append message. The limit keeps a rejected message or
+    a slow connection cheap.
+    """
     max_entries_per_msg: int = 0
     """Limit for the number of entries in one append message; 0: none.
 
@@ -83,17 +92,23 @@ class RaftConfig:
     `max_size_per_msg`.
     """
     max_uncommitted_entries_size: int = 0
-    """Limit for the leader's uncommitted payload, above which proposals are refused; 0: none."""
+    """The leader refuses proposals while more than this many bytes of entries are uncommitted. 0
+    means no limit.
+    """
     max_inflight_msgs: int = 256
     """Maximum number of unacknowledged append messages to one peer."""
     max_inflight_bytes: int = 0
-    """Maximum unacknowledged payload to one peer; 0: no limit."""
+    """The maximum bytes of log entries that may be sent to one peer without an acknowledgement. 0
+    means no limit.
+    """
     check_quorum: bool = False
     """Whether the leader steps down without a quorum, and followers of an active leader refuse to
     vote.
     """
     pre_vote: bool = False
-    """Ask whether an election could be won before raising the term."""
+    """Whether a node first asks the others if it could win an election, before it raises its term
+    and starts one.
+    """
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
     disable_proposal_forwarding: bool = False
     disable_conf_change_validation: bool = False

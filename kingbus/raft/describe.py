@@ -21,7 +21,9 @@ from kingbus.raft.types import (
 )
 
 DATA_SHOWN_MAX = 1024
-"""Maximum number of bytes shown of an entry's data."""
+"""At most this many bytes of a Raft log entry's data are shown when the entry is formatted as
+text.
+"""
 
 _OPERATIONS = {
     ConfChangeType.ADD_NODE: "v",
@@ -139,7 +141,9 @@ def describe_hard_state(hard_state: HardState) -> str:
 
 
 def describe_ready(ready: Ready) -> str:
-    """Format all parts of a Ready that are set, in the order in which the host must handle them."""
+    """Format the pending work of the Raft state machine (a `Ready`) as text, in the order in which
+    the caller must handle its parts.
+    """
     text = ""
     if ready.soft_state is not None:
         text += describe_soft_state(ready.soft_state) + "\n"

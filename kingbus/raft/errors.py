@@ -7,7 +7,7 @@ from kingbus.errors import KingbusError
 
 
 class RaftError(KingbusError):
-    """Base class of the core's errors."""
+    """The base class of all errors of the Raft state machine."""
 
 
 class ProposalDroppedError(RaftError):
@@ -21,25 +21,27 @@ class ProposalDroppedError(RaftError):
 
 
 class StepLocalMessageError(RaftError):
-    """A message of a type that only the node itself may produce came from outside."""
+    """A Raft message arrived from another node, although its type may only be produced by this node
+    itself.
+    """
 
     def __init__(self, message: str = "raft: cannot step raft local message") -> None:
         super().__init__(message)
 
 
 class StepPeerNotFoundError(RaftError):
-    """A response came from an id that is not in the present configuration."""
+    """A Raft response came from a node that is not a member of the cluster."""
 
     def __init__(self, message: str = "raft: cannot step as peer not found") -> None:
         super().__init__(message)
 
 
 class MalformedMessageError(RaftError):
-    """A message contradicts itself; it was ignored completely."""
+    """A Raft message was ignored completely, because its fields contradict each other."""
 
 
 class ConfChangeError(RaftError):
-    """A configuration change that the present configuration does not allow."""
+    """A change of the Raft membership is not allowed with the current voters and learners."""
 
 
 class DecodeError(RaftError):
@@ -47,21 +49,23 @@ class DecodeError(RaftError):
 
 
 class CompactedError(RaftError):
-    """The index is no longer in the log."""
+    """The requested Raft log entry is no longer stored, because the log was compacted."""
 
     def __init__(self, message: str = "requested index is unavailable due to compaction") -> None:
         super().__init__(message)
 
 
 class UnavailableError(RaftError):
-    """The index is not in the log yet."""
+    """The requested Raft log entry does not exist yet."""
 
     def __init__(self, message: str = "requested entry at index is unavailable") -> None:
         super().__init__(message)
 
 
 class UnreadableError(RaftError):
-    """The entry is in the log, but cannot be read now. The core asks again later."""
+    """The requested Raft log entry exists, but cannot be read at the moment. Raft retries the read
+    later.
+    """
 
 
 class SnapshotOutOfDateError(RaftError):

@@ -17,9 +17,11 @@ class Inflights:
         self.bytes_max = bytes_max
         self.bytes = 0
         self.count = 0
-        """Messages in the window."""
+        """The number of append messages that were sent to the peer and are not yet acknowledged."""
         self.is_full = messages_max <= 0
-        """True if no further message may be sent; the last one may exceed the limit in bytes."""
+        """Whether so many messages or bytes are unacknowledged that no further append may be sent
+        to the peer. The last message may exceed the byte limit.
+        """
         self._window: list[tuple[int, int]] = []
 
     def add(self, last_index: int, size: int) -> None:
@@ -49,7 +51,9 @@ class Inflights:
         self.is_full = self.count >= self.messages_max or 0 != self.bytes_max <= self.bytes
 
     def reset(self) -> None:
-        """Empty the window."""
+        """Forget all unacknowledged append messages, because replication to the peer starts
+        anew.
+        """
         self._window.clear()
         self.count = self.bytes = 0
         self.is_full = self.messages_max <= 0

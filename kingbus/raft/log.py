@@ -21,13 +21,15 @@ from kingbus.raft.types import (
 
 SEARCHED_BYTES_MAX = 64 << 20
 SEARCHED_ENTRIES_MAX = 1 << 15
-"""The limits, in bytes and entries, of one search for an unapplied configuration change, which
-blocks the host.
+"""One search of the Raft log for an unapplied membership change reads at most this many bytes and
+entries, because the search blocks the caller.
 """
 
 
 class RaftLog:
-    """Stable and unstable entries as one sequence."""
+    """Presents the Raft log entries that are on disk and those that are not yet durable as one
+    sequence.
+    """
 
     def __init__(
         self, storage: Storage, logger: Logger, *, max_applying_size: int = NO_LIMIT
@@ -45,7 +47,9 @@ class RaftLog:
         self._applying_paused = False
         self.is_unreadable = False
         """Whether the next entries to apply could not be read. Each tick resets this flag."""
-        self._searched = 0  # no configuration change is between `applied` and this index
+        # The entries after `applied` and up to this index are known to contain no membership
+        # change.
+        self._searched = 0
 
     def __str__(self) -> str:
         unstable = self.unstable
@@ -56,7 +60,7 @@ class RaftLog:
             f"len(unstable.Entries)={len(unstable.entries)}"
         )
 
-    # Where the log begins and ends
+    # These methods report where the log begins and ends.
 
     def first_index(self) -> int:
         """Return the index of the first stored entry, or of the next entry if the log is empty."""
@@ -108,7 +112,7 @@ class RaftLog:
         own_term, own_index = self.last_entry_id()
         return term > own_term or (term == own_term and index >= own_index)
 
-    # Growing
+    # These methods add entries to the log.
 
     def append(self, entries: list[Entry]) -> int:
         """Append entries, which may replace uncommitted ones; returns the last index."""
@@ -184,7 +188,7 @@ class RaftLog:
         self.committed = snapshot.index
         self.unstable.restore(snapshot)
 
-    # Committing and applying
+    # These methods track which entries are committed and applied.
 
     def commit_to(self, index: int) -> None:
         """Raise the commit index to `index`. A lower index than the current commit index is
@@ -212,7 +216,7 @@ class RaftLog:
         return min(self.committed, self.unstable.offset - 1)
 
     def has_next_committed(self, *, allow_unstable: bool) -> bool:
-        """Return whether there are committed entries that the host can be given to apply now."""
+        """Return whether there are committed Raft log entries that the caller can apply now."""
         return (
             not self._applying_paused
             and not self.is_unreadable
@@ -238,8 +242,8 @@ class RaftLog:
         return entries
 
     def accept_applying(self, index: int, size: int, *, allow_unstable: bool) -> None:
-        """Record that the entries up to `index`, of `size` bytes, were given to the host to
-        apply.
+        """Record that the Raft log entries up to `index`, of `size` bytes, were handed to the
+        caller to be applied.
         """
         assert self.applying <= index <= self.committed, (self.applying, index, self.committed)
         self.applying = index
@@ -259,7 +263,7 @@ class RaftLog:
         self._applying_size = max(self._applying_size - size, 0)
         self._applying_paused = self._applying_size >= self._max_applying_size
 
-    # Reading
+    # These methods read entries and snapshots.
 
     def snapshot(self) -> Snapshot:
         """Return the newest snapshot. Raises SnapshotTemporarilyUnavailableError."""
@@ -305,7 +309,8 @@ class RaftLog:
         """
         lo, hi = max(self.applied, self._searched) + 1, self.committed + 1
         if self.unstable.snapshot is not None:
-            # The configuration of a snapshot is active already.
+            # Skip the entries that the pending snapshot covers, because the snapshot's membership
+            # is already active.
             lo = max(lo, self.unstable.snapshot.index + 1)
         stop, room = min(hi, lo + SEARCHED_ENTRIES_MAX), SEARCHED_BYTES_MAX
         while lo < stop and room > 0:

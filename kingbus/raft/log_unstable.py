@@ -26,13 +26,15 @@ class Unstable:
         self.entries: list[Entry] = []
         self.offset = offset
         self.in_progress = offset
-        """The first index that has not been given to the host for writing."""
+        """The first Raft log index that has not yet been handed to the caller to be written to
+        disk.
+        """
         self.snapshot_in_progress = False
         self._logger = logger
 
     def first_index(self) -> int | None:
-        """Return the log's first index if an unstable snapshot determines it, and otherwise
-        None.
+        """Return the Raft log's first index if a snapshot that is not yet durable determines it,
+        and otherwise None.
         """
         return None if self.snapshot is None else self.snapshot.index + 1
 
@@ -56,21 +58,27 @@ class Unstable:
         return None
 
     def next_entries(self) -> list[Entry]:
-        """Return the entries that have not yet been given to the host for writing."""
+        """Return the Raft log entries that have not yet been handed to the caller to be written to
+        disk.
+        """
         return self.entries[self.in_progress - self.offset :]
 
     @property
     def has_next_entries(self) -> bool:
-        """Whether some entries have not yet been given to the host for writing."""
+        """Whether some Raft log entries have not yet been handed to the caller to be written to
+        disk.
+        """
         return self.in_progress < self.offset + len(self.entries)
 
     def next_snapshot(self) -> Snapshot | None:
-        """Return the unstable snapshot, unless it has already been given to the host."""
+        """Return the snapshot that must be written to disk, or None if there is none or its write
+        has already begun.
+        """
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Record that all unstable entries and the snapshot have been given to the host for
-        writing.
+        """Record that the caller has begun to write all pending Raft log entries and the snapshot
+        to disk.
         """
         self.in_progress = self.offset + len(self.entries)
         if self.snapshot is not None:
@@ -104,7 +112,9 @@ class Unstable:
         self.in_progress = max(self.in_progress, self.offset)
 
     def stable_snapshot_to(self, index: int) -> None:
-        """Drop the snapshot at `index`, which the host has reported as durable."""
+        """Drop the snapshot at `index` from memory, because the caller has reported that it is on
+        disk.
+        """
         if self.snapshot is not None and self.snapshot.index == index:
             self.snapshot = None
             self.snapshot_in_progress = False
@@ -129,7 +139,7 @@ class Unstable:
             self.offset = self.in_progress = start
         else:
             self._logger.info("truncate the unstable entries before index %d", start)
-            # A new list, so that slices handed out do not change.
+            # Build a new list, so that slices that were returned earlier do not change.
             self.entries = self.entries[: start - self.offset] + entries
             self.in_progress = min(self.in_progress, start)
 

@@ -22,7 +22,9 @@ class ProgressState(Enum):
 
 
 class Progress:
-    """The leader's view of one peer; always match < next."""
+    """What the Raft leader knows about one peer's log, and which entries it sends next. `match` is
+    always below `next`.
+    """
 
     __slots__ = (
         "inflights",
@@ -54,7 +56,9 @@ class Progress:
         """The highest commit index sent to the peer."""
         self.state = ProgressState.PROBE
         self.pending_snapshot = 0
-        """The index of the snapshot being sent, in the snapshot state."""
+        """The Raft log index of the snapshot that is being sent to the peer, or 0 if no snapshot is
+        being sent.
+        """
         self.recent_active = recent_active
         """True if the peer answered since the last quorum check."""
         self.is_paused_by_flow = False
@@ -115,7 +119,8 @@ class Progress:
             if count > 0:
                 self.next += count
                 self.inflights.add(self.next - 1, size)
-            # A message that fills the window, or finds it full, is the last one until an answer.
+            # Pause sending to this peer until it answers, if the limit of unacknowledged messages
+            # has been reached.
             self.is_paused_by_flow = self.inflights.is_full
         else:
             assert self.state is ProgressState.PROBE, "sent entries while waiting for a snapshot"
@@ -154,7 +159,8 @@ class Progress:
                 return False
             self.next = self.match + 1
         else:
-            # Only one probe is in flight: an answer to another message is outdated.
+            # Ignore a rejection that does not answer the latest probe, because only one probing
+            # append is in flight at a time.
             if self.next - 1 != rejected:
                 return False
             self.next = max(min(rejected, hint + 1), self.match + 1)

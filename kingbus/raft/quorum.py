@@ -14,7 +14,7 @@ INFINITE_INDEX = 2**64 - 1
 
 
 class VoteResult(Enum):
-    """The state of a vote."""
+    """Whether a Raft election is won, lost or still undecided."""
 
     PENDING = "VotePending"
     LOST = "VoteLost"
@@ -102,7 +102,11 @@ class MajorityConfig:
 
 @dataclass(frozen=True, slots=True)
 class JointConfig:
-    """Two majorities that must both agree; the outgoing one is usually empty."""
+    """The voters during a Raft membership change: the new (incoming) and old (outgoing) sets, which
+    must both reach a majority.
+
+    Outside such a change, the outgoing set is empty.
+    """
 
     incoming: MajorityConfig = MajorityConfig()
     outgoing: MajorityConfig = MajorityConfig()
@@ -115,12 +119,14 @@ class JointConfig:
 
     @property
     def ids(self) -> frozenset[int]:
-        """The voters of either half."""
+        """The ids of all voters, in the old or the new membership."""
         return self.incoming.voters | self.outgoing.voters
 
     @property
     def is_joint(self) -> bool:
-        """True during a joint configuration."""
+        """Whether a Raft membership change is in progress, so that both the old and the new voters
+        must reach a majority.
+        """
         return bool(self.outgoing.voters)
 
     def committed_index(self, acknowledged: Callable[[int], int | None]) -> int:
@@ -131,8 +137,8 @@ class JointConfig:
         return min(index, self.outgoing.committed_index(acknowledged))
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return the vote's result, which is won if both halves are won, and lost if either half is
-        lost.
+        """Return the result of an election, which is won only if a majority of both the old and the
+        new voters agrees.
         """
         results = {self.incoming.vote_result(votes), self.outgoing.vote_result(votes)}
         if VoteResult.LOST in results:

@@ -56,7 +56,9 @@ from kingbus.raft.types import (
 )
 
 CAMPAIGN_TRANSFER = b"CampaignTransfer"
-"""The context of a vote request made by a leadership transfer, which overrides the lease."""
+"""This value marks a vote request that results from a leadership transfer. Nodes consider such a
+request even while they still hear from the current leader.
+"""
 
 _VOTE_REQUESTS = frozenset((MessageType.VOTE, MessageType.PRE_VOTE))
 VOTES = _VOTE_REQUESTS | {MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
@@ -113,7 +115,9 @@ class Raft:
         self.read_states: list[ReadState] = []
         self.read_only = ReadOnly()
         self.reads_before_commit: list[Message] = []
-        """Reads that wait for the first commit of the leader's term."""
+        """The linearizable read requests that wait until this leader has committed an entry of its
+        own term.
+        """
         self._handlers = self._make_handlers()
 
         self.switch_to_configuration(
@@ -144,16 +148,16 @@ class Raft:
             last_term,
         )
 
-    # State that the host sees
+    # These properties expose the node's state to the caller.
 
     @property
     def hard_state(self) -> HardState:
-        """The state that must be durable."""
+        """The node's term, vote and commit index, which must be written to disk."""
         return HardState(self.term, self.vote, self.log.committed)
 
     @property
     def soft_state(self) -> SoftState:
-        """The state that need not be durable."""
+        """The known leader and this node's role, which need not be written to disk."""
         return SoftState(self.leader_id, self.role)
 
     @property
@@ -162,7 +166,7 @@ class Raft:
         own = self.progress.get(self.id)
         return own is not None and not own.is_learner and self.log.unstable.snapshot is None
 
-    # Sending
+    # These methods send messages to peers.
 
     def _send(self, message: Message) -> None:
         """Queue a message; sets the sender, and the term unless the message type sets its own."""
@@ -186,7 +190,9 @@ class Raft:
         self._send(replace(message, to=self.leader_id, term=0))
 
     def send_append(self, to: int) -> None:
-        """Send an append, which may be empty: it carries the commit index."""
+        """Send the next log entries to a peer. The message is sent even without entries, because it
+        also carries the commit index.
+        """
         self.maybe_send_append(to, send_if_empty=True)
 
     def maybe_send_append(self, to: int, *, send_if_empty: bool) -> bool:
@@ -200,8 +206,9 @@ class Raft:
         max_size, max_count = self.config.max_size_per_msg, self.config.max_entries_per_msg
         try:
             previous_term = self.log.term(previous)
-            # With a full window an empty append is sent if requested: if all messages of the window
-            # were lost, its rejection makes the leader probe again.
+            # Send no entries if too many are unacknowledged. An empty append may still be sent: if
+            # all earlier messages were lost, its rejection makes the leader probe the peer's log
+            # again.
             if progress.state is not ProgressState.REPLICATE or not progress.inflights.is_full:
                 entries = self.log.entries(progress.next, max_size, max_count)
             else:
@@ -209,7 +216,8 @@ class Raft:
         except (CompactedError, UnavailableError):
             return self._maybe_send_snapshot(to, progress)
         except UnreadableError:
-            return False  # retried when the peer answers the next heartbeat
+            # Send nothing now. The read is retried when the peer answers the next heartbeat.
+            return False
         if not entries and not send_if_empty:
             return False
         self._send(
@@ -279,7 +287,7 @@ class Raft:
     def _send_timeout_now(self, to: int) -> None:
         self._send(Message(MessageType.TIMEOUT_NOW, to))
 
-    # Changing roles
+    # These methods change the node's role.
 
     def _reset(self, term: int) -> None:
         assert term >= self.term, f"term would fall from {self.term} to {term}"
@@ -308,7 +316,9 @@ class Raft:
             )
 
     def become_follower(self, term: int, leader_id: int) -> None:
-        """Follow `leader_id` (0: unknown) in `term`."""
+        """Make this node a follower of `leader_id` in `term`. A `leader_id` of 0 means that the
+        leader is unknown.
+        """
         self._reset(term)
         self.leader_id = leader_id
         self.role = Role.FOLLOWER
@@ -323,7 +333,7 @@ class Raft:
 
     def _become_pre_candidate(self) -> None:
         assert self.role is not Role.LEADER, "a leader does not campaign"
-        # Term and vote stay: a pre-vote changes nothing.
+        # Keep the term and the vote, because a pre-vote only asks whether an election could be won.
         self.votes = {}
         self.leader_id = NONE
         self.role = Role.PRE_CANDIDATE
@@ -341,7 +351,8 @@ class Raft:
         # all current entries are applied. Searching the log for such a change would cost more than
         # this caution.
         self.pending_conf_index = self.log.last_index()
-        # Entries of older terms are committed only together with one of this term (paper, 5.4.2).
+        # Append an empty entry, because entries of older terms are committed only together with an
+        # entry of this term (Raft paper, 5.4.2).
         appended = self._append_proposal([Entry(0, 0)])
         assert appended, "the empty entry of a new leader is never refused"
         self.logger.info("%x became leader at term %d", self.id, self.term)
@@ -352,7 +363,7 @@ class Raft:
         )
         self.vote = candidate
 
-    # Time
+    # These methods advance the election and heartbeat timers.
 
     def tick(self) -> None:
         """Advance the election or heartbeat timer by one tick."""
@@ -374,13 +385,14 @@ class Raft:
             self.election_elapsed = 0
             if self.config.check_quorum:
                 self.step(Message(MessageType.CHECK_QUORUM, from_=self.id))
-            # The transfer failed: continue to lead.
+            # Abandon any leadership transfer, because it has not succeeded within an election
+            # timeout.
             self.lead_transferee = NONE
         if self.role is Role.LEADER and self.heartbeat_elapsed >= self.config.heartbeat_tick:
             self.heartbeat_elapsed = 0
             self.step(Message(MessageType.BEAT, from_=self.id))
 
-    # Messages: the term first, then the type
+    # These methods dispatch a message, first by its term and then by its type.
 
     def step(self, message: Message) -> None:
         """Process one message. Raises ProposalDroppedError and MalformedMessageError."""
@@ -497,7 +509,7 @@ class Raft:
                 message.term,
             )
 
-    # Elections
+    # These methods run elections.
 
     def _hup(self, *, pre_vote: bool, transfer: bool = False) -> None:
         if self.role is Role.LEADER:
@@ -603,7 +615,9 @@ class Raft:
     def _candidate_vote_response(self, message: Message) -> None:
         pre_vote = self.role is Role.PRE_CANDIDATE
         if pre_vote != (message.type is MessageType.PRE_VOTE_RESP):
-            return  # an answer to the other kind of campaign
+            # Ignore a vote response during a pre-vote, and a pre-vote response during a real
+            # election.
+            return
         self.logger.info(
             "%x received %s%s from %x at term %d",
             self.id,
@@ -631,10 +645,11 @@ class Raft:
                 self._become_leader()
                 self.broadcast_append()
         elif result is VoteResult.LOST:
-            # An answer to a pre-vote for the next term does not begin that term.
+            # Return to being a follower in this node's own term, because a lost pre-vote for the
+            # next term does not begin that term.
             self.become_follower(self.term, NONE)
 
-    # Followers and candidates
+    # These methods handle a leader's messages on followers and candidates.
 
     def _follow_append(self, message: Message) -> None:
         self._follow(message)
@@ -650,7 +665,9 @@ class Raft:
         self._handle_snapshot(message)
 
     def _follow(self, message: Message) -> None:
-        """Take the sender as leader of this term."""
+        """Accept the message's sender as the leader of this term, and restart the election
+        timer.
+        """
         if self.role is Role.FOLLOWER:
             self.election_elapsed = 0
             self.leader_id = message.from_
@@ -747,8 +764,8 @@ class Raft:
         # changed.
         restored = self._configuration_from_state(snapshot.conf_state, snapshot.index)
         self.log.restore(snapshot)
-        # A configuration newer than the snapshot's stays: returning to an older one would undo a
-        # committed change.
+        # Remember the index of the snapshot's membership, which may be newer than the snapshot.
+        # Applying older membership changes again would undo a committed change.
         self.conf_index = max(snapshot.conf_index, snapshot.index)
         self.switch_to_configuration(*restored)
         last_term, last_index = self.log.last_entry_id()
@@ -773,7 +790,7 @@ class Raft:
             max_inflight_bytes=self.config.max_inflight_bytes,
         )
 
-    # Follower
+    # These methods handle the messages that only a follower acts on.
 
     def _follower_proposal(self, message: Message) -> None:
         if self.leader_id == NONE:
@@ -807,12 +824,13 @@ class Raft:
             self.term,
             message.from_,
         )
-        # No pre-vote: the leader has just asked to be replaced.
+        # Start the election without a pre-vote, because the leader has just asked to be replaced.
         self._hup(pre_vote=False, transfer=True)
 
     def _follower_forget_leader(self, _message: Message) -> None:
         if self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
-            # The leader may answer reads because nobody can be elected during its lease.
+            # Refuse to forget the leader, because lease-based reads rely on nobody being elected
+            # during the leader's lease.
             self.logger.error("ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
             return
         if self.leader_id != NONE:
@@ -832,7 +850,7 @@ class Raft:
     def _follower_read_index_response(self, message: Message) -> None:
         self.read_states.append(ReadState(message.index, message.context))
 
-    # The leader takes proposals
+    # These methods handle proposals on the leader.
 
     def _leader_proposal(self, message: Message) -> None:
         assert message.entries, "a proposal has entries"
@@ -935,7 +953,8 @@ class Raft:
         return True
 
     def _reduce_uncommitted_size(self, size: int) -> None:
-        # Entries proposed before this node became leader were not counted: never go below 0.
+        # Never let the uncommitted size fall below 0, because entries proposed before this node
+        # became leader were not counted.
         self.uncommitted_size = max(self.uncommitted_size - size, 0)
 
     def maybe_commit(self) -> bool:
@@ -949,7 +968,7 @@ class Raft:
         progress = self.progress.get(peer)
         return None if progress is None else progress.match
 
-    # Answers from peers
+    # These methods handle the peers' responses on the leader.
 
     def _leader_append_response(self, message: Message) -> None:
         progress = self._progress_of_sender(message)
@@ -992,7 +1011,8 @@ class Raft:
             self.send_append(peer)
         if peer == self.id:
             return
-        # The window may have room for several messages now.
+        # Send as many appends as possible, because the acknowledgement may have made room for
+        # several messages.
         while self.maybe_send_append(peer, send_if_empty=False):
             pass
         if peer == self.lead_transferee and progress.match == self.log.last_index():
@@ -1011,7 +1031,8 @@ class Raft:
         )
         next_probe = message.reject_hint
         if message.log_term > 0:
-            # Where this log has higher terms at or below the hint, the two cannot match either.
+            # Also skip back over this log's entries whose term is above the peer's hint, because
+            # those entries cannot match the peer's log either.
             next_probe, _ = self.log.find_conflict_by_term(message.reject_hint, message.log_term)
         if progress.maybe_decrease(message.index, next_probe):
             self.logger.debug("%x decreased progress of %x to [%s]", self.id, peer, progress)
@@ -1024,7 +1045,8 @@ class Raft:
         if progress is None:
             return
         progress.recent_active = True
-        # Unlike in etcd, a peer may decline appends until its next answer.
+        # Pause appends if the peer asks for it. Unlike in etcd, a peer may decline appends until
+        # its next heartbeat response.
         progress.is_paused_by_flow = message.reject
         if progress.match < self.log.last_index() or progress.state is ProgressState.PROBE:
             self.send_append(message.from_)
@@ -1054,7 +1076,8 @@ class Raft:
         progress = self._progress_of_sender(message)
         if progress is None:
             return
-        # Messages in flight are probably lost: do not stream more after them.
+        # Stop streaming entries to the unreachable peer, because the messages in flight are
+        # probably lost.
         if progress.state is ProgressState.REPLICATE:
             progress.become_probe()
         self.logger.debug(
@@ -1070,7 +1093,7 @@ class Raft:
             self.logger.debug("%x no progress available for %x", self.id, message.from_)
         return progress
 
-    # The leader's timeouts, and leadership transfer
+    # These methods handle the leader's timers and leadership transfers.
 
     def _leader_beat(self, _message: Message) -> None:
         self.broadcast_heartbeat()
@@ -1135,7 +1158,7 @@ class Raft:
         else:
             self.send_append(transferee)
 
-    # Reads on the leader
+    # These methods handle linearizable reads on the leader.
 
     @property
     def _has_committed_in_term(self) -> bool:
@@ -1157,7 +1180,8 @@ class Raft:
 
     def _start_read(self, message: Message) -> None:
         read = PendingRead(message.from_ or self.id, message.context, self.log.committed)
-        # Check for this node's id, because the only voter may be another member.
+        # Compare the set of voters with this node's id instead of counting them, because the only
+        # voter may be another node.
         alone = self.configuration.voters.ids == {self.id}
         if alone or self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
             self._answer_read(read)
@@ -1190,10 +1214,11 @@ class Raft:
                 )
             )
 
-    # Applying
+    # These methods record which entries have been applied.
 
     def _applied_to(self, index: int, size: int) -> None:
-        # A snapshot may have replaced entries that were being applied.
+        # Never lower the applied index, because a snapshot may have replaced the entries that were
+        # being applied.
         index = max(index, self.log.applied)
         self.log.applied_to(index, size)
         if (
@@ -1222,7 +1247,7 @@ class Raft:
         self.log.unstable.stable_snapshot_to(snapshot.index)
         self._applied_to(snapshot.index, 0)
 
-    # Configuration
+    # These methods change the cluster's membership.
 
     def _changer(self) -> confchange.Changer:
         return confchange.Changer(
@@ -1234,7 +1259,9 @@ class Raft:
         )
 
     def apply_conf_change(self, change: ConfChangeV2, index: int) -> ConfState:
-        """Make a committed change active, unless the configuration is from `index` or later."""
+        """Apply a committed membership change from Raft log entry `index`, unless the current
+        membership already includes that change.
+        """
         if 0 < index <= self.conf_index:
             return self.configuration.conf_state
         changed = self._changer().change(change)
@@ -1244,7 +1271,11 @@ class Raft:
     def switch_to_configuration(
         self, configuration: confchange.Configuration, progress: dict[int, Progress]
     ) -> ConfState:
-        """Make a configuration active; a leader acts on the consequences."""
+        """Make a new set of voters and learners the current membership.
+
+        A leader also commits any entries that the new majority has, contacts new members, and may
+        step down if it was removed.
+        """
         self.configuration = configuration
         self.progress = progress
         self.logger.info("%x switched to configuration %s", self.id, configuration)

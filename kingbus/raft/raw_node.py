@@ -56,7 +56,9 @@ _WITHOUT_PROGRESS: dict[int, ProgressStatus] = {}
 
 
 class RawNode:
-    """One Raft node without threads, clocks or I/O. The module describes the order of calls."""
+    """The interface to one Raft state machine, which has no threads, clocks or I/O of its own. The
+    module's docstring describes the order of calls.
+    """
 
     def __init__(self, config: RaftConfig) -> None:
         self._raft = Raft(config)
@@ -65,7 +67,9 @@ class RawNode:
         self._previous_hard_state = self._raft.hard_state
         self._steps_on_advance: list[Message] = []
         self.steady = SteadyCore(self._raft)
-        """The fast path for the usual messages; see the module `steady`."""
+        """The fast path that replicates one entry at a time while leader and membership stay the
+        same; see the module `steady`.
+        """
 
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
         """Start an empty log with these members (id, context), by committed AddNode entries.
@@ -77,7 +81,9 @@ class RawNode:
             raise RaftError("must provide at least one peer to bootstrap")
         if raft.log.last_index() != 0:
             raise RaftError("can't bootstrap a nonempty log")
-        self._previous_hard_state = HardState()  # Makes the first Ready carry the hard state.
+        # Reset the last reported term, vote and commit index, so that the first `Ready` makes the
+        # caller write them to disk.
+        self._previous_hard_state = HardState()
         raft.become_follower(1, NONE)
         changes = [
             ConfChange(ConfChangeType.ADD_NODE, peer, context=context) for peer, context in peers
@@ -89,12 +95,12 @@ class RawNode:
             ]
         )
         raft.log.commit_to(len(changes))
-        # Apply the changes at once, so that the first election need not wait for the host. The host
-        # applies them again later, without further effect.
+        # Apply the initial membership at once, so that the first election need not wait for the
+        # caller. The caller applies these changes again later, without further effect.
         for change in changes:
             raft.apply_conf_change(change.as_v2(), 0)
 
-    # Called by the host
+    # The caller feeds time, messages and proposals to Raft through these methods.
 
     def tick(self) -> None:
         """Advance the node's logical clock by one tick."""
@@ -153,7 +159,9 @@ class RawNode:
         return self._raft.apply_conf_change(change.as_v2(), index)
 
     def transfer_leader(self, transferee: int) -> None:
-        """Ask this member to become leader; tried for one election timeout."""
+        """Start transferring the Raft leadership to the node `transferee`. The transfer is
+        abandoned after one election timeout.
+        """
         self._raft.step(Message(MessageType.TRANSFER_LEADER, from_=transferee))
 
     def forget_leader(self) -> None:
@@ -177,10 +185,12 @@ class RawNode:
         """
         self._raft.step(Message(MessageType.SNAP_STATUS, from_=peer, reject=not ok))
 
-    # What the host has to do
+    # These methods tell the caller what to write, send and apply.
 
     def has_ready(self) -> bool:
-        """Return whether `ready()` would return any work for the host."""
+        """Return whether Raft has anything for the caller to write, send or apply, which `ready()`
+        would return.
+        """
         raft = self._raft
         unstable = raft.log.unstable
         return bool(
@@ -211,8 +221,8 @@ class RawNode:
         return raft.hard_state
 
     def ready(self) -> Ready:
-        """Return all the work that the host must do now, which the core then considers in
-        progress.
+        """Return everything that the caller must now write, send and apply. Raft considers that
+        work in progress from then on.
         """
         raft, log = self._raft, self._raft.log
         assert not self._steps_on_advance, "two Readys without advance() between them"
@@ -266,7 +276,8 @@ class RawNode:
 
     def _add_storage_messages(self, ready: Ready) -> None:
         raft = self._raft
-        # The hard state may be only a new commit index, which needs no sync of its own.
+        # Queue a write to storage if anything has changed. A change of only the commit index needs
+        # no sync of its own.
         if (
             ready.entries
             or ready.hard_state is not None
@@ -327,15 +338,15 @@ class RawNode:
         )
 
     def advance(self) -> None:
-        """Report that the host has completed the last Ready. Use this only with synchronous storage
-        writes.
+        """Report that the caller has written, sent and applied everything in the last `Ready`. Use
+        this only with synchronous storage writes.
         """
         assert not self._async, "advance() is not for asynchronous storage writes"
         steps, self._steps_on_advance = self._steps_on_advance, []
         for message in steps:
             self._raft.step(message)
 
-    # Queries
+    # These methods and properties report the node's status.
 
     def status(self) -> Status:
         """Return a copy of the node's complete status."""
@@ -391,12 +402,12 @@ class RawNode:
 
     @property
     def leader_id(self) -> int:
-        """The leader as known here, 0 if unknown."""
+        """The id of the Raft leader as far as this node knows, or 0 if no leader is known."""
         return self._raft.leader_id
 
     @property
     def role(self) -> Role:
-        """The node's role."""
+        """This node's Raft role: follower, pre-candidate, candidate or leader."""
         return self._raft.role
 
     @property
@@ -411,7 +422,7 @@ class RawNode:
 
     @property
     def applied(self) -> int:
-        """The highest index that the host has reported as applied."""
+        """The highest Raft log index that the caller has reported as applied."""
         return self._raft.log.applied
 
     @property
@@ -441,7 +452,7 @@ class RawNode:
 
     @property
     def conf_state(self) -> ConfState:
-        """The present configuration."""
+        """The current Raft membership: the ids of the voters and learners."""
         return self._raft.configuration.conf_state
 
     @property

@@ -10,7 +10,9 @@ from dataclasses import dataclass
 
 CONTEXT_SIZE = 8
 PENDING_MAX = 1 << 16
-"""Maximum number of waiting requests; more than any host has clients."""
+"""At most this many linearizable read requests may wait for the leader to confirm its leadership.
+No node has that many clients.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +27,9 @@ class PendingRead:
 
 
 class ReadOnly:
-    """The queue of waiting requests, and what each peer has acknowledged."""
+    """Queues linearizable read requests until a majority has confirmed, by answering a heartbeat,
+    that this node still leads.
+    """
 
     __slots__ = ("_acknowledged", "_pending", "_released")
 
@@ -39,21 +43,27 @@ class ReadOnly:
 
     @property
     def is_full(self) -> bool:
-        """True if no further request is accepted."""
+        """Whether so many linearizable read requests are waiting that no further request is
+        accepted.
+        """
         return len(self._pending) >= PENDING_MAX
 
     @property
     def last_sequence(self) -> int:
-        """The number of the newest request."""
+        """The sequence number of the newest linearizable read request."""
         return self._released + len(self._pending)
 
     @property
     def heartbeat_context(self) -> bytes:
-        """The context of a heartbeat, which confirms leadership for every waiting request."""
+        """The bytes to send with a heartbeat, so that the responses confirm the leadership for all
+        waiting read requests.
+        """
         return self.last_sequence.to_bytes(CONTEXT_SIZE, "little") if self._pending else b""
 
     def add(self, read: PendingRead) -> None:
-        """Queue a request; the caller sends the heartbeats."""
+        """Queue a linearizable read request. The caller must send the heartbeats that confirm the
+        leadership.
+        """
         assert not self.is_full, "too many waiting reads"
         self._pending.append(read)
 

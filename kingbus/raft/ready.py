@@ -45,7 +45,9 @@ class ReadState:
 
 @dataclass(slots=True)
 class Ready:
-    """The work that the host must do now. An empty field means that nothing has changed there."""
+    """The entries and state that the caller of Raft must now write, the messages to send, and the
+    entries to apply. An empty field means no change.
+    """
 
     soft_state: SoftState | None = None
     hard_state: HardState | None = None

@@ -13,7 +13,9 @@ class ProgressStatus:
     match: int
     next: int
     state: str
-    """`StateProbe`, `StateReplicate` or `StateSnapshot`."""
+    """How the leader replicates to this peer: `StateProbe` (searching for a common entry),
+    `StateReplicate` (streaming) or `StateSnapshot`.
+    """
     is_learner: bool
     is_paused: bool
     recent_active: bool
@@ -24,7 +26,9 @@ class ProgressStatus:
 
 @dataclass(frozen=True, slots=True)
 class BasicStatus:
-    """The part of the status that is cheap: it does not grow with the number of members."""
+    """The part of a Raft node's status that is cheap to compute, because it does not grow with the
+    number of members.
+    """
 
     id: int
     leader_id: int
@@ -38,7 +42,9 @@ class BasicStatus:
 
 @dataclass(frozen=True, slots=True)
 class Status(BasicStatus):
-    """The complete status; `progress` is empty except on the leader."""
+    """The complete status of a Raft node. `progress` describes replication to each peer, and is
+    empty except on the leader.
+    """
 
     conf_state: ConfState
     progress: dict[int, ProgressStatus]

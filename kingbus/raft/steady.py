@@ -23,8 +23,8 @@ from kingbus.raft.ready import Role
 from kingbus.raft.types import APPEND_THREAD, Entry, EntryType, HardState, Message, MessageType
 
 UNAPPLIED_MAX: Final = 8
-"""If this many or more committed entries wait to be applied after the next one, a Ready gives them
-to the host together.
+"""If this many or more committed entries wait behind the next one, they are applied together
+through the general Raft path instead of one by one.
 """
 
 _LEADER: Final = Role.LEADER
@@ -37,7 +37,9 @@ _NO_ENTRY: Final = Entry(0, 0)
 
 
 class SteadyCore:
-    """The steady path of one `RawNode`."""
+    """A fast path through the Raft state machine, which replicates one entry at a time while the
+    leader and the membership stay the same.
+    """
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
@@ -47,16 +49,26 @@ class SteadyCore:
         # the rest of this path. An entry of the current term is never replaced, so they stay valid
         # for the term.
         self._newest = self._before = _NO_ENTRY
-        self._committed_in = 0  # the last term in which this node, as leader, has committed
-        self._leader_id = 0  # the leader at the time when the newest entry was appended
-        self._acknowledger = 0  # Who sent the last acknowledgement; 0 if it moved the commit.
+        # This is the last term in which this node has committed an entry as leader.
+        self._committed_in = 0
+        # This is the id of the node that was leader when the newest entry was appended.
+        self._leader_id = 0
+        # This is the id of the node that sent the last acknowledgement, or 0 if that
+        # acknowledgement advanced the commit index.
+        self._acknowledger = 0
         self.has_messages = False
-        """Whether the last call has left messages for a Ready."""
+        """Whether the last call has queued Raft messages that the caller must fetch with
+        `RawNode.ready`.
+        """
 
-    # Appending
+    # These methods append entries.
 
     def propose(self, data: bytes, checksum: int) -> tuple[Entry, list[Message]] | None:
-        """Append an entry as leader; returns it, and the appends to send before writing it."""
+        """Append an entry to the leader's log on the fast path, and return it with the messages to
+        send to peers before writing it.
+
+        Returns None, with nothing changed, if the caller must use `RawNode.propose` instead.
+        """
         raft, unstable = self._raft, self._unstable
         term, index, commit = raft.term, unstable.offset, self.log.committed
         if (
@@ -153,15 +165,18 @@ class SteadyCore:
         return Message(_APP_RESP, raft.leader_id, raft.id, raft.term, 0, unstable.offset - 1)
 
     def hard_state(self) -> HardState:
-        """Return the hard state to write together with the newest entry."""
+        """Return the Raft term, vote and commit index that must be written to disk together with
+        the newest entry.
+        """
         raft = self._raft
         return HardState(raft.term, raft.vote, self.log.committed)
 
     def written(self) -> Message | None:
-        """Record that the entry from `propose` or `append` is durable. Requires that the core
-        `is_unchanged`.
+        """Record that the entry from `propose` or `append` is now on disk. Call this only while
+        `is_unchanged` is true.
 
-        Returns a follower's acknowledgement. On a leader it returns None, and `notices` may follow.
+        On a follower, returns the acknowledgement to send to the leader. On a leader it returns
+        None, and `notices` may follow.
         """
         raft, unstable, index = self._raft, self._unstable, self._newest.index
         unstable.entries, unstable.offset = [], index + 1
@@ -170,7 +185,8 @@ class SteadyCore:
         everybody, voters = raft.progress, raft.configuration.voters.incoming.voters
         own = everybody[raft.id]
         own.match, own.next, own.recent_active = index, index + 1, True
-        # Everything before the entry was committed when it was proposed.
+        # Count votes only for this entry, because all earlier entries were committed when it was
+        # proposed.
         votes, self._acknowledger = 0, raft.id
         for voter in voters:
             votes += 1 if everybody[voter].match >= index else -1
@@ -179,8 +195,11 @@ class SteadyCore:
         return None
 
     def is_unchanged(self) -> bool:
-        """Return whether nothing unusual happened during a slow write, so `written` may replace
-        `late`'s responses.
+        """Return whether the term, the leader and the log stayed the same while the newest entry
+        was written to disk.
+
+        If so, the caller may finish the write with `written`; otherwise it must use the responses
+        from `late`.
         """
         raft, unstable, entry = self._raft, self._unstable, self._newest
         return (
@@ -192,8 +211,10 @@ class SteadyCore:
         )
 
     def late(self) -> list[Message]:
-        """Return the responses to step or send once the newest entry is durable, for use instead of
-        `written`.
+        """Return the Raft messages that report that the newest entry is on disk.
+
+        The caller processes these instead of calling `written` if the Raft state may have changed
+        during a slow write.
         """
         raft, entry = self._raft, self._newest
         term, index = entry.term, entry.index
@@ -202,7 +223,7 @@ class SteadyCore:
             Message(MessageType.STORAGE_APPEND_RESP, raft.id, APPEND_THREAD, term, term, index),
         ]
 
-    # Committing
+    # These methods commit entries.
 
     def acknowledge(self, message: Message) -> bool:
         """Accept the acknowledgement of a peer that was sent all entries, or return False if it
@@ -236,7 +257,8 @@ class SteadyCore:
             or index >= progress.next
         ):
             return False
-        if index <= progress.match:  # the answer to an empty append
+        # The peer has only answered an empty append, so just note that it is alive.
+        if index <= progress.match:
             progress.recent_active, self._acknowledger = True, raft.id
             return True
         progress.match, progress.recent_active = index, True
@@ -276,7 +298,7 @@ class SteadyCore:
         self.has_messages = bool(raft.messages)
         return notices
 
-    # Heartbeats
+    # These methods handle heartbeats.
 
     def heartbeat(self, message: Message) -> Message | None:
         """Accept the leader's heartbeat and return the answer, or return None if it needs
@@ -324,11 +346,13 @@ class SteadyCore:
         commit = progress.sent_commit = self.log.committed
         return Message(_APP, message.from_, raft.id, term, term, last, [], commit)
 
-    # Applying
+    # These methods hand out committed entries to be applied.
 
     def next_to_apply(self) -> Entry | bool:
-        """Return the next committed entry to apply, True if that needs a Ready, or False if there
-        is no entry.
+        """Return the next committed entry if it can be applied on the fast path.
+
+        Returns True if the caller must fetch the entries with `RawNode.ready` instead, and False if
+        there is nothing to apply.
         """
         log, term = self.log, self._raft.term
         index = log.applying + 1

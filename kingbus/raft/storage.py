@@ -69,15 +69,15 @@ class MemoryStorage:
     def __init__(self) -> None:
         self._hard_state = HardState()
         self._snapshot = Snapshot()
-        # The first element is a placeholder for the entry before the first: it has only term and
-        # index.
+        # The first element is a placeholder that holds only the term and index of the entry before
+        # the log's first entry.
         self._entries = [Entry(0, 0)]
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         return self._hard_state, self._snapshot.conf_state
 
     def set_hard_state(self, hard_state: HardState) -> None:
-        """Save the hard state."""
+        """Save Raft's term, vote and commit index in memory."""
         self._hard_state = hard_state
 
     def entries(self, lo: int, hi: int, max_size: int = NO_LIMIT) -> list[Entry]:

@@ -18,11 +18,15 @@ from kingbus.raft.errors import DecodeError
 _E = TypeVar("_E", bound=IntEnum)
 
 NONE = 0
-"""The id of no node: no leader, no vote."""
+"""The node id that stands for no node, used when there is no known leader or no vote."""
 APPEND_THREAD = 2**64 - 1
-"""The id of the host's append task, which receives MsgStorageAppend."""
+"""The pseudo node id of the local task that writes Raft log entries to disk. MsgStorageAppend
+messages are addressed to it.
+"""
 APPLY_THREAD = 2**64 - 2
-"""The id of the host's apply task, which receives MsgStorageApply."""
+"""The pseudo node id of the local task that applies committed entries. MsgStorageApply messages are
+addressed to it.
+"""
 STORAGE_THREADS = frozenset((APPEND_THREAD, APPLY_THREAD))
 NO_LIMIT = 2**64 - 1
 """A size limit that is never reached."""
@@ -134,7 +138,9 @@ class HardState:
 
     @property
     def is_empty(self) -> bool:
-        """True if there is nothing to save."""
+        """Whether the term, the vote and the commit index are all zero, so that there is nothing to
+        save.
+        """
         return self.term == 0 and self.vote == NONE and self.commit == 0
 
 
@@ -277,7 +283,9 @@ class ConfChangeV2:
 
     @property
     def auto_leave(self) -> bool:
-        """True if the leader leaves the joint configuration by itself."""
+        """Whether the leader ends the joint phase of this membership change (in which old and new
+        voters both count) automatically.
+        """
         return self.transition is not ConfChangeTransition.JOINT_EXPLICIT
 
     def encode(self) -> bytes:
@@ -299,7 +307,7 @@ class ConfChangeV2:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Parse a change. Raises DecodeError."""
+        """Decode a Raft membership change from its protobuf bytes. Raises DecodeError."""
         transition = ConfChangeTransition.AUTO
         changes: list[ConfChangeSingle] = []
         context = b""
@@ -312,7 +320,7 @@ class ConfChangeV2:
                 case 3, bytes():
                     context = value
                 case _:
-                    pass  # a field of a newer version, or of another wire type, is ignored
+                    pass  # Ignore a field that comes from a newer version or has another wire type.
         return cls(transition, tuple(changes), context)
 
 
@@ -347,7 +355,9 @@ class ConfChange:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Parse a change. Raises DecodeError."""
+        """Decode a Raft membership change of one operation from its protobuf bytes. Raises
+        DecodeError.
+        """
         kind, node_id, context, change_id = ConfChangeType.ADD_NODE, 0, b"", 0
         for number, value in _fields(data, "ConfChange"):
             match number, value:

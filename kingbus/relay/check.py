@@ -90,7 +90,8 @@ def _compare(
 ) -> Iterator[tuple[int, int]]:
     if again is None:
         return
-    # Rows of purged files are gone, even if the log still has their entries.
+    # Start comparing at the oldest stored binlog file, because the database rows of purged files
+    # are gone even if the log still has their entries.
     first = stored.files[0].first_index if stored.files else 0
     rows = _RowComparer(database, max(first, again.index + 1), stored.channel)
     while again.index < applied:
@@ -135,7 +136,9 @@ class _RowComparer:
         self._next = first
 
     def note(self, changes: Changes) -> None:
-        """Add the changes of one entry."""
+        """Collect the database rows that applying one Raft log entry adds, replaces or deletes, for
+        a later comparison.
+        """
         for index in changes.deleted_batches:
             self._made.pop(index, None)
         if changes.truncated_batch is not None:
@@ -145,7 +148,11 @@ class _RowComparer:
             self._made[changes.index] = changes.batch_row
 
     def compare(self, stop: int) -> None:
-        """Compare all rows below `stop`, which are final."""
+        """Compare the rebuilt rows for all Raft log entries below `stop` with the database, and
+        raise StateDiffersError at a difference.
+
+        The caller must be sure that no later entry changes those rows.
+        """
         while self._next < stop:
             stored = self._database.batch_rows(self._channel, self._next, ROWS_READ)
             end = stored[-1][0] + 1 if len(stored) == ROWS_READ else stop

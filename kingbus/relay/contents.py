@@ -33,7 +33,9 @@ from kingbus.pb import record_pb2
 from kingbus.relay.served_batch import ServedBatch
 
 NAMES_BYTES_MAX: Final = 32 << 10
-"""The maximum total size of the table names in one summary."""
+"""The maximum total size of the table names in the summary that lets a search skip a part of the
+binlog.
+"""
 TEXT_BYTES_MAX: Final = 64 << 10
 """No Bloom filter is built for a batch with more statement text than this, because most bits would
 be set.
@@ -142,13 +144,15 @@ class Contents:
 
 
 def may_have_statement(gtids: GtidSet, contents: Contents | None, words: Sequence[bytes]) -> bool:
-    """Return whether a part of the log with this summary may contain a statement that
-    `statements_with` finds.
+    """Return whether a part of the binlog may contain a statement with one of these words, judging
+    only by its GTIDs and its summary.
     """
     if contents is None:
         return True
     if contents.has_compressed and (not gtids or any(map(is_key, gtids.uuids()))):
-        return True  # MariaDB compresses statements too, MySQL only rows
+        # Assume a match, because MariaDB can compress statements, which hides their words. MySQL
+        # compresses only row events.
+        return True
     return any(map(contents.may_contain_word, words))
 
 

@@ -26,8 +26,8 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.rising_names import RisingNames
 
 NEVER_LAST: Final = (1 << 63) - 1
-"""The `last_index` of the file with the chosen end. No row reaches it, because that file's ROTATE
-is not part of the ended log.
+"""A Raft log index that no entry reaches. It serves as `last_index` of the binlog file in which a
+point-in-time recovery ends, so that readers never get that file's ROTATE event.
 """
 
 _T = TypeVar("_T")
@@ -55,8 +55,8 @@ def _ended(file: FileRow, end: LogEnd) -> FileRow:
 
 
 class EndedState:
-    """The relay state as it was at a chosen end, as a `ServedState`. `live` returns the current
-    state.
+    """Presents the relay state as it was at the end point of a point-in-time recovery. `live`
+    returns the current state.
     """
 
     def __init__(self, live: Callable[[], ServedState], end: LogEnd) -> None:
@@ -74,8 +74,10 @@ class EndedState:
 
     @property
     def mariadb_position(self) -> Position:
-        """The MariaDB GTID position at the end. `recovery.ends` never chooses an end where a
-        sequence number has fallen.
+        """The MariaDB GTID position at the end point of the recovery.
+
+        The executed set is enough to compute it, because `recovery.ends` never chooses a point at
+        which a sequence number has gone backwards.
         """
         return Position.of(self._end.executed)
 
@@ -87,8 +89,10 @@ class EndedState:
 
     @property
     def given_up(self) -> GtidSet:
-        """The given-up GTIDs of earlier sources only. At the chosen end, the source of that time
-        had lost nothing yet.
+        """The GTIDs that earlier sources had lost, with an operator's consent, before the
+        recovery's end point.
+
+        Later losses are left out, because the source of that time had lost nothing yet.
         """
         live, last = self._live(), self.file(self._end.ordinal)
         given_up = live.given_up
@@ -99,7 +103,9 @@ class EndedState:
 
     @property
     def visible(self) -> VisibleEnd:
-        """The chosen end as a visible end, without a log index, which is not known here."""
+        """The recovery's end point, as the position up to which readers may read. It has no Raft
+        log index, which is not known here.
+        """
         file = self.file(self._end.ordinal)
         return VisibleEnd(
             file=self._end.ordinal,
@@ -154,8 +160,8 @@ class EndedState:
 
 
 class EndedLog:
-    """A view of a log that stops at a chosen end, for one reader. Implements
-    `served_rows.Readable`.
+    """A view of the binlog that stops at the end point of a point-in-time recovery, for one reader.
+    Implements `served_rows.Readable`.
     """
 
     def __init__(
@@ -178,7 +184,9 @@ class EndedLog:
         return self._log.reading()
 
     async def wait_beyond(self, visible: VisibleEnd) -> None:
-        """Wait for ever, because nothing follows the end."""
+        """Report that the reader has reached the recovery's end point, and wait for ever, because
+        no event follows that point.
+        """
         assert visible.file == self._end.ordinal
         self._reached()
         await trio.sleep_forever()

@@ -80,14 +80,18 @@ async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> 
 
 
 class _ChunkReader:
-    """One read of a file's events; see `read_chunk`."""
+    """Reads one byte range of a stored binlog file, by collecting the events from the Raft log
+    entries that hold it; see `read_chunk`.
+    """
 
     def __init__(self, log: ChannelLog, file: FileRow) -> None:
         self._log = log
         self._file = file
         self._parts: list[
             tuple[ServedBatch, slice, slice]
-        ] = []  # Each batch with its wanted packets, and the wanted bytes of their events.
+            # Each item is a batch, its wanted packets, and the wanted bytes of their events.
+            # bytes needed from those packets.
+        ] = []
 
     async def read(self, start: int, stop: int) -> bytes:
         row = await self._find(position_at(self._file, start))
@@ -116,8 +120,8 @@ class _ChunkReader:
         return row
 
     async def _begin_of(self, row: Row) -> int:
-        """Return the file offset of a row's first byte. At least one event must begin in the
-        row.
+        """Return the offset in the binlog file at which a batch of events begins. At least one
+        event must begin in that batch.
         """
         position = row.row.start_position
         if row.row.begins_in_event:
@@ -125,8 +129,10 @@ class _ChunkReader:
         return _offset_of(self._file, position)
 
     async def _take(self, walk: FileWalk, row: Row, at: int, start: int, stop: int) -> int:
-        """Collect the requested part of the row that begins at the offset `at`, and return the
-        row's end offset.
+        """Collect the bytes between the file offsets `start` and `stop` from the batch of events
+        that begins at offset `at`.
+
+        Returns the offset at which the batch ends.
         """
         inside = row.row.begins_in_event and row.row.start_position == row.row.end_position
         if inside:
@@ -135,7 +141,8 @@ class _ChunkReader:
             if end <= start:
                 return end
         batch = await walk.batch(row)
-        # Keep only the packets with the requested bytes, because a span may reach far beyond them.
+        # Keep only the packets with the requested bytes, because a merged batch may reach far
+        # beyond them.
         ends = at + event_ends(batch, row.row.packets)
         first, last = ends.searchsorted((start + 1, stop)).tolist()
         packets = slice(first, min(last + 1, row.row.packets))

@@ -14,8 +14,8 @@ from kingbus.relay.served_rows import Row, gtids_of
 from kingbus.relay.walk import FileWalk
 
 ENTRIES: Final = 512
-"""The number of entries before the position that are searched first. Each further round searches
-eight times as many.
+"""The search for the last GTIDs before a binlog position first reads this many Raft log entries.
+Each further round reads eight times as many.
 """
 
 
@@ -39,7 +39,7 @@ async def position_before(log: ChannelLog, file: FileRow, position: int) -> Posi
     ended = state.executed
     if following is not None:
         ended = GtidSet.decode(state.previous_gtids(following))
-    # Only these domains have transactions in the file.
+    # Search only for the MariaDB domains that have transactions in this binlog file.
     domains = {split_key(key)[0] for key in server_ends(ended.subtract(before))}
     first, entries, found = row.index + 1, ENTRIES, dict[int, tuple[int, int]]()
     while domains - found.keys() and first > file.first_index:

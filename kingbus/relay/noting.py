@@ -32,29 +32,33 @@ from kingbus.storage.errors import CorruptRecordError, FatalStorageError, Storag
 
 POLL_SECONDS: Final = 1.0
 STEP_ROWS: Final = 256
-"""The number of rows that one step adds to span notes, which takes a few milliseconds. Fewer rows
-wait until more arrive.
+"""The background task that summarizes the log handles this many Raft log entries in one step, which
+takes a few milliseconds. Fewer entries wait until more arrive.
 """
 STEP_BYTES: Final = 512 << 10
-"""The number of bytes that one step adds to span notes. This limits steps with large entries."""
+"""The background task that summarizes the log handles about this many bytes in one step. This
+limits steps with large entries.
+"""
 LIVE_PARTS: Final = 4
-"""While the log grows, each step is this many times smaller, because a step takes the interpreter
-lock from the event loop.
+"""While new transactions arrive, each step of summarizing the log is this many times smaller,
+because a step takes the interpreter lock from the event loop.
 """
 LIVE_BYTES_MAX: Final = 16 << 20
-"""With a larger backlog than this, steps have their full size even while the log grows, which costs
-less per byte.
+"""If more than this many bytes of log are not yet summarized, the background task takes full-size
+steps even while transactions arrive, which costs less per byte.
 """
 LOADED_BYTES: Final = 32 << 20
-"""No notes are built while the log grows by more than this many bytes per second. Entries are large
-at that rate, and the processor is needed to store them.
+"""The background task stops summarizing the log while the log grows by more than this many bytes
+per second. Entries are large at that rate, and the processor is needed to store them.
 """
 
 _log = get_logger("replication")
 
 
 class NoteRows(SpanRows, Protocol):
-    """The part of `StateStore` that building span notes needs."""
+    """The database methods that are needed to store summaries of spans (groups of small Raft log
+    entries that are read at once).
+    """
 
     def write_spans(
         self, channel: int, spans: Sequence[tuple[Span, bytes]], *, replaces: int
@@ -62,14 +66,19 @@ class NoteRows(SpanRows, Protocol):
 
 
 class NoteEntries(SpanEntries, Protocol):
-    """The part of `LogStore` that building span notes needs."""
+    """The Raft log's methods that are needed to read a group of small entries and to encrypt their
+    summary.
+    """
 
     def seal_note(self, data: bytes) -> bytes: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _SpanDraft:
-    """A span whose note is not stored yet. Only a span of small rows has a layout and can grow."""
+    """The summary of a span (a group of Raft log entries that is read at once) before it is stored.
+
+    Only a span of small entries has a layout and can grow.
+    """
 
     after: int
     first: int
@@ -82,8 +91,8 @@ class _SpanDraft:
 
 @dataclass(slots=True, kw_only=True)
 class _Progress:
-    """How far a channel has span notes: up to the entry `index`, which ends at `place` (file
-    ordinal, position).
+    """How far a replication channel's log has been summarized: up to Raft log entry `index`, which
+    ends at `place` (file ordinal, binlog position).
     """
 
     state: ServedState
@@ -91,12 +100,17 @@ class _Progress:
     place: tuple[int, int] = (0, 0)
     newest: _SpanDraft | None = None
     stored_last: int = 0
-    """The last index of `newest` when its note was stored, or 0 if it has not been stored."""
+    """The last Raft log index that the stored summary of the newest group of entries covers, or 0
+    if that summary has not been stored.
+    """
 
 
 class SpanNoter:
-    """Builds the span notes of all channels. `may_write` returns whether the disk has space for
-    notes.
+    """Groups small Raft log entries into spans and stores a summary (a note) of each, so that
+    readers can read or skip a span at once.
+
+    One object serves all replication channels. `may_write` returns whether the disk has space for
+    the summaries.
     """
 
     def __init__(
@@ -116,8 +130,12 @@ class SpanNoter:
         self._failure = ""
 
     async def run(self) -> None:
-        """Keep building span notes until cancelled. Raises FatalStorageError."""
-        self._progress = {}  # after a failure, only the database knows what was stored
+        """Keep summarizing new Raft log entries in the background until cancelled. Raises
+        FatalStorageError.
+        """
+        # Forget the progress in memory, because after a failure only the database knows which
+        # summaries were stored.
+        self._progress = {}
         pacing = self._channels[0].pacing
         while True:
             until, backlog = next_beat(POLL_SECONDS), self._backlog()
@@ -133,8 +151,8 @@ class SpanNoter:
         return sum(map(_unnoted_bytes, self._progress.values()))
 
     async def step(self, *, rows_min: int = STEP_ROWS, parts: int = 1) -> int:
-        """Extend the span notes of each channel that has enough new rows, and return the bytes
-        covered.
+        """Summarize the next Raft log entries of each replication channel that has enough new
+        entries, and return the bytes covered.
         """
         self._progress = {
             number: progress
@@ -175,13 +193,13 @@ class SpanNoter:
         size = sum(draft.row.bytes for draft in drafts)
         if progress.newest is not None and progress.newest.first == drafts[0].first:
             size -= progress.newest.row.bytes
-        # After a step that was not full, any remaining bytes may belong to the last row, which
-        # cannot be noted yet.
+        # Count no backlog after a step that was not full, because any remaining bytes may belong to
+        # the last entry, which cannot be summarized yet.
         left = _unnoted_bytes(progress) - size if size >= STEP_BYTES // parts else 0
         is_caught_up = _is_small_backlog(visible - newest.last, left, rows_min)
         due = drafts if is_caught_up or newest.layout is None else drafts[:-1]
         notes = await channel.in_thread(partial(self._encode_notes, due)) if due else []
-        # There is no `await` between this check and the write, so no note is written for entries
+        # Do not `await` between this check and the write, so that no summary is written for entries
         # that were purged.
         is_replaced = channel.state is not state or channel.is_installing or channel.removed
         if is_replaced or state.files[0].first_index > drafts[0].first or not self._may_write():
@@ -198,8 +216,10 @@ class SpanNoter:
     def _build_drafts(
         self, number: int, progress: _Progress, visible: int, crc: Mapping[int, int], parts: int
     ) -> list[_SpanDraft]:
-        """Build the spans for the next rows, starting with the newest existing span, which may
-        grow. Blocks.
+        """Group the next Raft log entries into spans that can be read at once, and summarize each
+        span. This call blocks.
+
+        The result starts with the newest existing span, which may grow.
         """
         rows = self._database.batch_rows(number, progress.index + 1, STEP_ROWS // parts + 1)
         sizes = list(accumulate([row.bytes for _, row in rows]))
@@ -222,8 +242,8 @@ class SpanNoter:
                         )
                     )
             except CorruptRecordError as error:
-                # Note the damaged entries without a summary. Their readers will find the damage
-                # themselves, and other readers can skip them.
+                # Record the damaged entries as a group without a list of tables. Readers that need
+                # the entries will find the damage themselves, and other readers can skip them.
                 self._report(error)
                 row = join([each for _, each in run]) if is_small else run[0][1]
                 drafts.append(_SpanDraft(after=after, first=run[0][0], last=run[-1][0], row=row))
@@ -248,8 +268,8 @@ class SpanNoter:
     def _with_run(
         self, newest: list[_SpanDraft], after: int, run: Sequence[IndexedRow], has_checksums: bool
     ) -> list[_SpanDraft]:
-        """Add a run of small rows to the newest span if it fits there, and otherwise start a new
-        span.
+        """Add consecutive small Raft log entries to the newest span (a group that is read at once)
+        if they fit, and otherwise start a new span.
 
         `newest` holds that span, or is empty. Returns the spans that replace it.
         """
@@ -278,7 +298,9 @@ class SpanNoter:
         return [*newest, draft]
 
     def _encode_notes(self, drafts: Sequence[_SpanDraft]) -> list[tuple[Span, bytes]]:
-        """Encode each draft as a note, paired with its encoded layout, or b"" if it needs none."""
+        """Encode the summary of each group of Raft log entries for the database, paired with the
+        group's encoded byte layout, or b"" if it needs none.
+        """
         notes = []
         for draft in drafts:
             note = Span(
@@ -301,7 +323,9 @@ class SpanNoter:
 
 
 def _is_small_backlog(rows: int, size: int, rows_min: int) -> bool:
-    """Return whether so few rows and bytes may stay without a note until more arrive."""
+    """Return whether so few Raft log entries and bytes are waiting to be summarized that the work
+    can wait until more arrive.
+    """
     return rows <= rows_min and size < STEP_BYTES
 
 
@@ -314,7 +338,9 @@ def _progress_from_last_span(state: ServedState, last: Span | None) -> _Progress
 
 
 def _skip_purged_rows(progress: _Progress) -> None:
-    """Continue at the first stored row, if a purge has overtaken the notes."""
+    """Move the progress of summarizing to the oldest stored binlog file, if a purge has removed
+    entries that were not summarized yet.
+    """
     file = progress.state.files[0]
     first = progress.index + 1 if progress.newest is None else progress.newest.first
     if first < file.first_index:

@@ -16,7 +16,9 @@ import trio
 QUIET_SECONDS: Final = 1.0
 """After this long without a new entry, readers are no longer slowed down."""
 PAUSE_TO_WORK_RATIO: Final = 3
-"""A pause lasts this many times as long as the work before it."""
+"""When readers are throttled in favour of commits, each pause lasts this many times as long as the
+work before it.
+"""
 REST_SECONDS_MAX: Final = 0.1
 LOOP_SECONDS_PER_BYTE: Final = 1e-9
 """The estimated time per byte that a reader spends on the event loop, numbering and sending
@@ -24,13 +26,17 @@ packets. This time is not measured.
 """
 SPEED_MIN: Final = 2
 CREDIT_BYTES_MAX: Final = 16 << 20
-"""The maximum credit, in bytes that may be read without waiting, that a reader can save up."""
+"""A throttled reader earns the right to read without waiting as the log grows, and can save up at
+most this many bytes.
+"""
 BACKGROUND_SPEED_MIN: Final = 4
 """Pauses never slow background work to less than this many times the rate at which the log
 grows.
 """
 FOLLOWING_SPEED: Final = 1.25
-"""Background work without a backlog runs at least this many times as fast as the log grows."""
+"""Background work that has caught up with the log is paced to run at least this many times as fast
+as the log grows.
+"""
 GROWTH_SECONDS: Final = 0.25
 """The log's growth rate is measured over at least this interval."""
 
@@ -44,7 +50,9 @@ def rest_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
 
 
 class Pacing:
-    """Schedules the reads and pauses of all readers on a node. Use it only on the event loop."""
+    """Throttles the log's readers and background work on a node, so that they do not delay
+    semi-sync commits. Use it only on the event loop.
+    """
 
     def __init__(self) -> None:
         self.applied_bytes = 0
@@ -112,8 +120,11 @@ class Pace:
         self._quiet_at = -math.inf
 
     async def give_way(self, size: int) -> None:
-        """Delay this reader if it has no credit for `size` bytes and commits need the node. Call
-        this for each read.
+        """Pause this reader before it reads `size` bytes, if it has used up its allowance and
+        semi-sync commits are arriving.
+
+        Call this before each read, so that a reader with a backlog does not slow down the source's
+        commits.
         """
         self._add_credit(CREDIT_BYTES_MAX)
         if self._credit >= size:
@@ -123,7 +134,9 @@ class Pace:
             self._add_credit(math.inf)
 
     def _add_credit(self, credit_max: float) -> None:
-        """Add credit for the bytes by which the log has grown since the last call."""
+        """Increase the bytes that this reader may read without waiting, in proportion to the log's
+        growth since the last call.
+        """
         applied = self._pacing.applied_bytes
         if grown := applied - self._applied_bytes:
             self._applied_bytes, self._quiet_at = applied, trio.current_time() + QUIET_SECONDS

@@ -22,12 +22,15 @@ class PendingWrite:
         self.deleted: Sequence[int] = ()
         self.files: dict[int, FileRow] = {}
         self.deleted_files: list[int] = []
-        self.others: dict[int, PendingWrite] = {}  # The changes of named channels, by number.
+        # These are the pending changes of the named replication channels, by channel number.
+        self.others: dict[int, PendingWrite] = {}
         self.starts: dict[int, StateRecord] = {}
         self.batches: dict[int, ServedBatch] = {}
         self.wants_checkpoint = False
         self.checkpoint_due = False
-        self.configures = False  # Whether a single entry changed the configuration.
+        # This flag says whether the Raft log entry changed the configuration. It is only set while
+        # the object holds a single entry's changes.
+        self.configures = False
         self.removed: Channel | None = None  # Only a write's first entry may remove a channel.
 
     def of(self, channel: int) -> "PendingWrite":
@@ -39,7 +42,7 @@ class PendingWrite:
         return self.others.setdefault(channel, PendingWrite())
 
     def note(self, changes: Changes) -> None:
-        """Add the changes of one command."""
+        """Add the database changes from applying one Raft log command to this pending write."""
         self.deleted = changes.deleted_batches
         if changes.truncated_batch is not None:
             index, row = changes.truncated_batch

@@ -8,7 +8,7 @@ from kingbus.state.command import encode
 
 
 class Proposal(Protocol):
-    """An entry that was proposed."""
+    """A Raft log entry that this node has proposed, and whose outcome can be awaited."""
 
     @property
     def index(self) -> int: ...
@@ -41,7 +41,9 @@ class Proposer(Protocol):
 
 
 class Node(Proposer, Protocol):
-    """The Raft node."""
+    """The part of the local Raft node that the relay needs to propose entries and to follow
+    leadership.
+    """
 
     @property
     def member_id(self) -> int: ...

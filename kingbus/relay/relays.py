@@ -46,21 +46,23 @@ from kingbus.state.steady_batches import SteadyBatch, apply_batch_steady
 from kingbus.storage.state_store import StateWrite
 
 CHECKPOINT_BYTES: Final = 64 << 20
-"""The maximum number of bytes applied between two checkpoints. A restart applies that much again in
-a fraction of a second.
+"""The relay state is saved (a checkpoint) at the latest after this many bytes were applied. A
+restart applies that much again in a fraction of a second.
 """
 CHECKPOINT_ENTRIES: Final = 8192
-"""The maximum number of entries applied between two checkpoints. Applying a small entry again takes
-about 0.1 ms.
+"""The relay state is saved (a checkpoint) at the latest after this many Raft log entries. Applying
+a small entry again after a restart takes about 0.1 ms.
 """
 REPLAY_BYTES: Final = 4 << 20
 """The size of one read while a restart applies the entries after the last checkpoint."""
 
 USER_WEIGHT: Final = 600
-"""The cost, in bytes, that each user adds in `weigh` to an entry that begins a binlog file."""
+"""Each user adds this many bytes to the estimated cost of applying a Raft log entry that begins a
+binlog file; see `weigh`.
+"""
 INTERVAL_WEIGHT: Final = 64
-"""The cost, in bytes, that each executed GTID interval adds to an entry that begins a binlog file:
-16 bytes, handled four times.
+"""Each interval of the executed GTID set adds this many bytes to the estimated cost of applying a
+Raft log entry that begins a binlog file. An interval has 16 bytes and is handled four times.
 """
 HEAVY_INTERVALS: Final = PACKED_FROM_BYTES // 16
 """With this many intervals in the executed GTID set, the work for a new binlog file is spread over
@@ -113,7 +115,7 @@ class Database(BatchRows, Protocol):
 
 
 class Log(PacketLog, Protocol):
-    """The reading half of the log store."""
+    """The methods for reading the Raft log that `Relays` needs."""
 
     def first_index(self) -> int: ...
     def last_index(self) -> int: ...
@@ -138,23 +140,32 @@ class Relays:
         self.default = ChannelLog(
             database=database, log=log, runner=runner, state=state, files=files
         )
-        """The log of the default channel."""
+        """The readable binlog of the default replication channel."""
         self.channels = {0: self.default}
-        """The logs of all channels, by number."""
+        """The readable binlog of each replication channel, by channel number."""
         self.default.pacing.are_commits_waiting = self._has_semi_sync
         self._changed = Broadcast()
         self._state_store = database
         self._log = log
-        self._followed: Mapping[str, int] = {}  # The list of channels when it was last checked.
+        # These are the replication channels as of the last check, kept to notice when one is added.
+        self._followed: Mapping[str, int] = {}
         self._applied = state.index
-        self._unsaved: set[int] = set()  # named channels that changed since their last checkpoint
+        # These are the numbers of the named replication channels that have changed since their
+        # state was last saved.
+        self._unsaved: set[int] = set()
         self._bytes_since_checkpoint = 0
         self._entries_since_checkpoint = 0
-        self._start_bytes = -1, 0  # Cached: the file count, and the extra cost of starting a file.
+        # This caches the extra cost of starting a binlog file, with the number of files at which
+        # the cost was computed.
+        self._start_bytes = -1, 0
         self._postponed: deque[Callable[[], None]] = deque()
-        self._digests: dict[int, str] = {}  # by requested index; empty until that is applied
+        # These are the requested hashes of the relay state by Raft log index. A hash is empty until
+        # its entry is applied.
+        self._digests: dict[int, str] = {}
         self._digest_made = Broadcast()
-        self._unserved: dict[ChannelLog, SteadyBatch] = {}  # the newest of each channel
+        # This holds each channel's newest batch of events that was applied on the fast path but not
+        # yet handed to readers.
+        self._unserved: dict[ChannelLog, SteadyBatch] = {}
         self._is_installing = False
 
     @classmethod
@@ -192,7 +203,10 @@ class Relays:
         return relays
 
     def _load_channels(self) -> None:
-        """Load the named channels from their checkpoints. No later entry concerns them."""
+        """Load the named replication channels from their saved states.
+
+        No log entries have to be applied again, because all channels' states are saved together.
+        """
         for number in self._state_store.named_channels():
             record = self._state_store.checkpoint(number)
             if record is not None:
@@ -312,10 +326,11 @@ class Relays:
             self.notify()
 
     def apply_steady(self, entry: Entry) -> bool:
-        """Apply one event batch in memory, or return False, with nothing changed, if it needs
-        `apply`.
+        """Apply a Raft log entry with one ordinary batch of binlog events on the fast path,
+        deferring the database write.
 
-        Call this only while the database may be written. `serve_steady` must follow.
+        Returns False, with nothing changed, if the entry needs `apply`. Call this only while the
+        database may be written, and call `serve_steady` afterwards.
         """
         index, size = entry.index, len(entry.data)
         if (
@@ -349,13 +364,17 @@ class Relays:
         return True
 
     def serve_steady(self) -> None:
-        """Hand the batches that `apply_steady` has made visible to the waiting readers."""
+        """Hand the batches of binlog events that `apply_steady` has applied to the replicas and
+        other readers that are waiting.
+        """
         unserved, self._unserved = self._unserved, {}
         for channel in unserved:
             channel.serve_steady(unserved[channel])
 
     def flush(self) -> None:
-        """Write the rows that `apply_steady` has deferred. Raises FatalStorageError."""
+        """Write to the database the metadata that the fast path (`apply_steady`) has buffered in
+        memory. Raises FatalStorageError.
+        """
         self._state_store.write_deferred()
 
     def _has_semi_sync(self) -> bool:
@@ -485,7 +504,9 @@ class Relays:
         return bool(self._postponed)
 
     def do_postponed(self) -> None:
-        """Do one part of the postponed work, if any is left."""
+        """Run one task that applying log entries has postponed to keep the event loop responsive,
+        such as compressing a large GTID set.
+        """
         if self._postponed:
             self._postponed.popleft()()
 
@@ -504,8 +525,8 @@ class Relays:
         )
 
     def _checkpoints(self) -> tuple[StateRecord, dict[int, StateRecord]]:
-        """Build the checkpoints of the default channel, and of the named channels that changed
-        since their last.
+        """Serialize the state of the default replication channel, and of each named channel that
+        has changed since it was last saved.
         """
         own = self.state.to_record()
         if len(self.channels) > 1:
@@ -524,7 +545,9 @@ class Relays:
     # -- installing a snapshot --------------------------------------------------------------
 
     def begin_install(self) -> None:
-        """Stop all readers. Reads fail until `install`."""
+        """Cancel the readers of all channels, because a snapshot is about to replace this node's
+        data. Reads fail until `install` is called.
+        """
         self._is_installing = True
         for channel in self.channels.values():
             channel.stop_reading()
@@ -555,8 +578,9 @@ class Relays:
 
 
 def _may_delete(state: RelayState, command: Command) -> bool:
-    """Return whether applying the command may delete rows. A batch does so only after an accepted
-    gap.
+    """Return whether applying the command may delete database rows.
+
+    A batch of binlog events does so only after an operator has accepted a GTID gap.
     """
     is_batch = command.WhichOneof("kind") == "event_batch"
     return not is_batch or bool(state.accepted_gap)
@@ -571,7 +595,8 @@ def _apply_entry(
         return
     command, packets = decoded
     changes = state.apply(entry.index, command, packet_bytes=len(packets))
-    # After a snapshot, a channel may be ahead of the log by any number of entries.
+    # Do not log commands that were already applied, because after a snapshot a channel's state may
+    # be ahead of the log by any number of entries.
     if not changes.accepted and changes.reason != ALREADY_APPLIED:
         kind = command.WhichOneof("kind")
         _log.info("ignored a command", index=entry.index, kind=kind, reason=changes.reason)
@@ -589,6 +614,7 @@ def _decode_entry(entry: Entry) -> tuple[Command, memoryview] | None:
     try:
         return decode(entry.data)
     except MalformedCommandError as error:
-        # The bytes are the same on every node, so all nodes ignore them alike.
+        # Skipping the malformed entry is safe, because its bytes are the same on every node and so
+        # all nodes skip it.
         _log.error("ignored an entry", index=entry.index, reason=str(error))
         return None

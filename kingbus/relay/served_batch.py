@@ -31,7 +31,9 @@ sent.
 
 
 class Receipts(NamedTuple):
-    """`EventBatch.received_time` and `caught_up_time` of each transaction of a batch."""
+    """For each transaction of a batch, the time at which the relay received it, and the batch's
+    `caught_up_time` (see `EventBatch`).
+    """
 
     received: Numbers
     caught_up: Numbers
@@ -99,7 +101,9 @@ class ServedBatch:
 
     @cached_property
     def _continues(self) -> npt.NDArray[np.bool_]:
-        """Which packets continue the event of the previous packet."""
+        """For each MySQL packet of the batch, whether it continues a large binlog event from the
+        previous packet.
+        """
         continues = np.empty(self.count, dtype=np.bool_)
         continues[0] = self.meta.begins_in_event
         lengths = np.diff(self.offsets) - PACKET_HEADER
@@ -208,7 +212,9 @@ class ServedBatch:
 
     @cached_property
     def transaction_packets(self) -> Numbers:
-        """The packet with which each transaction begins."""
+        """For each transaction in the batch, the number of the MySQL packet with which it
+        begins.
+        """
         return np.frombuffer(self.meta.transaction_packets, "<u4").astype(np.int64)
 
     @cached_property

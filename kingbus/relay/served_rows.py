@@ -28,8 +28,8 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.rising_names import RisingNames
 
 RECENT_ROWS: Final = 4096
-"""The number of newest batch rows kept in memory, which may grow to twice as many. They cover
-seconds at full load, and otherwise minutes.
+"""The metadata of at least this many of the newest batches of binlog events is kept in memory, and
+at most twice as many. That covers seconds at full load, and otherwise minutes.
 """
 SHARED_BYTES: Final = 16 << 20
 """The size of the cache of decoded batches that all readers share."""
@@ -41,11 +41,15 @@ disk.
 _T = TypeVar("_T")
 
 INDEX_BASE: Final = 1 << 62
-"""The rows of archived files get indexes from this number on, beyond the indexes of any log."""
+"""Batches of events from archived binlog files are numbered from this value on, so that their
+numbers never collide with Raft log indexes.
+"""
 
 
 class PacketFile(Protocol):
-    """Whole packets in a file; `length` is in bytes."""
+    """A range of whole MySQL packets in a file on disk, which can be sent to a replica without
+    being read. `length` is in bytes.
+    """
 
     @property
     def length(self) -> int: ...
@@ -79,7 +83,8 @@ def _unknown() -> None:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One batch of the log: an entry with its row in the batch index, or a span of entries.
+    """The metadata of one batch of binlog events, which is either a single Raft log entry or a span
+    of merged small entries.
 
     The `index` of a span is that of its last entry.
     """
@@ -88,14 +93,20 @@ class Row:
     row: BatchRow
     _: KW_ONLY
     joined_from: int = 0
-    """The first entry of a span; 0 for a single entry."""
+    """The index of the first Raft log entry if this row covers several merged entries, and
+    otherwise 0.
+    """
     entries: Sequence[int] = field(default=(), compare=False)
-    """The indexes of all entries in a span that has no note yet."""
+    """The indexes of all Raft log entries that were merged into this row, if no stored summary
+    lists them yet.
+    """
     is_whole: bool = field(default=False, compare=False)
-    """Whether the span's note says that it neither begins nor ends inside a transaction."""
+    """Whether the stored summary of these Raft log entries says that they neither begin nor end
+    inside a transaction.
+    """
     contents: Callable[[], Contents | None] = field(default=_unknown, compare=False)
-    """A thread-safe function that decodes the summary of tables and statements in the span's note,
-    or returns None.
+    """A thread-safe function that returns the stored summary of the tables and statements in these
+    entries, or None if there is no summary.
     """
 
     @property
@@ -141,7 +152,9 @@ class ServedState(Protocol):
 
 
 class Readable(Protocol):
-    """The applied log as its readers see it; documented in `channel_log.ChannelLog`."""
+    """The interface through which replicas' streams, searches and exports read the stored binlog.
+    `channel_log.ChannelLog` documents the methods.
+    """
 
     @property
     def state(self) -> ServedState: ...
@@ -171,7 +184,9 @@ def gtids_of(encoded: bytes) -> GtidSet:
 
 
 def clipped(row: Row, visible: VisibleEnd) -> Row:
-    """Return the row without the packets that lie after the visible end."""
+    """Return a batch's metadata without the packets that follow the last complete transaction,
+    which readers must not see.
+    """
     if row.index != visible.index or row.row.packets <= visible.packets:
         return row
     cut = BatchRow()
@@ -183,8 +198,8 @@ def clipped(row: Row, visible: VisibleEnd) -> Row:
 
 
 def shortened(row: Row, batch: ServedBatch, position: int) -> Row:
-    """Return the row truncated at `position`, which must be the start of an event or the end of the
-    row.
+    """Return a batch's metadata as if the batch ended at this binlog position, which must be the
+    start of an event or the end of the batch.
     """
     packet = batch.packet_at(position)
     cut = BatchRow()
@@ -239,7 +254,9 @@ class RecentRows:
 
 
 BatchKey = int | tuple[int, int]
-"""The cache key of a batch: an entry's index, or the first and last index of a span."""
+"""The cache key of a batch of binlog events: a Raft log entry's index, or the first and last index
+of several merged entries.
+"""
 
 
 class SharedBatches:

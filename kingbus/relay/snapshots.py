@@ -130,7 +130,8 @@ class RelaySnapshots:
         try:
             await self._runner(keep, start)
         except NoRoomError as error:
-            # The purge goes ahead anyway, because it frees space.
+            # Only warn about the full disk and let the purge go ahead, because the purge frees
+            # space.
             _log.warning(
                 "until the next purge a lost database cannot be rebuilt", reason=str(error)
             )

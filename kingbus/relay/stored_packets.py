@@ -31,7 +31,9 @@ class StoredPackets:
         entry = self._entry
         try:
             with entry.opened(may_block=may_block) as (fd, start, length):
-                before = length - self.length  # the packets are the end of the data
+                # The MySQL packets are at the end of the entry's data, so skip the metadata before
+                # them.
+                before = length - self.length
                 if before <= 0:
                     raise CorruptRecordError(
                         entry.path,

@@ -26,8 +26,8 @@ from kingbus.relay.served_rows import (
 from kingbus.state.contents import copy_of
 
 ROWS_AT_FIRST, ROWS_AT_ONCE = 8, 256
-"""The number of rows in a walk's first read, and in its later reads. Many walks are short: an
-export starts a new walk every few megabytes.
+"""A scan of a binlog file fetches the metadata of few batches in its first read, and of more in
+later reads. Many scans are short: an export starts a new scan every few megabytes.
 """
 STEP_BYTES: Final = 1 << 20
 """The bytes read in one step, which is a few milliseconds of work. A reader can be cancelled
@@ -69,12 +69,16 @@ class FileWalk:
         cls, log: Readable, file: FileRow, position: int, *, end: int | None = None
     ) -> "FileWalk":
         """Create a walk that begins at or before the event at `position`."""
-        is_held = file.first_index < INDEX_BASE  # an archived file can only be read in order
+        # Seek only in a file of the local log, because an archived file can only be read from its
+        # beginning.
+        is_held = file.first_index < INDEX_BASE
         row = await log.find_row(file, position, joined=True) if is_held and position else None
         return cls(log, file, first=0 if row is None else row.first, end=end)
 
     async def next_row(self) -> Row | None:
-        """Return the next row, or None after the file's last row or at the visible end."""
+        """Return the metadata of the binlog file's next batch of events, or None at the end of the
+        file or of the last complete transaction.
+        """
         rows = await self.rows()
         return rows.popleft() if rows else None
 
@@ -112,7 +116,9 @@ class FileWalk:
                 self._rows.append(row)
 
     async def batch(self, row: Row) -> ServedBatch:
-        """Read the batch of a row, pausing first if commits need the node."""
+        """Read the binlog events that `row` describes, pausing first if the read would delay
+        semi-sync commits.
+        """
         key = row.first, row.index
         if self._read is None or self._read[0] != key:
             await self._pace.give_way(row.row.bytes)
@@ -155,17 +161,24 @@ class FilteredWalk:
         first: int = 0,
         position: int = 0,
     ) -> None:
-        """Prepare the walk. Without `end`, it stops at the current visible end."""
+        """Prepare to iterate over the binlog files. Without `end`, the iteration stops after the
+        transaction that is now the last complete one.
+        """
         self._log = log
         self._needs = needs
         self._end = end or (log.state.visible.file, log.state.visible.position)
         self._files = deque(file for file in files if file.ordinal <= self._end[0])
-        if self._files:  # Copy the open file's row, so that a later cut is noticed.
+        # Copy the open binlog file's metadata, so that a later purge of the file's beginning is
+        # noticed.
+        if self._files:
             self._files.append(copy_of(self._files.pop()))
         self._first, self._position = first, position
         self._walk: FileWalk | None = None
-        self._is_taken = False  # Whether the previous row was needed.
-        self._before = -position  # The bytes of the files that are finished.
+        # This flag says whether the reader needed the previous batch of events, whose last
+        # transaction may continue.
+        self._is_taken = False
+        # This is the total size of the binlog files that have been finished, for progress reports.
+        self._before = -position
         self.progress = Progress(read=0, size=sum(map(self._size, self._files)) - position)
 
     def _size(self, file: FileRow) -> int:

@@ -27,7 +27,7 @@ _REFUSAL_OF: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Departure:
-    """The end of a replica's last dump on this node.
+    """Describes how a replica's last binlog stream from this node ended.
 
     `file` is empty if the replica was sent nothing, and `refusal` is empty unless it got error
     1236. `is_server` says that the replica is a MySQL or MariaDB server, and not another program.

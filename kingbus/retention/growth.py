@@ -23,11 +23,15 @@ class Growth:
         self._written = 0
         self._share = 1.0
         self._segment_bytes = 0
-        self._last: tuple[int, int] | None = None  # the newest segment's first index, and its size
+        # This is the first Raft log index and the size of the newest segment file at the last
+        # sample.
+        self._last: tuple[int, int] | None = None
         self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
 
     def note(self, usage: Usage, now: float) -> None:
-        """Record the usage at this time."""
+        """Record a sample of the log's disk usage at the time `now`, from which the growth rate is
+        estimated.
+        """
         if not usage.starts:
             return
         if self._last is not None:
@@ -51,6 +55,7 @@ class Growth:
             return None
         began, written = self._samples[0]
         grown = self._written - written
-        unpacked = min(size, self._segment_bytes)  # The newest segment is not packed yet.
+        # Count one segment at full size, because the newest segment file is not compacted yet.
+        unpacked = min(size, self._segment_bytes)
         to_write = unpacked + (size - unpacked) / self._share
         return to_write * (now - began) / grown if grown > 0 else None

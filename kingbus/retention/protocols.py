@@ -10,7 +10,9 @@ from kingbus.state.relay_state import RelayState
 
 
 class Channel(Protocol):
-    """A channel as this node serves it; the default one has number 0."""
+    """The part of a replication channel that purging needs. The default channel has the number
+    0.
+    """
 
     @property
     def name(self) -> str: ...
@@ -30,7 +32,9 @@ class Channel(Protocol):
         ...
 
     def wait_beyond(self, visible: VisibleEnd, /) -> Awaitable[None]:
-        """Wait until the channel's visible end differs from `visible`."""
+        """Wait until the channel has received another complete transaction, that is, until its
+        readable end differs from `visible`.
+        """
         ...
 
 

@@ -65,18 +65,21 @@ POLL_SECONDS: Final = 1.0
 IDLE_CHECK_SECONDS: Final = 5.0
 """The pause between measurements of the database's size while no new transaction is visible."""
 REPLICAS_SECONDS: Final = 5.0
-"""The pause between checks of all replicas while nothing is purged; there may be a thousand."""
+"""While nothing is purged, the positions of all replicas are checked only at this interval, because
+there may be a thousand replicas.
+"""
 PAUSE_SECONDS: Final = 0.1
 """The pause between decisions about a purge: a fraction of the time in which a segment fills."""
 SLOW_SHARE: Final = 4
-"""A channel's open file counts as filling the reserve only if it takes more than the log's space
-divided by this number.
+"""A channel's open binlog file counts as filling the configured disk space (`reserve-data-size`)
+only if it takes more than the log's space divided by this number.
 """
 
 
 MARKS_PER_RESERVE: Final = 4
-"""How many times a mark is set in a long-open file while the log fills the reserve once. Cutting a
-slow channel's file at its mark keeps the data after the mark.
+"""A position for a later partial purge is saved in a long-open binlog file this many times while
+the log fills `reserve-data-size` once. Purging a slow channel's file up to that position keeps its
+newer events.
 """
 
 
@@ -152,8 +155,11 @@ class Purger:
         self._policy = policy
         self._clock = clock
         self._calendar = RetentionClock()
-        self._first_needed: dict[int, int] = {}  # the first index that fits each member's disk
-        self._reserves: dict[int, int] = {}  # A new member's reserve reaches the log much later.
+        # This maps each other node to the first Raft log index that fits on its disk.
+        self._first_needed: dict[int, int] = {}
+        # This holds the `reserve-data-size` that each node has reported directly, because a new
+        # node's value reaches the Raft log much later.
+        self._reserves: dict[int, int] = {}
         self._has_asked = False
         self._proposing = trio.Lock()
 
@@ -164,7 +170,8 @@ class Purger:
         return self._usage().until_purged(index)
 
     def reach_seconds(self) -> float | None:
-        """Estimate how many seconds of writes fit into the reserve at the current rate.
+        """Estimate how many seconds of binlog fit into the configured disk space
+        (`reserve-data-size`) at the current write rate.
 
         Returns None if nothing is written, and during the first ten minutes.
         """
@@ -192,11 +199,15 @@ class Purger:
         return len(channels) == 1 or self._open_file_fills_reserve(oldest, self._reserve_index())
 
     def _seen(self) -> dict[int, VisibleEnd]:
-        """Return the visible end of each channel, by channel number."""
+        """Return the end of the last complete transaction of each replication channel, by channel
+        number.
+        """
         return {each.number: each.state.visible for each in self._all()}
 
     async def _wait_beyond(self, seen: Mapping[int, VisibleEnd]) -> None:
-        """Wait until the visible end of any channel differs from `seen`."""
+        """Wait until any replication channel's last complete transaction differs from the one
+        recorded in `seen`.
+        """
         channels = self._all()
         if any(each.state.visible != seen.get(each.number) for each in channels):
             return
@@ -250,7 +261,9 @@ class Purger:
             self._has_asked = True
             await trio.sleep(ASK_SECONDS)
             if set(self._others()).difference(self._first_needed, self._relay.state.members):
-                continue  # Keep asking, since a new member may soon fill a smaller reserve.
+                # Ask again without waiting for new transactions, because a node that has not
+                # answered yet may have less disk space than the others.
+                continue
             with trio.move_on_after(IDLE_ASK_SECONDS - ASK_SECONDS):
                 await self._wait_beyond(seen)
 
@@ -268,7 +281,9 @@ class Purger:
                 await self._wait_beyond(seen)
 
     async def _pack_names(self) -> None:
-        """Have channels with many files store their names as runs, once all members can do so."""
+        """Switch channels with many binlog files to storing past file names as numeric ranges, once
+        all nodes support that format.
+        """
         members = self._relay.state.members
         for channel in self._all():
             if channel.state.should_pack_names and all(
@@ -302,8 +317,8 @@ class Purger:
     # -- deciding ---------------------------------------------------------------------------
 
     def _usage(self) -> Usage:
-        """Return this node's disk usage, as if its reserve were the smallest reserve of all
-        members.
+        """Return this node's disk usage, as if its `reserve-data-size` were the smallest value
+        among all nodes.
         """
         usage, members = self._disk.usage(), self._relay.state.members
         reserves = [
@@ -316,7 +331,9 @@ class Purger:
         return replace(usage, reserve_bytes=smallest, index_bytes=index_share(smallest))
 
     def _reserve_index(self) -> int:
-        """Return the first log index that may stay, so that the log fits every member's reserve."""
+        """Return the first Raft log index that may be kept, so that the log fits into every node's
+        `reserve-data-size`.
+        """
         needed = [self._first_needed[each] for each in self._others() if each in self._first_needed]
         return max([self._usage().first_needed(), *needed])
 
@@ -325,7 +342,9 @@ class Purger:
             channels = self._all()
             for each in channels:
                 made = self._decide(each)
-                if made.reason:  # Purges are rare, so replicas are only checked now.
+                # Look up the replicas' positions only now that a purge is due, because purges are
+                # rare.
+                if made.reason:
                     self.replicas.note_attached()
                     made = self._decide(each, self._needs_of(each))
                     await self._purge(each, made)
@@ -358,24 +377,31 @@ class Purger:
         state, index, usage = channel.state, self._reserve_index(), self._usage()
         if not description or row is not state.files[-1]:
             return
-        is_empty = row.first_index > row.last_index  # Nothing was added since a cut.
+        # The binlog file is empty if no event was added since its beginning was last purged.
+        is_empty = row.first_index > row.last_index
         is_slow, is_marked = row.last_index >= index, False
         if is_slow:
             if self._open_file_fills_reserve(channel, index):
-                return  # The `reserve-overflow` setting handles this case.
-            # Cut at the mark if that frees enough space, and otherwise drop all of the file's
-            # content.
+                # Do not purge an open file that alone fills the disk space, because the
+                # `reserve-overflow` setting handles that case.
+                return
+            # Purge the open binlog file up to the position saved earlier if that frees enough
+            # space, and otherwise drop all of the file's content.
             is_marked = state.mark_index + 1 >= index
             index = (state.mark_index if is_marked else row.last_index) + 1
         if state.in_transaction and not is_marked:
             left = usage.target + usage.segment_bytes - usage.held_from(row.first_index)
             if is_slow and left > 0:
-                return  # the transaction may still end
+                # Wait while there is disk space left, because the incomplete transaction may still
+                # end.
+                return
             await self._abandon_transaction(channel)
         cut = Purge(channel=channel.number, first_index=index, description=description)
         await propose_and_apply(self._node, Command(purge=cut))
         if is_empty:
-            return  # the file was empty and only its beginning moved, so nothing was lost
+            # Log no warning, because the file was empty and only its starting index moved, so
+            # nothing was lost.
+            return
         metrics.BINLOG_PURGES.labels("reserve").inc()
         _log.warning(
             "the beginning of a channel's open file was dropped",
@@ -385,11 +411,11 @@ class Purger:
         )
 
     def _open_file_fills_reserve(self, channel: Channel, index: int) -> bool:
-        """Return whether the channel's open file alone fills the reserve. `index` is the first
-        entry that may stay.
+        """Return whether the channel's open binlog file alone fills the configured disk space
+        (`reserve-data-size`).
 
-        An open transaction counts, because if it were dropped the source would send it again and
-        again.
+        `index` is the first Raft log entry that may stay. An incomplete transaction counts, because
+        if it were dropped the source would send it again and again.
         """
         row = channel.state.files[-1]
         held = channel.state.open_end - max(row.start_position, row.cut_position)
@@ -408,8 +434,8 @@ class Purger:
         _log.warning("an incomplete transaction was dropped", channel=channel.name)
 
     async def _mark_cut_position(self, channel: Channel) -> None:
-        """Mark the current position of a long-open binlog file at intervals, so that it can later
-        be cut there.
+        """Save the current position of a long-open binlog file at intervals, so that the file's
+        older part can later be purged up to there.
         """
         state = channel.state
         if not state.files or state.in_transaction:
@@ -477,7 +503,7 @@ class Purger:
         if target is None:
             raise UnknownFileError(f"no such file: {name}")
         await self.replicas.ask_all()
-        # The file may have been purged meanwhile.
+        # Look the file up again, because it may have been purged while the other nodes were asked.
         of = numbered(self._channels(), channel)
         target = of.state.file(target.ordinal)
         if target is None:
@@ -553,7 +579,8 @@ class Purger:
                 name = named[need.channel].name if need.channel else ""
                 labels = (name, need.replica, need.host)
                 if replica.seconds_left is not None:
-                    # Alerts take 0 to mean that the file is purged.
+                    # Report at least one second for a replica that is not cut off, because alerts
+                    # take 0 to mean that its file is purged.
                     seconds = 0.0 if replica.is_cut_off else max(1.0, replica.seconds_left)
                     metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.labels(*labels).set(seconds)
                 if need.refusal:

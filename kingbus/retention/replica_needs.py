@@ -32,12 +32,12 @@ memory, and the table fits into one call.
 ARCHIVE: Final = "archive"
 """The archive's name in the table of replicas. The archive reads the log like a replica."""
 ECHO_SECONDS: Final = 10.0
-"""Each transfer between nodes makes a replica's entry seem newer than it is, but by less than
-this.
+"""A report about a replica seems newer each time nodes pass it on, but by less than this time. A
+report must be newer by more than this to clear a replica's forgotten or refused flag.
 """
 DELAY_SECONDS: Final = 0.5
-"""After a few transfers between nodes, a replica's entry may seem this much newer than the end of
-its dump.
+"""After nodes have passed it on a few times, a report that a replica was attached may seem this
+much newer than the replica's disconnection.
 """
 HOST_CHARACTERS_MAX: Final = 60
 """The maximum length of a replica's host name, which is MySQL's limit before 8.0.17."""
@@ -45,7 +45,7 @@ HOST_CHARACTERS_MAX: Final = 60
 
 @dataclass(slots=True)
 class _ReplicaObservation:
-    index: int  # The first log index of the file that the replica is reading.
+    index: int  # This is the first Raft log index of the binlog file that the replica is reading.
     seen_at: float
     host: str = ""
     is_forgotten: bool = False
@@ -59,7 +59,8 @@ class ReplicaNeeds:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._sights: dict[tuple[str, int], _ReplicaObservation] = {}  # by replica and channel
+        # The last observation of each replica is keyed by its UUID and channel number.
+        self._sights: dict[tuple[str, int], _ReplicaObservation] = {}
 
     def see(self, replica: str, index: int, channel: int = 0, host: str = "") -> None:
         """Note that the replica is attached here and reads the file that begins at `index`."""
@@ -73,7 +74,9 @@ class ReplicaNeeds:
         """
         key, now = (need.replica, need.channel), self._clock()
         known, seen_at = self._sights.get(key), now - need.seen_seconds_ago
-        if need.refusal:  # A refusal must win over other nodes' entries for the same dump.
+        # Move the time of an error 1236 forward, so that it wins over other nodes' reports that the
+        # replica was still attached.
+        if need.refusal:
             seen_at = min(now, seen_at + DELAY_SECONDS)
         if known is None or seen_at >= known.seen_at:
             self._note(
@@ -91,13 +94,16 @@ class ReplicaNeeds:
         return None if known is None or known.is_forgotten else known.index
 
     def merge(self, reported: Iterable[Need]) -> None:
-        """Merge the table of another node."""
+        """Merge the replica positions that another node has reported, keeping the newest
+        observation of each replica.
+        """
         now = self._clock()
         for need in reported:
             key = need.replica, need.channel
             known = self._sights.get(key)
             seen_at = now - max(0.0, need.seen_seconds_ago)
-            # A member of an earlier version sends our entry back without its flag.
+            # Guard against this node's own report coming back, because a node of an earlier version
+            # returns it without the forgotten or refused flag.
             may_be_echo = known is not None and is_marked(known) and not is_marked(need)
             margin = ECHO_SECONDS if may_be_echo else 0
             if known is None or seen_at - margin > known.seen_at:
@@ -109,9 +115,11 @@ class ReplicaNeeds:
     def forget_replica(
         self, replica: str, index: int, channel: int = 0, *, seconds_ago: float = 0.0
     ) -> None:
-        """Flag a replica as needing no files until it is seen again. The flag spreads to all nodes.
+        """Stop keeping binlog files for a replica that is gone or has become the source, until it
+        connects again.
 
-        Nodes of earlier versions treat it as a replica that reads the file at `index`.
+        The replica stays in the table with a flag, which spreads to all nodes. Nodes of earlier
+        versions treat it as a replica that reads the file at `index`.
         """
         sight = _ReplicaObservation(index, self._clock() - seconds_ago, is_forgotten=True)
         self._note((replica, channel), sight)
@@ -149,7 +157,7 @@ class ReplicaNeeds:
         }
 
     def all(self) -> list[Need]:
-        """List the replicas that are not forgotten, ordered by UUID."""
+        """List the position of each replica for which binlog files are kept, ordered by UUID."""
         return [each for each in self.table() if not each.is_forgotten]
 
     def table(self) -> list[Need]:
@@ -179,7 +187,9 @@ def _sanitize_host(host: str) -> str:
 
 
 def is_marked(entry: Need | _ReplicaObservation) -> bool:
-    """Return whether the replica is flagged as forgotten or refused."""
+    """Return whether a replica's record says that no files need be kept for it, or that it was
+    refused with error 1236.
+    """
     return entry.is_forgotten or bool(entry.refusal)
 
 

@@ -29,9 +29,13 @@ CALL_SECONDS_MAX: Final = 5.0
 ANSWER_SECONDS: Final = 1.0
 """The timeout for asking the members about their replicas in all other cases."""
 ASK_SECONDS: Final = 0.5
-"""The pause between calls to a member while the log grows; each opens a connection."""
+"""While the log grows, the leader pauses this long between asking the other nodes about their
+replicas and disk space. Each call opens a connection.
+"""
 IDLE_ASK_SECONDS: Final = 5.0
-"""The pause between calls to a member while the log does not grow."""
+"""While the log does not grow, the leader pauses this long between asking the other nodes about
+their replicas and disk space.
+"""
 REFUSED_SOURCE_SECONDS: Final = 60.0
 """How long it is remembered that the source was refused as a replica. The refusal is shown if the
 source is replaced within this time: it means that in a switchover the old source was attached too
@@ -77,7 +81,9 @@ class ReplicaTracker:
         self._unseen_seconds = unseen_seconds
         self._answered = answered
         self._needs = ReplicaNeeds(trio.current_time)
-        self._has_departures = False  # Whether other members have yet to be told.
+        # This flag says whether replicas have disconnected that the other nodes have not been told
+        # about.
+        self._has_departures = False
         self._telling = trio.Lock()
 
     def needs(self) -> Sequence[Need]:
@@ -91,7 +97,9 @@ class ReplicaTracker:
         return encode_needs(self._needs.table())
 
     async def run(self) -> None:
-        """Keep reporting ended dumps to the other members, until cancelled."""
+        """Keep telling the other nodes which replicas have disconnected from this node, until
+        cancelled.
+        """
         while True:
             await trio.sleep_until(next_beat(ASK_SECONDS))
             self._note_departures()
@@ -196,9 +204,13 @@ class ReplicaTracker:
         if left.refusal:
             known = self._needs.index_of(left.replica, channel.number)
             if known is None and index is None and not left.is_server:
-                return  # Other clients may invent a UUID for each attempt and never return.
+                # Do not track a refused client that is not a database server, because it may invent
+                # a UUID for each attempt and never return.
+                return
             if left.refusal == PURGED:
-                index = 0  # Index 0 shows earlier versions too that it is cut off.
+                # Use index 0, from which nodes of earlier versions also conclude that the replica's
+                # files are purged.
+                index = 0
             elif index is None:
                 newest = state.files[-1].first_index if state.files else 0
                 index = newest if known is None else known

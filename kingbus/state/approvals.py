@@ -15,7 +15,10 @@ from kingbus.state.promotion import open_promotion
 from kingbus.texts import shell_word
 
 APPROVED_MAX: Final = 256
-"""Beyond this many approved addresses, the oldest that belong to no recorded server are dropped."""
+"""The maximum number of addresses at which an administrator has allowed guards (the automatic
+failover processes) to log in. Beyond it, the oldest addresses that belong to no recorded database
+server are dropped.
+"""
 
 
 def approve_command(address: str) -> str:
@@ -23,7 +26,9 @@ def approve_command(address: str) -> str:
 
 
 def approved_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
-    """List the addresses at which guards may log in, the oldest approval first."""
+    """List the database addresses at which guards (the automatic failover processes) may log in,
+    the oldest approval first.
+    """
     if choice.HasField("approved"):
         return list(choice.approved.addresses)
     return _recorded_addresses(choice, config)
@@ -37,9 +42,10 @@ def change_approvals(
     drop: Collection[str] = (),
     stores_list: bool = False,
 ) -> None:
-    """Add and drop approved addresses in `choice`, which must be a copy that may be modified.
+    """Add and drop addresses at which guards (the automatic failover processes) may log in.
 
-    The explicit list is stored only if it changes, or if `stores_list` is set.
+    This modifies `choice`, which must therefore be a copy. The explicit list is stored only if it
+    changes, or if `stores_list` is set.
     """
     before = approved_addresses(choice, config)
     after = [each for each in dict.fromkeys([*before, *add]) if each not in drop]

@@ -11,7 +11,9 @@ from typing import Final
 from kingbus.pb.command_pb2 import Authentication, MemberAttributes
 
 AUTHENTICATION_VERSION: Final = 11
-"""The first version whose members announce that they require credentials."""
+"""The first command version in which a node announces to the cluster that its configuration
+requires clients to log in.
+"""
 
 
 def cluster_authentication(

@@ -15,7 +15,9 @@ from kingbus.pb.command_pb2 import BackupNote
 BACKUP_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,63}")
 BACKUPS_MAX: Final = 1000
 BACKUPS_BYTES_MAX: Final = 4 << 20
-"""The maximum total size of all backups' GTID sets, which every checkpoint contains."""
+"""The maximum total size of the GTID sets of all registered backups. The size is limited because
+every saved copy of the relay state contains these sets.
+"""
 
 
 class Backup(NamedTuple):
@@ -44,7 +46,11 @@ class Backup(NamedTuple):
 
 
 def limit_reached(backups: Mapping[str, Backup], note: BackupNote) -> str:
-    """Return the limit that registering this backup would exceed, as a message, or ""."""
+    """Check whether registering this backup would exceed the allowed number of backups or the total
+    size of their GTID sets.
+
+    Returns a message that names the limit, or "" if the backup fits.
+    """
     others = [each for name, each in backups.items() if name != note.name]
     if len(others) >= BACKUPS_MAX:
         return f"{BACKUPS_MAX} backups are noted already"

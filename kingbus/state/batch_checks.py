@@ -17,18 +17,22 @@ from kingbus.pb.command_pb2 import EventBatch, SourceSkip
 from kingbus.state.batch_rows import Run, gtids_of
 from kingbus.state.contents import FIRST_POSITION, RelayContents
 
-FILE_NAME_LENGTH_MAX: Final = 512  # FN_REFLEN, the server's own limit for a path
+FILE_NAME_LENGTH_MAX: Final = 512  # This limit is FN_REFLEN, MySQL's own maximum length of a path.
 GTID_NUMBER_MAX: Final = (1 << 63) - 2
 PACKET_HEADER: Final = 4
 NUMPY_THRESHOLD: Final = 64
 Numbers: TypeAlias = "tuple[int, ...] | NDArray[np.uint32]"
-PACKETS_BYTES_MAX: Final = 1 << 30  # Far above any entry; keeps sums of offsets from overflowing.
+# This limit is far above the size of any Raft log entry, and keeps sums of offsets from
+# overflowing.
+PACKETS_BYTES_MAX: Final = 1 << 30
 
 
 def fault_in_batch(
     state: RelayContents, meta: EventBatch, runs: Sequence[Run], packet_bytes: int
 ) -> str:
-    """Return the first reason to ignore an event batch, or "" if the batch is valid."""
+    """Validate a batch of binlog events before it is applied. Returns the first reason to ignore
+    the batch, or "" if it is valid.
+    """
     return (
         _fault_in_session(state, meta)
         or _fault_in_packets(meta, packet_bytes)
@@ -39,8 +43,9 @@ def fault_in_batch(
 
 
 def fault_in_skip(state: RelayContents, skip: SourceSkip) -> str:
-    """Return the first reason to ignore a command that records a range which the source skipped, or
-    "".
+    """Validate a command that records a range of binlog positions which the source did not send.
+
+    Returns the first reason to ignore the command, or "" if it is valid.
     """
     if reason := _fault_in_session(state, skip):
         return reason
@@ -105,7 +110,7 @@ def _is_increasing(numbers: Numbers, more_than: int) -> bool:
     """Return whether each number exceeds its predecessor by more than `more_than`."""
     if isinstance(numbers, tuple):
         return all(low + more_than < high for low, high in pairwise(numbers))
-    # Compared, not subtracted: the numbers are unsigned.
+    # Compare neighbours instead of subtracting them, because unsigned numbers would wrap around.
     return bool((numbers[:-1] + np.uint32(more_than) < numbers[1:]).all())
 
 
@@ -142,8 +147,8 @@ def _fault_in_order(state: RelayContents, meta: EventBatch) -> str:
 
 
 def _was_name_used(state: RelayContents, name: str) -> bool:
-    """Return whether a binlog file with this name began in the current epoch, even if it was
-    purged.
+    """Return whether a binlog file with this name was already received from the current source,
+    even if it was purged since.
 
     `state.files` is not used, because nodes that started from different snapshots must give the
     same answer.

@@ -49,8 +49,8 @@ def _first_transaction(meta: EventBatch, packets: int) -> int:
 
 
 def add_sendfile_fields(row: BatchRow, meta: EventBatch) -> None:
-    """Add to `row` the fields that let a dump send the batch from its segment without reading
-    it.
+    """Add to a batch's database row the fields that allow its binlog events to be sent to a replica
+    straight from disk, without being read.
     """
     row.first_sequence = meta.first_sequence & 0xFF
     row.last_time = meta.last_time

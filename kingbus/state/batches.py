@@ -27,8 +27,9 @@ from kingbus.state.purges import drop_files
 from kingbus.state.records import start_before
 
 UNREAD_BYTES_MIN: Final = 64 << 10
-"""For batches of at least this size, the row has the fields that let a dump send the batch without
-reading it. Smaller batches are just as cheap to read, and their rows stay small.
+"""A batch of binlog events of at least this size gets extra metadata, so that it can be sent to a
+replica straight from disk. Smaller batches are just as cheap to read, and their metadata stays
+small.
 """
 
 
@@ -58,16 +59,18 @@ def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet
         changes.visible_moved = True
         move_visible_end(state, changes.index, meta)
     if meta.HasField("file_start"):
-        # A checkpoint may lack files that began after it, but must not name deleted files.
+        # Save the relay state at once if files were deleted. A saved state may lack files that
+        # began later, but must not name deleted files.
         changes.checkpoint = bool(changes.deleted_files)
         changes.checkpoint_due = state.is_checkpoint_due
     return ""
 
 
 def apply_skip(state: RelayContents, changes: Changes, skip: SourceSkip) -> str:
-    """Move the visible end over a range that the source skipped and that no batch follows yet.
+    """Advance the position that replicas may read past a range of the binlog that the source did
+    not send.
 
-    Returns why the command is ignored, or "".
+    This is for a range that no events follow yet. Returns why the command is ignored, or "".
     """
     if reason := fault_in_skip(state, skip):
         return reason
@@ -80,12 +83,14 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
     ordinal = state.names_used.count + 1
     if state.files:
         state.files[-1].closed = True
-        changes.file_rows.append(state.files[-1])  # A closed file's row needs no copy.
+        # Pass the row on without copying it, because a closed file's row never changes again.
+        changes.file_rows.append(state.files[-1])
         assert ordinal == state.files[-1].ordinal + 1
     else:
         state.first_file = ordinal
-    # A ROTATE event before the gap may have announced the source's name for this file. A replica at
-    # that position must not find the file after the gap under that name.
+    # Give the first file after an accepted GTID gap a prefixed name. A ROTATE event before the gap
+    # may have announced the source's name for this file, and a replica at that position must not
+    # continue across the gap.
     served_name = state.free_name(
         state.epoch, meta.file_name, after=ordinal - 1, prefixed=state.gap_keeps_files
     )
@@ -124,11 +129,12 @@ def pack_closed(state: RelayContents) -> None:
 
 
 def _drop_files_before_gap(state: RelayContents, changes: Changes) -> None:
-    """Start serving at the first file after an accepted gap, and drop all files before it.
+    """Drop all binlog files before a GTID gap that an operator has accepted, so that serving starts
+    at the first file after the gap.
 
     This is needed for a source with a different history, whose GTIDs stand for other rows than the
-    same GTIDs in the dropped files. It also applies to entries from versions that could not stop a
-    dump at a gap.
+    same GTIDs in the dropped files. It also applies to log entries from versions that could not
+    stop a replica's stream at a gap.
     """
     changes.file_rows.clear()  # The previous file is dropped too, so write no row.
     drop_files(state, changes, len(state.files) - 1)
@@ -205,7 +211,9 @@ def _new_open_transaction(
 
 
 def move_visible_end(state: RelayContents, index: int, meta: EventBatch) -> None:
-    """Move the visible end past the complete transactions of the batch in the entry `index`."""
+    """Let replicas read up to the end of the last complete transaction in the batch of events in
+    Raft log entry `index`.
+    """
     row = state.files[-1]
     row.end_position = meta.visible_position
     row.first_time = row.first_time or meta.first_time

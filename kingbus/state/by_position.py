@@ -16,21 +16,25 @@ from kingbus.pb.command_pb2 import ReceiverSession
 
 BY_POSITION: Final = "gtids_by_position"
 MODE_CHANGE_VERSION: Final = 9
-"""The first version that supports the change to GTIDs. Earlier members would neither keep nor check
-the set.
+"""The first command version in which a relay can change from replicating by binlog position to
+GTIDs. Earlier nodes would neither keep nor check the set of GTIDs that were received by position.
 """
 
 
 def gtids_by_position(source: ReceiverSession | None) -> GtidSet:
-    """Return the GTIDs that were received by position, or an empty set if the relay never changed
-    its mode.
+    """Return the GTIDs that the relay received while it replicated by binlog position, before it
+    changed to GTID mode.
+
+    The set is empty if the relay never changed its mode.
     """
     return GtidSet.parse(inherited_settings(source).get(BY_POSITION, ""))
 
 
 def inherited_settings(source: ReceiverSession | None) -> dict[str, str]:
-    """Return the source settings that the next session must inherit: the GTIDs received by
-    position.
+    """Return the settings that the next connection to the source must take over from this one.
+
+    The only such setting is the set of GTIDs that were received by binlog position, before the
+    relay changed to GTID mode.
     """
     if source is None or BY_POSITION not in source.variables:
         return {}
@@ -38,5 +42,7 @@ def inherited_settings(source: ReceiverSession | None) -> dict[str, str]:
 
 
 def has_only_gtids(source: ReceiverSession | None) -> bool:
-    """Return whether every transaction up to and including this session is known to have a GTID."""
+    """Return whether every transaction received so far, including over this connection to the
+    source, is known to have a GTID.
+    """
     return source is None or (source.mode != "position" and not inherited_settings(source))

@@ -16,7 +16,8 @@ ALREADY_APPLIED: Final = "already applied"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VisibleEnd:
-    """The point where readers must stop: after the first `packets` packets of entry `index`.
+    """The end of the last complete transaction, which replicas must not read past. It lies after
+    the first `packets` packets of Raft log entry `index`.
 
     `file` is the ordinal of the binlog file, and `position` the end of the last visible event in
     it. On an empty relay all numbers are 0 and all names are empty.
@@ -54,8 +55,10 @@ class Changes:
     checkpoint: bool = False
     checkpoint_due: bool = False
     removed_channel: Channel | None = None
-    """The channel whose stored data must all be deleted."""
+    """The replication channel that the command removed, whose stored data must all be deleted, or
+    None.
+    """
     start: tuple[int, StateRecord] | None = None
-    """If a binlog file began: its ordinal and the relay state to store for its start. See
-    `RelayState.at_start`.
+    """The ordinal of the binlog file that the command began, with the relay state to store for that
+    file's start, or None if no file began. See `RelayState.at_start`.
     """

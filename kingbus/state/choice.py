@@ -52,8 +52,8 @@ _SOURCE_SPECIFIC_FIELDS: Final = (
     "retired",
     "promotion",
 )
-"""The fields of a choice that are reset or rebuilt when the source changes. All other fields are
-carried over.
+"""The fields of a `SourceChoice` (the record of which server is the source) that are reset or
+rebuilt when the source changes. All other fields are carried over.
 """
 _MARIADB_UUID: Final = re.compile(r"mariadb-server-(\d+)")
 
@@ -75,11 +75,12 @@ def written_by_others(source_uuid: str, gtids: GtidSet) -> int:
 
 
 def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
-    """Return the evidence that the source is meant to accept writes; see `GuardViewData`.
+    """Return the evidence that the source is meant to accept writes: "promoted", "wrote", "" for
+    none, or "standby" for a replica.
 
     A primary that somebody has turned into a replica applies another server's transactions. The
     origin of the relay's last transaction therefore distinguishes it from a primary with a leftover
-    replication channel.
+    replication channel. See `GuardViewData`.
     """
     if choice.is_replica:
         return "standby"
@@ -93,7 +94,10 @@ def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
 def implied_choice(
     config: SourceConfig, source: ReceiverSession | None, *, has_session: bool
 ) -> SourceChoice:
-    """Derive the source choice for a log that has none, because it is new or was written by version
+    """Derive the record of which server is the source from the configuration and the last
+    connection.
+
+    This is for a Raft log that has no such record, because the log is new or was written by version
     0.2.0.
     """
     first = config.addresses[0] if config.addresses else ""
@@ -105,7 +109,9 @@ def implied_choice(
 
 
 def amended(choice: SourceChoice) -> SourceChoice:
-    """Return a copy of the choice with the next number, to be modified and then proposed."""
+    """Copy the record of which server is the source and increment its revision number, so that the
+    caller can modify and propose the copy.
+    """
     following = SourceChoice()
     following.CopyFrom(choice)
     following.number += 1
@@ -115,10 +121,10 @@ def amended(choice: SourceChoice) -> SourceChoice:
 def replaced(
     choice: SourceChoice, executed: GtidSet, *, address: str, server_uuid: str, reason: str
 ) -> SourceChoice:
-    """Build the choice that makes another server the source.
+    """Build the next source record, in which another server is the source.
 
-    The current source is listed as retired, unless `reason` is PEER. `executed` is the relay's GTID
-    set.
+    The current source is listed as a former source, unless `reason` is `PEER`. `executed` is the
+    relay's GTID set.
     """
     retired = [each for each in choice.retired if each.server_uuid != server_uuid]
     promotion = after_change(choice.promotion, address) if choice.HasField("promotion") else None
@@ -141,7 +147,9 @@ def replaced(
     found.retired.extend(retired[:RETIRED_MAX])
     if promotion is not None:
         found.promotion.CopyFrom(promotion)
-    found.is_safe = choice.is_safe and is_promoted  # It is made writable only with semi-sync.
+    # Commits stay protected only after a promotion, because a promoted server is made writable only
+    # once semi-sync is on.
+    found.is_safe = choice.is_safe and is_promoted
     found.is_new = True
     return found
 
@@ -153,10 +161,11 @@ def choice_for_config(
     now: SourceConfig,
     source: ReceiverSession | None = None,
 ) -> SourceChoice:
-    """Return the source choice that applies once the configuration `now` replaces `before`.
+    """Return the record of which server is the source, as it must be once the configuration `now`
+    replaces `before`.
 
     An operator selects a server by putting its address first, or by removing the current source's
-    address. `source` is the log's last session.
+    address. `source` describes the last connection to a source.
     """
     if choice.is_safe and not now.semi_sync:
         choice = amended(choice)
@@ -166,7 +175,8 @@ def choice_for_config(
         return choice
     if (
         not choice.address
-    ):  # Without a source, the choice only carries filtered replicas and approvals.
+        # No source is recorded yet, only filtered replicas and approved addresses.
+    ):
         first = amended(choice)
         first.MergeFrom(implied_choice(now, source, has_session=False))
         return first
@@ -182,8 +192,10 @@ def left_out_at(choice: SourceChoice, server_uuid: str) -> GtidSet:
 
 
 def with_restored(choice: SourceChoice, server_uuid: str, left_out: GtidSet) -> SourceChoice:
-    """Return the next choice, which records that this server's recovery left out exactly
-    `left_out`.
+    """Return a copy of the source record that notes the GTIDs which this server's point-in-time
+    recovery has skipped.
+
+    `left_out` replaces any GTIDs noted for the server before.
     """
     found, uuid = amended(choice), server_uuid.lower()
     own = [RestoredServer(server_uuid=uuid, left_out=left_out.encode())] if left_out else []
@@ -194,13 +206,13 @@ def with_restored(choice: SourceChoice, server_uuid: str, left_out: GtidSet) -> 
 
 
 def drop_entries(entries: Any, name: str, value: str) -> None:
-    """Remove from one of a choice's lists the entries whose field `name` has this value."""
+    """Remove from a repeated protobuf field all items whose field `name` has this value."""
     for each in [each for each in entries if getattr(each, name) == value]:
         entries.remove(each)
 
 
 def decoded(gtids: bytes) -> GtidSet:
-    """Decode a GTID set from a field of a choice. Empty bytes give an empty set."""
+    """Decode a GTID set from a protobuf field, treating empty bytes as an empty set."""
     return GtidSet.decode(gtids) if gtids else GtidSet()
 
 
@@ -210,13 +222,15 @@ def encoded(gtids: GtidSet) -> bytes:
 
 
 def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
-    """Return why a proposed source choice is ignored, or "" if it is valid."""
+    """Validate a proposed record of which server is the source. Returns why the record is ignored,
+    or "" if it is valid.
+    """
     number = 1 if present is None else present.number + 1
     if choice.number != number:
-        # The proposal was based on an older choice than the current one.
+        # Reject the proposal, because it was based on an outdated record of the source.
         return f"choice {choice.number} is not the next one, {number}"
-    # A choice may lack an address before the log has a source: a restored log records filtered
-    # replicas that early, and any log may record approvals.
+    # Allow a record without a source address only while no source has been recorded. A restored log
+    # records filtered replicas that early, and any log may record approved addresses.
     has_notes = bool(choice.filtered) or choice.HasField("approved")
     is_early = has_notes if present is None else not present.address
     if not (choice.address or is_early) or len(choice.retired) > RETIRED_MAX:

@@ -37,9 +37,13 @@ WILDCARDS_VERSION: Final = 16
 `DB.*`.
 """
 CANDIDATES_VERSION: Final = 16
-"""The first command version with approved addresses, candidate priorities and `awaits_opening`."""
+"""The first command version that stores the addresses approved for automatic failover, the
+priorities of failover candidates, and whether a source still waits to be made writable.
+"""
 SUSPECTS_VERSION: Final = 16
-"""The first version that records why a server's rows may differ from the source's."""
+"""The first command version that records why a database server's rows may differ from the
+source's.
+"""
 NAME_RUNS_VERSION: Final = 16
 """The first command version that stores the names of all past binlog files as runs of consecutive
 numbers.
@@ -47,29 +51,35 @@ numbers.
 INSTANCES_VERSION: Final = 15
 """The first command version that records the database servers and maintenance periods."""
 COPY_VERSION: Final = 15
-"""The first version that reads segments copied from another member. No command needs it."""
+"""The first version in which a node can read Raft log segments that were copied from another node.
+No command requires this version.
+"""
 SKIP_VERSION: Final = 14
-"""The first command version that records a range which the source skipped, before any event follows
-it.
+"""The first command version that can record a range of binlog positions which the source did not
+send, before any event follows that range.
 """
 PROMOTION_VERSION: Final = 13
 """The first command version that records promotions, and whether semi-sync protects commits."""
 EMPTIES_VERSION: Final = 13
-"""The first command version that replaces the transactions which a recovery leaves out with empty
-transactions.
+"""The first command version in which a point-in-time recovery can replace unwanted transactions
+with empty transactions.
 """
 PACKED_VERSION: Final = 12
-"""The first version that reads packed segments. No command needs it."""
+"""The first version in which a node can read Raft log segments that were rewritten in compact
+(packed) form. No command requires this version.
+"""
 IDENTITY_VERSION: Final = 11
 """The first command version that gives a new cluster a random identity."""
 ADVERTISED_VERSION: Final = 7
-"""The first version that knows the addresses at which replicas reach members."""
+"""The first command version that stores the addresses at which replicas reach each kingbus node."""
 FOLLOW_VERSION: Final = 10
-"""The first version that knows which member of a replication group to pull from."""
+"""The first command version that stores which member of a MySQL replication group the relay pulls
+from.
+"""
 JOURNAL_VERSION: Final = 9
-"""The first version of commands and records with journal lines."""
+"""The first command version that can store lines of the cluster's event journal."""
 CODES_VERSION: Final = 11
-"""The first version whose journal lines have the codes of problems."""
+"""The first command version in which lines of the cluster's event journal carry a problem code."""
 CHOICE_VERSION: Final = 11
 """The first command version that records in the log which server is the source."""
 KEPT_FILES_VERSION: Final = 11
@@ -79,7 +89,9 @@ FALLING_VERSION: Final = 11
 increase.
 """
 TRIAL_VERSION: Final = 11
-"""The first command version that supports a trial restore."""
+"""The first command version that can mark a cluster as a trial, restored from an archive only to
+test the restore.
+"""
 CAPTURE_VERSION: Final = 11
 """The first command version that stores a user's table filter and the user's account at the
 source.
@@ -195,8 +207,8 @@ def _version_of_kind(command: Command) -> int:
 
 
 def version_of_part(part: Message) -> int:
-    """Return the lowest command version that understands a user, or the message inside a
-    command.
+    """Return the lowest command format version that can store this user record, or this payload of
+    a Raft log command.
     """
     if isinstance(part, User):
         return version_of_user(part)
@@ -207,8 +219,8 @@ def version_of_part(part: Message) -> int:
 
 
 def version_of_choice(choice: SourceChoice) -> int:
-    """Return the lowest command version that understands a source choice. Older versions would drop
-    fields.
+    """Return the lowest command format version that can store this record of the source. Nodes of
+    older versions would drop some of its fields.
     """
     if any(has_wildcards_or_exclusions(server.tables) for server in choice.filtered):
         return WILDCARDS_VERSION
@@ -244,7 +256,9 @@ def version_of_user(user: User) -> int:
 
 
 def downgrade_session(session: ReceiverSession) -> None:
-    """Clear the fields of a session that members of version 1 neither know nor need."""
+    """Clear the newer fields of the record of a connection to the source, so that nodes of command
+    version 1 can store the record.
+    """
     session.ClearField("variables")
     session.ClearField("gtid_mode")
     if session.mode == "gtid":
@@ -265,8 +279,8 @@ def encode(command: Command, packets: BytesLike = b"") -> bytes:
 
 
 def channel_of(command: Command) -> int:
-    """Return the number of a command's channel, which is 0 for the default channel or the whole
-    cluster.
+    """Return the number of the replication channel that a Raft log command is for. The number is 0
+    for the default channel and for cluster-wide commands.
     """
     match command.WhichOneof("kind"):
         case "event_batch":
@@ -314,18 +328,21 @@ def split(data: BytesLike) -> tuple[memoryview, int]:
 
 
 def head_bytes(data: bytes) -> int:
-    """Return the offset of the packets in an entry's data, unchecked, so that packing can store
-    them apart.
+    """Return the offset at which the MySQL packets begin in a Raft log entry's data, without
+    validating the data.
+
+    The compaction of segments uses this offset to store the packets apart from their metadata.
     """
     return LENGTH_BYTES + int.from_bytes(data[:LENGTH_BYTES], "little")
 
 
 def decode_steady(data: BytesLike) -> tuple[EventBatch, memoryview] | None:
-    """Decode an event batch and its packets for the steady path, or return None to fall back to
-    `decode`.
+    """Decode a Raft log entry as a batch of binlog events and its packets, for the fast path that
+    applies one small entry.
 
-    The result is None if there are no packets, or if `decode` would raise. A command of another
-    kind gives an empty batch, which matches no session.
+    Returns None if there are no packets or if `decode` would raise; the caller then falls back to
+    `decode`. A command of another kind gives an empty batch, which matches no connection to the
+    source.
     """
     view = memoryview(data)
     end = LENGTH_BYTES + int.from_bytes(view[:LENGTH_BYTES], "little")

@@ -25,19 +25,19 @@ from kingbus.state.records import leave_out_removed
 from kingbus.state.start_lists import Listed
 
 CHANNELS_MAX: Final = 32
-"""The maximum number of named channels. Each channel costs a receiver, a checkpoint, and a listener
-on every member.
+"""The maximum number of named replication channels. Each channel costs a connection to its source,
+a saved state, and a listening socket on every node.
 """
 CHANNEL_NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 CHANNEL_NAME_IN_WORDS: Final = (
     "1 to 32 of a to z, 0 to 9, - and _, beginning with a letter or digit"
 )
-"""The rule for channel names, for messages. Such names work in SQL, which ignores case, and in a
-URL without quoting.
+"""The rule for a replication channel's name, as worded in error messages. Such names work in SQL,
+which ignores case, and in a URL without quoting.
 """
 REMOVED_NAMES_MAX: Final = 100
-"""The maximum number of removed channels' names that are remembered. The state stored for each
-binlog file contains them.
+"""At most this many names of removed replication channels are remembered, because the state stored
+for each binlog file contains the names.
 """
 
 
@@ -111,8 +111,9 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
         name: number for name, number in state.channels.items() if number != gone.number
     }
     if state.mark is not None:
-        # Remove the channel from the state saved for a later cut too. A member that joins meanwhile
-        # gets a snapshot without the channel, and so saves a state without it.
+        # Also remove the channel from the state that was saved for a later partial purge of the
+        # open binlog file. A node that joins meanwhile gets a snapshot without the channel, and all
+        # nodes must save the same state.
         state.mark = copy_of(state.mark)
         leave_out_removed(state.mark, state)
     users = dict(state.users)

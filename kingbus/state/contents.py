@@ -42,9 +42,9 @@ from kingbus.state.used_names import EpochFiles, UsedNames
 
 FIRST_POSITION: Final = 4  # A binlog file's first event follows its magic number.
 CHECKPOINT_ITEMS_THRESHOLD: Final = 256
-"""Up to this total of file names, users and GTID intervals, a checkpoint is written for each new
-binlog file and each change of users. Above it, checkpoints become proportionally rarer, because
-each checkpoint contains all those items.
+"""While the relay state holds at most this many file names, users and GTID intervals, it is saved
+for each new binlog file and each change of users. Above this number it is saved proportionally less
+often, because each saved copy contains all those items.
 """
 PLAIN_NAMES_MAX: Final = 1000
 """Up to this many binlog files, the stored state lists each name, which older versions can read.
@@ -60,13 +60,13 @@ class RelayContents:
         self.index = 0
         self.executed = GtidSet()
         self.fallen = ""
-        """The part of a MariaDB log's GTID position that `executed` cannot show, because a domain's
-        sequence numbers fell; see `mariadb_order`.
+        """The last GTIDs of those MariaDB domains whose sequence numbers have gone backwards, so
+        that `executed` cannot show their position; see `mariadb_order`.
         """
         self.purged = GtidSet()
         self.files: list[FileRow] = []
-        """The stored binlog files, oldest first. Rows between the first and the open file may lack
-        their GTID sets: see `previous_gtids`.
+        """The metadata of the stored binlog files, oldest first. To save memory, the files between
+        the first and the open file may lack their GTID sets; use `previous_gtids` to get them.
         """
         self.visible = VisibleEnd()
         self.session = 0
@@ -77,8 +77,9 @@ class RelayContents:
         self.choice: SourceChoice | None = None
         """The record of which server is the source. Each change replaces it with a new object."""
         self.restored_given_up = GtidSet()
-        """The GTIDs that were given up before the log was restored from an archive. An archive has
-        no source choice that could hold them.
+        """The GTIDs that an operator had accepted as lost on the source before this log was
+        restored from an archive. They are kept here, because an archive lacks the source record
+        that normally holds them.
         """
         self.source_uuids: list[str] = []
         self.servers: dict[int, ServerConfig] = {}
@@ -86,29 +87,31 @@ class RelayContents:
         self.users: Mapping[str, User] = {}
         """The users by account key. Each change replaces the mapping with a new object."""
         self.drawn_identity = 0
-        """The random number from which server ids and UUIDs are derived, or 0 to use the cluster
-        id. Only channel 0 has it.
+        """The random number from which the cluster's server ids and UUIDs are derived, or 0 to use
+        the cluster id. Only the default replication channel's state has this number.
         """
         self.cluster_key: ClusterKey | None = None
         self.server_certificate: ServerCertificate | None = None
         self.peer_tls: PeerTls | None = None
         self.backups: Mapping[str, Backup] = {}
-        """The registered backups by name, only in channel 0. Each change replaces the mapping with
-        a new object.
+        """The registered backups by name. Only the default replication channel's state has them,
+        and each change replaces the mapping with a new object.
         """
         self.join_tokens: Mapping[str, JoinToken] = {}
-        """The join tokens by id, only in channel 0. Each change replaces the mapping with a new
-        object.
+        """The tokens that let new nodes join the cluster, by id. Only the default replication
+        channel's state has them, and each change replaces the mapping with a new object.
         """
         self.audit: Sequence[AuditLine] = ()
         """The newest audit lines, only in channel 0. They are not part of the state's hash, because
         a node whose log begins later may have fewer lines for a while.
         """
         self.journal: Sequence[JournalLine] = ()
-        """The newest journal lines. Like `audit`, they are only in channel 0 and are not hashed."""
+        """The newest lines of the cluster's event journal. Only the default replication channel's
+        state has them, and they are not part of the state's hash.
+        """
         self.channels: Mapping[str, int] = {}
-        """The numbers of the named channels by name, in order of creation, only in channel 0. Each
-        change replaces the mapping with a new object.
+        """The number of each named replication channel, in order of creation. Only the default
+        channel's state has this mapping, and each change replaces it with a new object.
         """
         self.removed_channels: RemovedChannels | None = None
         """The record of removed channels, or None if no channel was ever removed. Only channel 0
@@ -117,11 +120,14 @@ class RelayContents:
         self.last_transaction: LastTransaction | None = None
         self.last_event_time = 0
         self.accepted_gap = GtidSet()
-        """The GTIDs of an accepted gap, which count as executed but are not stored. The next binlog
-        file follows the gap, in a new epoch.
+        """The missing GTIDs that an operator has accepted as a gap, so that they count as executed
+        but are not stored. The next binlog file begins after the gap, and is treated like the first
+        file of a new source.
         """
         self.gap_keeps_files = False
-        """Whether the binlog files before `accepted_gap` are kept; see `gaps.py`."""
+        """Whether the binlog files from before a GTID gap are kept after an operator has accepted
+        the gap; see `gaps.py`.
+        """
         self.differing = DifferingSources()
         """The sources whose history differs from the stored log. The receiver does not pull from
         them.
@@ -135,8 +141,11 @@ class RelayContents:
         self.list_changes = ListChanges()
         self.names_used = UsedNames()
         self.packs_names = False
-        """Whether records of the state list `names_used` as runs, instead of name by name."""
-        self.ordinals: dict[str, int] = {}  # The stored files' ordinals, by served name.
+        """Whether the saved state stores past binlog file names as ranges of consecutive numbers,
+        instead of name by name.
+        """
+        # This maps each stored binlog file's name, as replicas see it, to the file's ordinal.
+        self.ordinals: dict[str, int] = {}
         self._rising_names = RisingNames(self.names_used)
 
     # -- questions --------------------------------------------------------------------------
@@ -164,8 +173,8 @@ class RelayContents:
 
     @property
     def given_up(self) -> GtidSet:
-        """The GTIDs that the relay stores, but that the source lacks and an operator has given
-        up.
+        """The GTIDs that the relay stores but the source lacks, and whose loss on the source an
+        operator has accepted.
         """
         given_up = GtidSet() if self.choice is None else decoded(self.choice.given_up)
         given_up.update(self.restored_given_up)
@@ -174,13 +183,17 @@ class RelayContents:
 
     @property
     def left_out(self) -> GtidSet:
-        """The part of `given_up` that a restored source counts as executed, and has not applied."""
+        """The GTIDs that a point-in-time recovery of the source has skipped. The source counts them
+        as executed without having applied them, and they are part of `given_up`.
+        """
         return GtidSet() if self.choice is None else decoded(self.choice.left_out)
 
     @property
     def maybe_left_out(self) -> GtidSet:
-        """The GTIDs of `left_out` and any that may belong to it, since an archive does not say why
-        GTIDs were given up.
+        """The GTIDs that a point-in-time recovery of the source may have skipped.
+
+        Besides `left_out`, these are all GTIDs that a restored archive lists as lost on the source,
+        because an archive does not record the reason.
         """
         return self.left_out.union(self.restored_given_up)
 
@@ -198,8 +211,8 @@ class RelayContents:
 
     @property
     def position_to_ask(self) -> Position:
-        """The GTID position after which to ask a MariaDB source to continue, excluding given-up
-        transactions.
+        """The GTID position after which a MariaDB source is asked to continue. It excludes
+        transactions that the source has lost, if an operator has accepted the loss.
         """
         return without(self.mariadb_position, self.executed, self.given_up.subtract(self.left_out))
 
@@ -215,24 +228,26 @@ class RelayContents:
 
     @property
     def holds_epoch(self) -> bool:
-        """Whether the visible end is in a file of the current source."""
+        """Whether the newest stored binlog file belongs to the current epoch (the files received
+        since the last change of source).
+        """
         return bool(self.files) and self.files[-1].epoch == self.epoch
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction after the visible end is still incomplete."""
+        """Whether the relay has received the beginning of a transaction, but not yet its end."""
         return self.open_transaction is not None
 
     @property
     def open_end(self) -> int:
-        """The position at which the next batch of the open file begins."""
+        """The binlog position at which the next events received for the open file must begin."""
         opened = self.open_transaction
         return self.visible.position if opened is None else opened.end_position
 
     @property
     def mark_index(self) -> int:
-        """The last entry that a cut at `mark` would drop, or 0 if no position is marked for a later
-        cut.
+        """The last Raft log entry that a partial purge of the open binlog file at the saved
+        position (`mark`) would drop, or 0 if no position is saved.
         """
         return 0 if self.mark is None else self.mark.index
 
@@ -263,8 +278,8 @@ class RelayContents:
         return self.packed_sets.whole(self._current_row(row))
 
     def _current_row(self, row: FileRow) -> FileRow:
-        """Return the current row of a file whose `row` lacks its GTID sets, which may have been
-        restored since.
+        """Look up a binlog file's metadata again if `row` lacks its GTID sets, because the sets may
+        have been decompressed into a new row since.
         """
         return row if row.previous_gtids else self.file(row.ordinal) or row
 
@@ -275,13 +290,16 @@ class RelayContents:
         return self._rising_names
 
     def file_named(self, served_name: str) -> FileRow | None:
-        """Return the stored binlog file with this served name or, failing that, this rising name,
-        or None.
+        """Find a stored binlog file by the name that replicas see, or else by its renumbered name
+        for CDC clients (see `rising_names`).
+
+        Returns None if no stored file has that name.
         """
         return self.file(self.ordinals.get(served_name) or self.rising_names.ordinal(served_name))
 
     def served_name_after(self, file: FileRow, name: str) -> str:
-        """Return the served name of the next file, for the ROTATE event at the end of `file`.
+        """Return the name under which replicas will see the binlog file after `file`, for the
+        ROTATE event at the end of `file`.
 
         The result never changes, even if the next file never arrives: a ROTATE with a longer name
         would move all later positions for anyone who reads the file again.
@@ -292,10 +310,11 @@ class RelayContents:
         return self.free_name(file.epoch, name, after=file.ordinal)
 
     def free_name(self, epoch: int, name: str, *, after: int, prefixed: bool = False) -> str:
-        """Choose an unused served name for the source's file `name`, which follows the file with
-        the ordinal `after`.
+        """Choose a unique name under which replicas see the source's binlog file `name`, which
+        follows the file with the ordinal `after`.
 
-        The name gets the epoch's prefix if the source's own name is taken, or if `prefixed` is set.
+        The name gets a prefix such as `e2-` if an earlier file already had the source's name, or if
+        `prefixed` is set.
         """
         served, number = (f"e{epoch}-{name}", 2) if prefixed else (name, 1)
         while 0 < self.names_used.ordinal(served) <= after:
@@ -329,10 +348,10 @@ class RelayContents:
         return min((each for each in versions if each), default=COMMAND_VERSION)
 
     def resume_point(self) -> ResumePoint:
-        """Return where the current session resumes at the source. Call this once its entry is
-        applied here.
+        """Return where the relay's new connection to the source must resume the binlog. Call this
+        once the connection's Raft log entry is applied on this node.
 
-        The session resumes by file and position where possible, so that nothing in the file is
+        The connection resumes by file and position where possible, so that nothing in the file is
         missed. That is not possible in a file where the source skips, or may still skip,
         transactions that are already stored, because a dump by position would send them again.
         """
@@ -357,7 +376,8 @@ class RelayContents:
             gtid_mode=gtid_mode,
             may_repeat=not by_position,
             mariadb_position=self.position_to_ask,
-            # A source choice needs this version too, so any older member must be a removed member.
+            # A stored `SourceChoice` requires the same version, so it proves that any older node
+            # has been removed from the cluster.
             may_fall=self.choice is not None
             or self.lowest_version(self.members) >= FALLING_VERSION,
             held_files=EpochFiles(self.names_used, self.epoch, created),
@@ -365,7 +385,9 @@ class RelayContents:
 
     @property
     def should_pack_names(self) -> bool:
-        """Whether records still list each file's name, although there are too many of them."""
+        """Whether the saved state still lists every past binlog file by name, although there are so
+        many that ranges should be used.
+        """
         return not self.packs_names and self.names_used.count > PLAIN_NAMES_MAX
 
     @property

@@ -12,7 +12,9 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.pb.command_pb2 import HistoryDiffers
 
 DIFFERING_MAX: Final = 256
-"""The maximum number of sources that can be recorded."""
+"""The maximum number of sources that can be recorded as having a different history than the relay's
+stored transactions.
+"""
 REASON_CHARS_MAX: Final = 1000
 
 
@@ -28,7 +30,9 @@ class DifferingSources:
         return bool(self._records)
 
     def against(self, source_uuid: str) -> HistoryDiffers | None:
-        """Return the difference recorded for this source, or None."""
+        """Return the record of how this source's history differs from the relay's stored
+        transactions, or None if no difference is known.
+        """
         return self._records.get(source_uuid.lower())
 
     def records(self) -> list[HistoryDiffers]:
@@ -58,5 +62,7 @@ class DifferingSources:
         return ""
 
     def forget(self, source_uuid: str) -> None:
-        """Drop the difference recorded for this source, which accepts its history as the log's."""
+        """Forget that this source's history differs from the relay's stored transactions, so that
+        the relay may pull from the source again.
+        """
         self._records.pop(source_uuid, None)

@@ -11,8 +11,8 @@ from kingbus.pb.command_pb2 import FilteredReplica, SourceChoice
 from kingbus.state.choice import amended
 
 FILTERED_MAX: Final = 1000
-"""The maximum number of recorded filtered replicas. More are refused, because a forgotten replica
-could become the source.
+"""The maximum number of servers that can be recorded as having replicated only some tables. More
+are refused, because a server whose record was dropped could become the source.
 """
 
 
@@ -27,8 +27,10 @@ def filtered_as(choice: SourceChoice | None, key: str) -> str:
 def with_filtered(
     choice: SourceChoice, key: str, user: str, tables: Sequence[str] = (), since: bytes = b""
 ) -> SourceChoice:
-    """Return the next choice, which records the server `key` as filtered, or drops that record if
-    `user` is empty.
+    """Return a copy of the source record that notes that the server `key` has replicated only some
+    tables, as `user`.
+
+    If `user` is empty, that note is removed instead.
     """
     found = amended(choice)
     del found.filtered[:]

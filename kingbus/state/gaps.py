@@ -25,7 +25,9 @@ class Files(Protocol):
 
 
 def missing_before(row: FileRow) -> GtidSet:
-    """Return the GTIDs of the accepted gap before this binlog file, or an empty set."""
+    """Return the GTIDs that are missing just before this binlog file because an operator accepted a
+    gap, or an empty set.
+    """
     return GtidSet.decode(row.missing_before) if row.missing_before else GtidSet()
 
 

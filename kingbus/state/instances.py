@@ -51,12 +51,14 @@ class Instance:
     suspect: str = ""
     """Why the server's rows may differ from the source's, whatever its GTID set says, or ""."""
     is_unexamined: bool = False
-    """Whether the server has restarted and nobody has yet checked whether it may have lost rows."""
+    """Whether the server has restarted with unsafe flush settings, and nobody has yet checked
+    whether it crashed and so may have lost rows.
+    """
 
     @property
     def doubt(self) -> str:
-        """Why the server is suspect, or a note that its restart has not been examined yet, or
-        "".
+        """The reason why this server's rows may differ from the source's, or a warning that its
+        last restart may have been a crash, or "".
         """
         return self.suspect or (suspects.UNEXAMINED if self.is_unexamined else "")
 
@@ -68,10 +70,10 @@ class Instance:
 
 
 def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Instance]:
-    """List all recorded instances, in the order of preference.
+    """List all database servers that the cluster has on record, in the order of preference.
 
-    The state of older versions has no instances. So the source, the configured addresses and the
-    lost sources get an entry here, which is stored when it is first edited.
+    Older versions stored no such list. So the source, the configured addresses and the lost sources
+    are added here, and each is stored when it is first edited.
     """
     found = {each.address: _instance_from_entry(each) for each in choice.instances}
     former = {old.address: old for old in reversed(choice.retired)}
@@ -98,7 +100,8 @@ def _with_role(entry: Instance, choice: SourceChoice) -> Instance:
         known = _with_identity(entry, choice.server_uuid or entry.identity)
         return replace(known, role=SOURCE, held="")
     if entry.identity and entry.identity == choice.server_uuid and entry.role != SEEDING:
-        return replace(entry, role=SOURCE)  # another address of the same server
+        # This entry is the source too, because it is another address of the same server.
+        return replace(entry, role=SOURCE)
     if entry.role == SOURCE:
         is_replaced = any(old.server_uuid == entry.identity for old in choice.retired)
         return replace(entry, role=FORMER_SOURCE if is_replaced else REPLICA, awaits_opening=False)
@@ -120,8 +123,8 @@ def _with_server_history(entry: Instance, choice: SourceChoice) -> Instance:
 
 
 def _with_identity(entry: Instance, identity: str) -> Instance:
-    """Return the entry with this identity, resetting its observed state if that was another
-    server's.
+    """Return a server's record with this identity (its UUID). If the record was about another
+    server, what was observed about that server is reset.
     """
     if entry.identity not in {"", identity}:
         entry = replace(entry, started=0, is_wiped=False, held="")
@@ -129,16 +132,20 @@ def _with_identity(entry: Instance, identity: str) -> Instance:
 
 
 def to_rejoin(choice: SourceChoice) -> list[str]:
-    """List the addresses of the lost sources that a guard may rewind and rejoin."""
+    """List the addresses of the former sources that were lost in a failover, and that automatic
+    failover may rewind and attach as replicas.
+    """
     left_alone = {each.address for each in choice.instances if each.held or each.is_wiped}
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
     return [address for address in lost if address not in left_alone]
 
 
 def stays_closed(choice: SourceChoice | None) -> bool:
-    """Return whether the source is suspect, and no guard has seen it in use since its restart.
+    """Return whether automatic failover must leave the source read-only, because its rows may be
+    incomplete.
 
-    Guards do not make such a source writable, and replace it while it is read-only.
+    This applies until a guard (the failover process) has seen the source in use after its restart.
+    Guards replace such a source while it is read-only.
     """
     if choice is None or not choice.is_guarded or choice.is_replica:
         return False
@@ -154,11 +161,14 @@ def in_maintenance(choice: SourceChoice, now: float) -> bool:
     return now < choice.maintenance_until
 
 
-# Edits. Each modifies a copy of the choice, which the caller then proposes.
+# The following functions each modify a copy of the `SourceChoice` record, which the caller then
+# proposes to the cluster.
 
 
 def note_roles(before: SourceChoice, choice: SourceChoice) -> None:
-    """Store the roles of the old and the new source, if this choice replaces the source."""
+    """Store the roles of the old and the new source in `choice`, if that record names another
+    source than `before` did.
+    """
     if any(old.server_uuid == before.server_uuid for old in choice.retired):
         for each in (before, choice):
             for entry in instances_of(each, None):
@@ -167,9 +177,11 @@ def note_roles(before: SourceChoice, choice: SourceChoice) -> None:
 
 
 def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> None:
-    """Store an entry with these fields changed. Raises IllegalEditError.
+    """Change fields of a recorded database server and store the result in `choice`. Raises
+    IllegalEditError.
 
-    The end of a seed, from the role `seeding` to `replica`, clears a server's mark as suspect.
+    A change of role from `seeding` to `replica` means that the server has a fresh copy of the data,
+    so any doubt about its rows is cleared.
     """
     role, identity = changes.get("role"), changes.get("identity", entry.identity)
     if role and (entry.address == choice.address or (identity and identity == choice.server_uuid)):
@@ -192,7 +204,9 @@ def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> N
 
 
 def mark_wipes(choice: SourceChoice) -> None:
-    """Mark the wiped servers as suspect, so that the mark stays when they are attached again."""
+    """Record that the rows of each wiped database server may differ from the source's, so that this
+    is still known when the server is attached again.
+    """
     for entry in choice.instances:
         is_marked = suspects.record_of(choice, entry.identity).suspect
         if entry.is_wiped and entry.identity and not is_marked:
@@ -200,8 +214,10 @@ def mark_wipes(choice: SourceChoice) -> None:
 
 
 def remove(choice: SourceChoice, address: str) -> None:
-    """Remove the instance at this address. Records that the server is suspect or was replaced are
-    kept.
+    """Remove the database server at this address from the recorded servers.
+
+    The cluster still remembers if the server's rows may differ, or if the server is a former
+    source.
     """
     drop_entries(choice.instances, "address", address)
     for old in choice.retired:
@@ -231,7 +247,9 @@ def note_writable(choice: SourceChoice) -> None:
 
 
 def _clear_awaits_rejoin(choice: SourceChoice, identity: str) -> None:
-    """Clear `awaits_rejoin`, which allows a guard to undo a lost source's extra transactions."""
+    """Withdraw the permission for automatic failover to undo a lost source's extra transactions and
+    attach that server as a replica.
+    """
     for old in choice.retired:
         if old.server_uuid == identity:
             old.awaits_rejoin = False
@@ -241,5 +259,6 @@ def _store(choice: SourceChoice, entry: Instance) -> None:
     stored = next((each for each in choice.instances if each.address == entry.address), None)
     wanted = InstanceEntry(**{name: getattr(entry, name) for name in _STORED})
     if entry.priority == PRIORITY_DEFAULT:
-        wanted.ClearField("priority")  # so that members of version 0.4.0 can store the entry
+        # Leave the default priority unset, so that nodes of version 0.4.0 can store the record.
+        wanted.ClearField("priority")
     (stored or choice.instances.add()).CopyFrom(wanted)

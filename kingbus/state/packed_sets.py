@@ -18,7 +18,9 @@ PACKED_FROM_BYTES: Final = 64 << 10
 """GTID sets of at least this size, about 4,000 intervals, are compressed. A thousand files with
 smaller sets take less than 128 MB.
 """
-_LEVEL: Final = 1  # Fast, because a new file waits for it; GTID intervals compress well.
+# Use the fastest zstd level, because a new binlog file waits for the compression and GTID intervals
+# compress well anyway.
+_LEVEL: Final = 1
 
 
 class PackedSets:
@@ -49,7 +51,9 @@ class PackedSets:
         bare.CopyFrom(row)
         bare.ClearField("previous_gtids")
         bare.start.ClearField("previous_gtids")
-        return FileRow.FromString(bare.SerializeToString())  # clearing alone frees no memory
+        # Serialize and parse the message again, because clearing a protobuf field does not free its
+        # memory.
+        return FileRow.FromString(bare.SerializeToString())
 
     def whole(self, row: FileRow) -> FileRow:
         """Return the row with its GTID sets decompressed, or the same row if they are not
@@ -77,15 +81,17 @@ class PackedSets:
         return zstd.decompress(packed[0])
 
     def digest(self, row: FileRow) -> bytes:
-        """Return the SHA-256 hash of a closed file's complete row."""
+        """Return the SHA-256 hash of a closed binlog file's metadata, including its GTID sets. The
+        hash is cached.
+        """
         known = self._digests.get(row.ordinal)
         if known is None:
             known = self._digests[row.ordinal] = sha256(row_bytes(self.whole(row))).digest()
         return known
 
     def forget(self, ordinal: int) -> None:
-        """Drop the compressed sets and the hash of a file that was purged, or whose row has its
-        sets again.
+        """Drop the compressed GTID sets and the cached hash of a binlog file that was purged, or
+        whose sets were decompressed for good.
         """
         self._sets.pop(ordinal, None)
         self._digests.pop(ordinal, None)

@@ -32,7 +32,9 @@ def open_promotion(choice: SourceChoice | None) -> Promotion | None:
 
 
 def last_failover(choice: SourceChoice) -> int:
-    """Return the Unix time at which a guard last completed a promotion, or 0 if no guard has."""
+    """Return the Unix time at which the last automatic failover completed, or 0 if there has been
+    none.
+    """
     last = choice.promotion
     return last.time if last.by_guard and last.state == DONE else last.failed_over_at
 
@@ -45,7 +47,11 @@ def cool_down_text(seconds: float) -> str:
 
 
 def parse_cool_down(obstacle: str) -> int | None:
-    """Parse the seconds from a `cool_down_text`, or return None for any other text."""
+    """Extract the seconds from the message with which automatic failover reports its cool-down (see
+    `cool_down_text`).
+
+    Returns None for any other text.
+    """
     found = re.search(r"[0-9]{1,10}", obstacle)
     return int(found[0]) if found and obstacle == cool_down_text(int(found[0])) else None
 

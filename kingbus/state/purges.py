@@ -13,7 +13,8 @@ from kingbus.state.changes import Changes
 from kingbus.state.contents import RelayContents, copy_of, may_repeat
 from kingbus.state.records import CHANNELS_VERSION, record_of
 
-DESCRIPTION_BYTES_MAX: Final = 64 << 10  # a FORMAT_DESCRIPTION event has a few hundred bytes
+# This limit is generous, because a real FORMAT_DESCRIPTION event has only a few hundred bytes.
+DESCRIPTION_BYTES_MAX: Final = 64 << 10
 
 
 def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
@@ -36,10 +37,11 @@ def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
 
 
 def _apply_cut(state: RelayContents, changes: Changes, purge: Purge) -> str:
-    """Drop the open file's content up to this entry or up to the mark, or set the mark for a later
-    cut.
+    """Purge the beginning of the binlog file that is still open, or save the current position (the
+    mark) for such a purge later.
 
-    After a cut, the open file is stored only from that position on.
+    The purge reaches up to this Raft log entry or up to the saved position. Afterwards the file is
+    stored only from there on.
     """
     if not state.files:
         return "there is no file to cut"
@@ -66,8 +68,10 @@ def _apply_cut(state: RelayContents, changes: Changes, purge: Purge) -> str:
 
 
 def _cut_here(state: RelayContents, description: bytes) -> StateRecord:
-    """Return the state as it would be after a cut at the visible end, to be stored as the file's
-    start.
+    """Return the relay state as it would be if the open binlog file were purged up to its last
+    complete transaction.
+
+    The caller stores the result as the state at the file's start.
     """
     record = record_of(state)
     record.version = max(record.version, CHANNELS_VERSION)
@@ -93,7 +97,9 @@ def _cut_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
     state.forget_files(state.files[:-1])
     del state.files[:-1]
     state.first_file = row.ordinal
-    state.purged = state.purged.union(GtidSet.decode(cut.purged))  # Keep gaps after the mark.
+    # Add to the purged set instead of replacing it, so that GTID gaps accepted after the purge
+    # position stay in the set.
+    state.purged = state.purged.union(GtidSet.decode(cut.purged))
     row.first_index, row.cut_position = cut.file.first_index, cut.file.cut_position
     row.description, row.repeats = cut.file.description, cut.file.repeats
     row.previous_gtids, row.fallen = cut.file.previous_gtids, cut.file.fallen

@@ -47,8 +47,8 @@ STATE_VERSION: Final = 16
 content, so that older programs can read what they know.
 """
 CHANNELS_VERSION: Final = 3
-"""The version of a state record that has named channels, belongs to a named channel, or has a cut
-or marked file.
+"""The format version that a saved relay state needs if it involves named replication channels, or a
+binlog file that is partly purged or marked for a partial purge.
 """
 BACKUPS_VERSION: Final = 5
 """The version of a state record that has registered backups."""
@@ -121,8 +121,8 @@ def _used_names_from_record(record: StateRecord) -> UsedNames:
 
 
 def _record_of_start(state: RelayContents) -> StateRecord:
-    """Build the part of a state record that is stored for each file's start: no GTID sets and no
-    files.
+    """Build the part of the relay state that is saved at the start of each binlog file. The part
+    has no GTID sets and no list of files.
     """
     return StateRecord(
         version=_version_needed(state),
@@ -163,8 +163,10 @@ def _backup_notes(state: RelayContents) -> list[BackupNote]:
 
 
 def _source_to_store(state: RelayContents) -> ReceiverSession | None:
-    """Return the last session's record with the differing sources added, which are stored inside
-    it.
+    """Return the record of the last connection to the source, ready to be saved.
+
+    The list of sources whose history differs from the relay's is added, because it is stored inside
+    that record.
     """
     if state.source is None or not state.differing:
         return state.source
@@ -174,7 +176,9 @@ def _source_to_store(state: RelayContents) -> ReceiverSession | None:
 
 
 def _version_needed(state: RelayContents) -> int:
-    """Return the lowest version that can describe the state, apart from its mark and files."""
+    """Return the lowest format version that can store the relay state, not counting its binlog
+    files and the saved position for a partial purge.
+    """
     commands = [
         Command(source_config=state.source_config),
         Command(receiver_session=state.source),
@@ -253,7 +257,9 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
         whole.cluster_key.CopyFrom(state.cluster_key)
     leave_out_removed(whole, state)
     if first.cut_position:
-        return whole  # A start that was stored for a cut is already complete.
+        # Return the stored state as it is, because a state that was saved for a partial purge of a
+        # file is already complete.
+        return whole
     state.list_changes.put_back(
         whole,
         users=state.users,
@@ -267,8 +273,8 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
 
 
 def leave_out_removed(start: StateRecord, state: RelayContents) -> None:
-    """Drop from `start` the channels that were removed later, because the log has only part of
-    their entries.
+    """Remove from the saved state `start` the replication channels that were removed later, because
+    the Raft log has only part of their entries.
     """
     left = [each for each in start.channels if each.number in state.channels.values()]
     if len(left) == len(start.channels):
@@ -277,7 +283,8 @@ def leave_out_removed(start: StateRecord, state: RelayContents) -> None:
         start.removed_channels.last_number = len(start.channels)
     del start.channels[:]
     start.channels.extend(left)
-    # A start without its lists keeps its version in another field until they are put back.
+    # A saved state that is stored without its lists of users, servers, members and backups keeps
+    # its real version in `whole_version`.
     if start.whole_version:
         start.whole_version = max(start.whole_version, REMOVED_VERSION)
     else:
@@ -285,7 +292,9 @@ def leave_out_removed(start: StateRecord, state: RelayContents) -> None:
 
 
 def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow]) -> None:
-    """Load a record into a new state; see `RelayState.from_record`."""
+    """Fill an empty relay state from a saved record and the stored metadata of its binlog files;
+    see `RelayState.from_record`.
+    """
     if not 1 <= record.version <= STATE_VERSION:
         raise UnknownStateVersionError(
             f"the stored relay state is of version {record.version}; "
@@ -366,7 +375,9 @@ def _restore_files(state: RelayContents, record: StateRecord, files: Iterable[Fi
 def digest_of(state: RelayContents) -> str:
     """Hash the relay state. All nodes must get the same hash at the same log index."""
     record = record_of(state)
-    record.ClearField("list_changes")  # Nodes may record these at different times.
+    # Leave the history of configuration changes out of the hash, because nodes may record these
+    # changes at different times.
+    record.ClearField("list_changes")
     whole = sha256(record.SerializeToString(deterministic=True))
     versions = [each.command_version for each in state.members.values()]
     is_by_file = min(versions, default=0) >= DIGEST_BY_FILE_VERSION

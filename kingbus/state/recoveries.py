@@ -15,9 +15,11 @@ def recoveries(users: Mapping[str, User]) -> Iterator[User]:
 def needs_of_recoveries(
     users: Mapping[str, User], files: Sequence[FileRow], channel: int
 ) -> Iterator[Need]:
-    """Yield a `Need` for each recovery of this channel, which keeps all files from the oldest on.
+    """Yield, for each point-in-time recovery of this replication channel, a request to keep all
+    binlog files from the oldest on.
 
-    The position at which the restored server begins is unknown until it connects.
+    All files are needed, because the position at which the restored server begins is unknown until
+    it connects.
     """
     for user in recoveries(users):
         if user.channel == channel and files and files[0].ordinal <= user.end.file:

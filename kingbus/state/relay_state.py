@@ -135,7 +135,9 @@ class RelayState(RelayContents):
         if changes.accepted:
             match command.WhichOneof("kind"):
                 case "event_batch":
-                    pass  # `apply_batch` decides about the checkpoint.
+                    # Do nothing here, because `apply_batch` has already decided whether the state
+                    # must be saved.
+                    pass
                 case "user_changes" | "audit" | "journal":
                     changes.checkpoint = self.is_checkpoint_due
                 case _:
@@ -146,7 +148,9 @@ class RelayState(RelayContents):
     # -- records ----------------------------------------------------------------------------
 
     def to_record(self) -> StateRecord:
-        """Build a checkpoint of this state, without the closed files, which have their own rows."""
+        """Serialize this relay state into a record that can be saved. Closed binlog files are left
+        out, because they have their own database rows.
+        """
         record = record_of(self)
         if any(row.missing_before for row in self.files):
             record.version = max(record.version, KEPT_FILES_VERSION)

@@ -28,16 +28,16 @@ from kingbus.pb.record_pb2 import FileRow
 
 INDEX_BYTES: Final = 64 << 20
 INDEX_SHARE: Final = 0.02
-"""The fraction of the reserve that is set aside for the state database, on top of INDEX_BYTES. The
-total is at most a quarter of the reserve.
+"""This fraction of the configured disk space (`reserve-data-size`) is set aside for the state
+database, on top of `INDEX_BYTES`. The total is at most a quarter of that space.
 """
 MEASURED_BYTES_MIN: Final = 256 << 20
 """The database's growth is only extrapolated from a log of at least this size. With a smaller log,
 the database consists mostly of its buffers.
 """
 SEGMENTS_MIN: Final = 4
-"""Segments are made smaller if necessary, so that this many fit into the log's part of the reserve.
-Two of these segments cannot be purged.
+"""The Raft log's segment files are made smaller if necessary, so that this many fit into the log's
+share of `reserve-data-size`. Two of these segments cannot be purged.
 """
 SEGMENT_BYTES_MIN: Final = 1 << 20
 DRIFT_SECONDS_MAX: Final = 1.0
@@ -47,31 +47,32 @@ jump.
 JUMP_SECONDS_MIN: Final = 3600.0
 """A forward jump of the wall clock must last this long before it counts for the age of files."""
 FILES_MIN: Final = 3
-"""The number of the source's binlog files that should fit into the reserve: one open, one being
-read, and one to purge.
+"""The configured disk space (`reserve-data-size`) should hold this many of the source's binlog
+files: one open, one being read, and one to purge.
 """
 
 
 def index_share(reserve_bytes: int) -> int:
-    """Return the bytes of a reserve that are set aside for the state database, even while it needs
-    less.
+    """Return how many bytes of the configured disk space (`reserve-data-size`) are set aside for
+    the state database, even while it needs less.
     """
     return min(INDEX_BYTES + int(reserve_bytes * INDEX_SHARE), reserve_bytes // 4)
 
 
 def segment_bytes_within(reserve_bytes: int, configured: int) -> int:
-    """Return the configured segment size, reduced if necessary so that several segments fit the
-    reserve.
+    """Return the configured size of a Raft log segment, reduced if necessary so that several
+    segments fit into `reserve-data-size`.
     """
     room = reserve_bytes - index_share(reserve_bytes)
     return max(min(configured, room // SEGMENTS_MIN), min(configured, SEGMENT_BYTES_MIN))
 
 
 def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
-    """Return a warning if the smallest reserve is too small for the source's binlog files, or "".
+    """Return a warning if a node's `reserve-data-size` is too small for the source's binlog files,
+    or "".
 
-    `reserves` are by member name, with 0 for unknown. All members keep only what fits the smallest
-    reserve.
+    `reserves` holds that setting by node name, with 0 for unknown. All nodes keep only what fits
+    the smallest value.
     """
     smallest = min(filter(None, reserves.values()), default=0)
     if not 0 < smallest < FILES_MIN * max_binlog_size:
@@ -110,13 +111,15 @@ class Usage:
 
     @property
     def target(self) -> int:
-        """How many bytes of log fit the reserve."""
+        """The bytes of Raft log that fit into `reserve-data-size`, after the database and two
+        working segments are subtracted.
+        """
         return max(0, self.reserve_bytes - self.index_bytes - 2 * self.segment_bytes)
 
     @property
     def final_target(self) -> int:
-        """The `target` that is expected once the log fills the reserve, since the database grows
-        with the log.
+        """The bytes of Raft log that are expected to fit once `reserve-data-size` is used up,
+        allowing for the database growing with the log.
         """
         held = sum(self.sizes)
         if held < MEASURED_BYTES_MIN:
@@ -126,7 +129,8 @@ class Usage:
 
     @property
     def packed_share(self) -> float:
-        """The fraction of newly written bytes that remains after packing.
+        """The fraction of newly written log bytes that remains after segments are rewritten in
+        compact (packed) form.
 
         It is estimated from the last two closed segments, because the newer segment may not be
         packed yet.
@@ -136,7 +140,9 @@ class Usage:
         return shares[-1] if shares else 1.0
 
     def written_from(self, index: int) -> int:
-        """Return the bytes that `held_from` counts, as they were before packing."""
+        """Return the size of the segment with Raft log entry `index` and all later segments, as
+        written before any compaction.
+        """
         at = max(0, bisect_right(self.starts, index) - 1)
         return self.held_from(index) + sum(self.saved.get(each, 0) for each in self.starts[at:])
 
@@ -156,8 +162,8 @@ class Usage:
         return self._cumulative_sizes[-1 - at] if self._cumulative_sizes else 0
 
     def first_needed(self) -> int:
-        """Return the first index of the oldest segment that can be kept while the log fits the
-        reserve.
+        """Return the first Raft log index of the oldest segment that can be kept without exceeding
+        `reserve-data-size`.
         """
         fitting = max(1, bisect_right(self._cumulative_sizes, self.target + self.passing_bytes))
         return self.starts[-fitting]
@@ -189,8 +195,8 @@ class Policy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Need:
-    """A replica's need for the log: `index` is the first entry of the binlog file that it is
-    reading.
+    """The oldest binlog file that a replica still needs, given by `index`, the Raft log entry with
+    which that file begins.
 
     `channel` is the number of the channel that the replica reads, and `host` its address for
     messages. A replica with `is_forgotten` was attached once and no longer needs anything.
@@ -245,7 +251,8 @@ class RetentionClock:
     """
 
     def __init__(self) -> None:
-        self._ahead = -inf  # The wall clock minus the monotonic clock.
+        # This is the last trusted difference between the wall clock and the monotonic clock.
+        self._ahead = -inf
         self._jumped_at: float | None = None
 
     def now(self, clock: float, steady: float) -> float:
@@ -272,10 +279,11 @@ def decide(
     needs: Iterable[Need] = (),
     now: float = 0.0,
 ) -> Decision:
-    """Decide which file is the first to keep.
+    """Decide which binlog files to purge, given the disk space of all nodes, the retention policy
+    and the replicas' positions.
 
-    `reserve_index` is the highest `Usage.first_needed` of all nodes, `now` is in seconds since
-    1970.
+    `reserve_index` is the first Raft log index that fits every node's disk: the highest
+    `Usage.first_needed`. `now` is in seconds since 1970.
     """
     if not files:
         return Decision()
@@ -360,7 +368,8 @@ def _decision(
     return Decision(
         first=first,
         reason=reason if count else "",
-        # A replica that needs a purged file was cut off earlier.
+        # List only the replicas that this purge cuts off, not those whose files were already purged
+        # earlier.
         cut_off=tuple(each.replica for each in needs if held <= each.index < first.first_index),
         is_too_large=is_too_large,
     )

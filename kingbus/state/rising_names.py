@@ -17,19 +17,20 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.used_names import UsedNames
 
 BLOCK: Final = 1_000_000
-"""The size of the range of file numbers that is set aside for one epoch. A source with higher
-numbers takes several blocks.
+"""Binlog files are renumbered for CDC clients so that their names always sort upwards, and each new
+source gets a block of this many file numbers. A source with higher numbers takes several blocks.
 """
 FIRST_BLOCK: Final = 100
-"""The first block of renumbered files. It gives numbers of nine digits, which are far above a
-source's own numbers and still fit a 32-bit integer.
+"""The first block of numbers for binlog files that are renumbered after a change of source. It
+gives numbers of nine digits, which are far above a source's own numbers and still fit a 32-bit
+integer.
 """
 _DIGITS_MAX: Final = 18
 
 
 class _Run(NamedTuple):
-    """Consecutive files whose rising names add `offset` to their numbers. With 0 they keep their
-    served names.
+    """A range of consecutive binlog files that are renumbered for CDC clients by adding `offset` to
+    their numbers. With an offset of 0, the files keep their names.
     """
 
     epoch: int
@@ -41,28 +42,34 @@ _NO_RUN: Final = _Run(0, 0, "")
 
 
 class RisingNames:
-    """Maps the served file names in `used` to names that always sort upwards. `used` may keep
-    growing.
+    """Gives each binlog file in `used` a second name that always sorts upwards, even after a change
+    of source.
+
+    Clients that order positions by file name need such names. `used` may keep growing.
     """
 
     def __init__(self, used: UsedNames) -> None:
         self.used = used
         self._starts: list[tuple[_Run, int]] = []
-        """For each run of served names: the run and the rising number of its first file."""
+        """For each range of consecutively numbered binlog files, this list holds how the range is
+        renumbered and the new number of its first file.
+        """
 
     def of(self, file: FileRow) -> str:
-        """Return the rising name of a stored or purged binlog file."""
+        """Return the renumbered name of a stored or purged binlog file, which sorts after the names
+        of all earlier files.
+        """
         return _name_in(self._at(file.ordinal)[0], file.served_name)
 
     def after(self, file: FileRow, served_name: str) -> str:
-        """Return the rising name of the file that the ROTATE event at the end of `file`
-        announces.
+        """Return the renumbered, always ascending name of the binlog file that the ROTATE event at
+        the end of `file` announces.
         """
         return _name_in(self._run_after(file.ordinal, file.epoch, served_name), served_name)
 
     def at_source(self, epoch: int, name: str) -> str:
-        """Return the rising name that the current source's file `name` has, or will get in
-        `epoch`.
+        """Return the renumbered, always ascending name that the current source's binlog file `name`
+        has, or will get once it is received in `epoch`.
         """
         run, last = self._at(self.used.count)
         if run.epoch != epoch or _split(name)[1] + run.offset > last:
@@ -70,8 +77,8 @@ class RisingNames:
         return _name_in(run, name)
 
     def ordinal(self, name: str) -> int:
-        """Return the ordinal of the file with this rising name, or 0 if there is none or it was not
-        renamed.
+        """Return the ordinal of the binlog file with this renumbered name, or 0 if there is no such
+        file or it was not renumbered.
         """
         stem, number = _split(name)
         if number < FIRST_BLOCK * BLOCK:
@@ -81,15 +88,15 @@ class RisingNames:
         return at if run.offset and (run.stem, found) == (stem, number) else 0
 
     def served_name(self, name: str) -> str:
-        """Translate a rising name to the file's served name. Any other name is returned
-        unchanged.
+        """Translate a binlog file's renumbered name, as CDC clients see it, to the name that
+        ordinary replicas see. Any other name is returned unchanged.
         """
         ordinal = self.ordinal(name)
         return self.used.name(ordinal) if ordinal else name
 
     def is_ambiguous(self, file: FileRow) -> bool:
-        """Return whether the file's served name could also mean a file of the first source that
-        never arrived.
+        """Return whether a client that uses renumbered file names could mistake this binlog file's
+        ordinary name for a file of the first source that never arrived.
         """
         run, (stem, number) = self._at(file.ordinal)[0], _split(file.served_name)
         if not run.offset or stem != run.stem:
@@ -99,7 +106,9 @@ class RisingNames:
         return number > self._at(first_renamed - 1)[1]
 
     def _at(self, ordinal: int) -> tuple[_Run, int]:
-        """Return the run and the rising number of a file. Ordinal 0 is before the first file."""
+        """Return how the binlog file with this ordinal is renumbered, and its new number. Ordinal 0
+        stands for the time before the first file.
+        """
         if not ordinal:
             return _NO_RUN, 0
         index, offset = self.used.locate(ordinal)
@@ -109,10 +118,14 @@ class RisingNames:
         return run, number + offset if self.used.runs[index].epoch else number
 
     def _start_of(self, index: int) -> tuple[_Run, int]:
-        """Compute the run and the rising number of the first file in a run of served names."""
+        """Compute how the range of consecutive binlog files at `index` is renumbered, and the new
+        number of its first file.
+        """
         name, _, epoch = self.used.runs[index]
         before = self.used.first_ordinals[index] - 1
-        if not epoch:  # A restore has guessed these names.
+        # Do not advance the numbering for these files, because a restore from an archive has only
+        # guessed their names.
+        if not epoch:
             return self._at(before)
         run = self._run_after(before, epoch, name)
         return run, run.offset + _split(name)[1]
@@ -124,8 +137,8 @@ class RisingNames:
             return _Run(epoch, 0, stem)
         if epoch == run.epoch and run.offset + number > last and (run.offset or stem == run.stem):
             return run
-        # An epoch without files takes a block too, because a client's snapshot may have been given
-        # a file name in it.
+        # Set aside a block of file numbers even for a source that sent no file, because a client's
+        # snapshot may have been given a file name in that block.
         if run.offset:
             block = last // BLOCK + max(1, epoch - run.epoch)
         else:

@@ -35,8 +35,8 @@ def apply_source_config(state: RelayContents, changes: Changes, config: SourceCo
 
 
 def apply_source_choice(state: RelayContents, changes: Changes, choice: SourceChoice) -> str:
-    """Store the choice of the source, and end any session with another server or at another
-    address.
+    """Store the record of which server is the source, and end the relay's connection if it is to
+    another server or address.
     """
     if choice.channel != state.channel:
         return f"channel {choice.channel} is not served"
@@ -83,7 +83,8 @@ def apply_session(state: RelayContents, changes: Changes, session: ReceiverSessi
     if holds_epoch and state.source and state.source.source_uuid != session.source_uuid:
         return f"another source uuid needs an epoch above {state.epoch}"
     if state.accepted_gap and session.epoch == state.epoch:
-        # This session was planned before the gap was applied, and would continue the old file.
+        # Reject this connection to the source, because it was planned before the GTID gap was
+        # accepted and would continue the old binlog file.
         return f"a session after an accepted gap needs an epoch above {state.epoch}"
     if state.is_empty:
         try:
@@ -100,9 +101,9 @@ def apply_session(state: RelayContents, changes: Changes, session: ReceiverSessi
         state.choice = copy_of(state.choice)
         state.choice.is_new = False
     if session.mode:
-        # The initial GTID set has been applied and may be large, so it is not kept in every record.
-        # A session without a mode comes from a cluster with older members, whose state does keep
-        # the set.
+        # Drop the initial GTID set, which has been applied and may be large. If the connection's
+        # record has no mode, the cluster has older nodes that keep the set, so this node must keep
+        # it too.
         state.source.ClearField("start_set")
     if session.source_uuid not in state.source_uuids:
         state.source_uuids.append(session.source_uuid)
@@ -123,8 +124,10 @@ def apply_source_settings(state: RelayContents, settings: SourceSettings) -> str
 
 
 def end_session(state: RelayContents, changes: Changes) -> None:
-    """End the receiver's session and abandon its open transaction. Its later batches will be
-    ignored.
+    """Invalidate the relay's current connection to the source, and abandon its incomplete
+    transaction.
+
+    Batches of events that still arrive from that connection are ignored.
     """
     state.session = 0
     state.next_sequence = 0
@@ -145,8 +148,10 @@ def end_session(state: RelayContents, changes: Changes) -> None:
 
 
 def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> str:
-    """Record missing transactions as an accepted gap, and end the session, whose stream lacks the
-    gap.
+    """Record that an operator has accepted the loss of some transactions, so that they count as
+    executed.
+
+    This also ends the current connection to the source, whose stream lacks those transactions.
     """
     if gap.channel != state.channel:
         return f"channel {gap.channel} is not served"
@@ -160,7 +165,9 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
         return "none of these transactions is missing"
     end_session(state, changes)
     state.executed = state.executed.union(gtids)
-    if gap.keeps_files or state.fallen:  # Older versions' gaps just take the highest number.
+    # Update the MariaDB position explicitly. For a gap written by an older version, the highest
+    # sequence number counts instead.
+    if gap.keeps_files or state.fallen:
         last = {**Position.parse(state.fallen).last, **Position.of(gtids).last}
         state.fallen = fallen_of(state.executed, Position(last))
     # If several gaps are accepted at one position, the earlier files are kept only if all gaps keep
@@ -195,5 +202,7 @@ def apply_history_differs(state: RelayContents, changes: Changes, record: Histor
     if not reason and state.source.source_uuid == record.source_uuid:
         end_session(state, changes)
         if record.settled:
-            state.epoch += 1  # The source has the transactions, but probably in other files.
+            # Begin a new series of binlog files, because the source has the transactions but
+            # probably in other files.
+            state.epoch += 1
     return reason

@@ -15,8 +15,8 @@ from kingbus.pb.record_pb2 import ListChange, RelayState
 from kingbus.state.accounts import key_of
 
 LEFT_OUT_VERSION: Final = 4
-"""The version of a file's start state that is stored without its lists. An older program, which
-cannot restore the lists, refuses it.
+"""The format version of a saved relay state from which the lists of users, servers, members and
+backups were removed. An older program, which cannot restore the lists, refuses this version.
 """
 
 _Key: TypeAlias = str | int | tuple[str, str]
@@ -24,8 +24,10 @@ Listed: TypeAlias = User | ServerConfig | MemberAttributes | BackupNote
 
 
 def leave_out_lists(start: RelayState) -> None:
-    """Remove the lists from a file's start state, and save its original version in
-    `whole_version`.
+    """Remove the users, servers, members and backups from the state saved for a binlog file's
+    start, to keep that state small.
+
+    The state's original format version is saved in `whole_version`.
     """
     if not (start.users or start.servers or start.members or start.backups):
         return
@@ -49,12 +51,14 @@ class ListChanges:
         return iter(self._changes)
 
     def begin_file(self) -> None:
-        """Note that a new file began, so that the next change of each value is recorded again."""
+        """Note that a new binlog file began, so that the next change of each user, server, member
+        or backup is recorded again.
+        """
         self._noted.clear()
 
     def note(self, index: int, changed: Listed, before: Listed | None) -> None:
-        """Record an item's previous value, unless it was already recorded since the current file
-        began.
+        """Record the previous value of a user, server, member or backup, unless it was already
+        recorded since the current binlog file began.
 
         `changed` identifies the item. `before` is its old value, or None if the item is new.
         """
@@ -89,8 +93,8 @@ class ListChanges:
         members: Mapping[int, MemberAttributes],
         backups: Mapping[str, BackupNote],
     ) -> None:
-        """Fill in the lists of a file's start state, by undoing the later changes on the current
-        lists.
+        """Restore the users, servers, members and backups in the state saved for a binlog file's
+        start, by undoing all later changes on the current lists.
         """
         if not start.whole_version:
             return

@@ -28,8 +28,8 @@ half-open interval.
 
 @dataclass(slots=True)
 class SteadyBatch:
-    """A batch applied on the steady path. Its packets lie between the visible ends `before` and
-    `end`.
+    """A batch of complete transactions that was applied on the fast path. `before` and `end` are
+    the ends of the log that replicas may read, before and after the batch.
     """
 
     row: BatchRow
@@ -65,7 +65,7 @@ def apply_batch_steady(
         return None
     runs = [
         (run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs[:]
-    ]  # Iterating over a slice is faster.
+    ]  # The slice is taken because iterating over a list is faster than over a protobuf field.
     gtids = _add_gtids(state, meta, runs)
     if gtids is None:
         return None
@@ -92,8 +92,8 @@ def apply_batch_steady(
 
 
 def _continues_file(state: RelayContents, meta: EventBatch) -> bool:
-    """Return whether the batch is the session's next, continues the open file, and has only whole
-    transactions.
+    """Return whether this batch of events is the next one from the current connection to the
+    source, continues the open binlog file, and has only whole transactions.
     """
     if not state.session or not state.files:
         return False

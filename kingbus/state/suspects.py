@@ -17,10 +17,13 @@ RECORDS_MAX: Final = 256
 REASON_CHARS_MAX: Final = 300
 WIPED: Final = "it was wiped, or was found to lack tables"
 COMPARED: Final = "a comparison found"
-"""The first words of a suspect's reason if a comparison has shown that its rows differ."""
+"""The first words of the recorded reason for distrusting a server, if a comparison of tables has
+shown that its rows differ.
+"""
 LEFT_OUT: Final = "its recovery has left transactions out"
-"""The only reason for suspicion that does not block a manual promotion, which may be the recovery's
-purpose.
+"""The reason recorded for a server whose point-in-time recovery skipped transactions. It is the
+only reason for distrusting a server's rows that does not block a manual promotion, which may be the
+recovery's purpose.
 """
 
 UNEXAMINED: Final = (
@@ -89,7 +92,9 @@ def suspect_of(choice: SourceChoice, identity: str) -> str:
 
 
 def suspicion_of(choice: SourceChoice, identity: str) -> str:
-    """Say why a server is suspect, or that its restart is yet to be examined; otherwise ""."""
+    """Return why a server's rows may differ from the source's, including a restart that may have
+    been a crash, or "" if nothing is known.
+    """
     return suspect_of(choice, identity) or (
         UNEXAMINED if record_of(choice, identity).unexamined else ""
     )
@@ -106,14 +111,18 @@ def _has_left_out(choice: SourceChoice, identity: str) -> bool:
 
 
 def mark(choice: SourceChoice, identity: str, reason: str, address: str = "") -> None:
-    """Mark a server as suspect, keeping any earlier reason. Raises TooManySuspectsError."""
+    """Record that a server's rows may differ from the source's, keeping any earlier reason. Raises
+    TooManySuspectsError.
+    """
     record = _find_or_add_record(choice, identity, address)
     record.suspect = record.suspect or reason
     record.suspect_number += 1
 
 
 def clear(choice: SourceChoice, identity: str) -> None:
-    """Clear a server's suspect mark, because the server is known to have all rows again."""
+    """Remove the record that a server's rows may differ from the source's, because the server is
+    known to have all rows again.
+    """
     for record in choice.servers:
         if record.identity == identity:
             record.suspect = record.omissions = ""
@@ -129,12 +138,15 @@ def clear(choice: SourceChoice, identity: str) -> None:
 
 
 def forget(choice: SourceChoice, identity: str) -> None:
-    """Drop all that is known about a server's rows, because a copy has replaced them."""
+    """Forget all doubts and checks about a server's rows, because a fresh copy of the data has
+    replaced those rows.
+    """
     number = record_of(choice, identity).suspect_number
     clear(choice, identity)
     drop_entries(choice.restored, "server_uuid", identity)
     for record in choice.servers:
-        if record.identity == identity:  # The new number invalidates older comparisons.
+        # Increment the counter, so that table comparisons which began before the copy are ignored.
+        if record.identity == identity:
             record.CopyFrom(ServerRecord(identity=identity, suspect_number=number + 1))
 
 
@@ -148,7 +160,8 @@ def needs_shutdown_check(record: ServerRecord, sighting: Sighting) -> bool:
 
 
 def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
-    """Store an observation of a server, and mark the server as suspect if rows may be missing.
+    """Store a server's observed start time and settings, and record if they mean that the server
+    may lack rows.
 
     A restart with unsafe flush settings stays `unexamined` until somebody has examined the shutdown
     before it.
@@ -158,7 +171,8 @@ def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
     if identity == choice.server_uuid:
         omissions = ""  # The source's rows are right by definition.
     elif omissions != known.omissions:
-        # The end of a filter counts too, since the filter may have acted during a comparison.
+        # Distrust the server even if its replication filter was just removed, because the filter
+        # may have acted during a comparison of tables.
         reason = f"it has replicated with {omissions or known.omissions}"
         mark(choice, identity, reason, sighting.address)
     record = _find_or_add_record(choice, identity, sighting.address)
@@ -182,7 +196,9 @@ def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
 
 
 def note_left_out(before: SourceChoice, choice: SourceChoice) -> None:
-    """Mark the servers that may have applied transactions which a new source has left out."""
+    """Record that other servers' rows may differ, if they may have applied transactions which a new
+    source's point-in-time recovery has skipped.
+    """
     if not (added := decoded(choice.left_out).subtract(decoded(before.left_out))):
         return
     alike = {e.server_uuid for e in choice.restored if decoded(e.left_out).contains(added)}
@@ -211,8 +227,8 @@ def note_verification(choice: SourceChoice, result: Verification, now: int) -> s
         return "nothing is recorded, because the other server is neither the source nor a candidate"
     was_suspect = bool(suspicion_of(choice, result.identity))
     if result.difference:
-        # A difference counts against the replica, not the source, unless the source is already
-        # suspect.
+        # Blame the replica for a difference in rows, unless the source's own rows were already in
+        # doubt.
         is_source = result.identity == choice.server_uuid and not was_suspect
         differing = result.against if is_source else result.identity
         mark(choice, differing, result.difference)
@@ -246,7 +262,9 @@ def _find_or_add_record(choice: SourceChoice, identity: str, address: str = "") 
 
 
 def _drop_oldest_record(choice: SourceChoice) -> None:
-    """Drop the oldest record of a server that is neither suspect nor among the instances."""
+    """Make room for a new server record by dropping the oldest record of a server that is no longer
+    in use and whose rows are not in doubt.
+    """
     kept = {choice.server_uuid, *(each.identity for each in choice.instances)}
     others = [each for each in choice.servers if each.identity not in kept]
     if not (unmarked := [each for each in others if not each.suspect]):

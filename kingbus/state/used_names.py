@@ -14,39 +14,51 @@ _NUMBERED: Final = re.compile(r"(.*\.)([0-9]{1,18})")
 
 
 class NameRun(NamedTuple):
-    """Consecutive files of one epoch, whose names differ only in a number that rises by one."""
+    """A range of consecutive binlog files from one source, whose names differ only in a number that
+    rises by one.
+    """
 
     first: str
     length: int
     epoch: int
 
     def name(self, offset: int) -> str:
-        """Return the name of the file that is `offset` files after the run's first."""
+        """Return the name of the binlog file that is `offset` files after the first file of this
+        range.
+        """
         (stem, digits), number = _split(self.first)
         return f"{stem}{number + offset:0{digits}}" if digits else stem
 
     def names(self) -> list[str]:
-        """Return the names of all files of the run."""
+        """Return the names of all binlog files in this range of consecutively numbered files."""
         (stem, digits), first = _split(self.first)
         numbers = range(first, first + self.length)
         return [stem + str(number).zfill(digits) for number in numbers] if digits else [stem]
 
 
 class UsedNames(Mapping[str, int]):
-    """The epoch of each file by its served name, in the order of the files' ordinals."""
+    """Remembers the name of every binlog file that was ever served, oldest first, so that no name
+    is used twice.
+
+    Each name maps to its file's epoch, a number that rises with each change of source.
+    """
 
     def __init__(self, names: Iterable[tuple[str, int]] = ()) -> None:
         self.runs: list[NameRun] = []
         self.count = 0
-        """The number of names, which is the ordinal of the newest file."""
+        """The number of binlog file names ever used, which is also the ordinal of the newest
+        file.
+        """
         self.first_ordinals: list[int] = []
-        """The ordinal of the first file of each run."""
+        """The ordinal of the first binlog file in each range of consecutively numbered files."""
         self._by_pattern: dict[tuple[str, int], list[tuple[int, int]]] = {}
-        """For each name stem and number of digits: the first file number and the index of each run,
-        sorted.
+        """For each binlog base name and number of digits, this holds the first file number and the
+        index of each range of consecutive files, sorted for binary search.
         """
         self._next_in_run: tuple[tuple[str, int], int] | None = None
-        """The stem, digit count and number of the file name that would continue the last run."""
+        """The base name, digit count and number of the binlog file name that would continue the
+        last range of consecutive files.
+        """
         for name, epoch in names:
             self.add(name, epoch)
 
@@ -78,7 +90,9 @@ class UsedNames(Mapping[str, int]):
         self._next_in_run = pattern, number + run.length
 
     def ordinal(self, name: str) -> int:
-        """Return the ordinal of the file with this served name, or 0 if the name is unused."""
+        """Return the ordinal (1 for the first file ever) of the binlog file that replicas see under
+        this name, or 0 if the name is unused.
+        """
         pattern, number = _split(name)
         starts = self._by_pattern.get(pattern, ())
         following = bisect_right(starts, (number, len(self.runs)))
@@ -89,18 +103,22 @@ class UsedNames(Mapping[str, int]):
         return self.first_ordinals[index] + offset if offset < self.runs[index].length else 0
 
     def locate(self, ordinal: int) -> tuple[int, int]:
-        """Return the index of a file's run, and the number of files before the file in that run."""
+        """Find the range of consecutively numbered binlog files that contains this file. Returns
+        the range's index and the file's offset in the range.
+        """
         assert 0 < ordinal <= self.count, (ordinal, self.count)
         index = bisect_right(self.first_ordinals, ordinal) - 1
         return index, ordinal - self.first_ordinals[index]
 
     def name(self, ordinal: int) -> str:
-        """Return the served name of the file with this ordinal."""
+        """Return the name under which replicas see the binlog file with this ordinal."""
         index, offset = self.locate(ordinal)
         return self.runs[index].name(offset)
 
     def runs_before(self, ordinal: int) -> list[NameRun]:
-        """Return the runs of all files before the file with this ordinal."""
+        """Return the names of all binlog files before the file with this ordinal, as ranges of
+        consecutive numbers.
+        """
         if ordinal <= 1:
             return []
         index, offset = self.locate(ordinal - 1)
@@ -119,10 +137,11 @@ class UsedNames(Mapping[str, int]):
 
 
 class EpochFiles(Mapping[str, int]):
-    """The source's names of the files that began in an epoch, as in `ResumePoint.held_files`.
+    """Maps the source's name of each binlog file received in one epoch (from one source) to its
+    creation time, for `ResumePoint.held_files`.
 
-    `created` has the creation times of the files that are still held. Purged files have the time
-    0, and are looked up in a copy of the runs, because there may be millions of them.
+    `created` has the creation times of the files that are still stored. Purged files have the time
+    0, and are looked up in a copy of the name ranges, because there may be millions of them.
     """
 
     def __init__(self, used: UsedNames, epoch: int, created: Mapping[str, int]) -> None:
@@ -147,6 +166,8 @@ class EpochFiles(Mapping[str, int]):
 
 
 def _split(name: str) -> tuple[tuple[str, int], int]:
-    """Return a name's stem and number of digits, and its number. Other names have no digits."""
+    """Split a binlog file's name into its base name with the number of digits, and its number. A
+    name without a numeric suffix has 0 digits.
+    """
     found = _NUMBERED.fullmatch(name)
     return ((name, 0), 0) if found is None else ((found[1], len(found[2])), int(found[2]))

@@ -132,28 +132,36 @@ class Appender:
         self._fd = -1
         self._offset = 0
         self._previous = 0
-        self._synced = 0  # The active segment is durable up to this offset.
-        self._marked = 0  # The end of the newest sync mark, or of the segment's head.
+        # The segment file that is being written has been synced to disk up to this offset.
+        self._synced = 0
+        # This offset is the end of the newest sync mark (a record that says how much of the file is
+        # durable), or else of the segment's initial records.
+        self._marked = 0
         # The records of an empty segment begin here. Only a later record that does not fit starts a
         # new segment.
         self._fresh_end = 0
-        self._is_of_form = True  # Whether the active segment has the current `at_rest` settings.
+        # This flag says whether the segment being written uses the current compression and
+        # encryption settings.
+        self._is_of_form = True
         self._next_ready = False
         self._taking_next = Lock()
         self._mark_fd = -1
-        # The active segment's whole index if `_indexed_whole`, else its tail.
+        # This index locates all entries of the segment being written if `_indexed_whole` is set,
+        # and otherwise only the newly added entries.
         self._index = SegmentIndex(1)
         self._indexed_whole = True
         self._buffers: list[Buffer] = []
         self._small = bytearray()
-        self._start = 0  # The file offset of the first buffer.
+        self._start = 0  # The buffered records will be written at this file offset.
         self._change: Change | None = None
-        self._rolled = False  # Whether the current write has begun a new segment, even partly.
+        # This flag says whether the current write has begun a new segment file, after which the
+        # write cannot be rolled back.
+        self._rolled = False
 
     # Creating or resuming the log
 
     def create(self) -> None:
-        """Create the first segment of a log."""
+        """Create the first segment file of a new, empty Raft log."""
         self._open_mark()
         self._indexed_whole = True
         self._begin_segment(
@@ -191,13 +199,17 @@ class Appender:
 
     @property
     def index(self) -> SegmentIndex:
-        """The whole index of a segment that was just created."""
+        """The index from Raft log entries to file offsets for the segment file that was just
+        created.
+        """
         assert self._indexed_whole
         return self._index
 
     @property
     def offset(self) -> int:
-        """The offset of the next record in the active segment."""
+        """The file offset at which the next record will be appended to the Raft log's newest
+        segment file.
+        """
         return self._offset
 
     # Writing
@@ -430,7 +442,9 @@ class Appender:
         One sync mark follows the last record, and another is kept in a separate file. Damage to the
         newest records is therefore recognized even if it also destroys the mark that follows them.
         """
-        self._preallocate_next()  # The disk may have free space again.
+        # Try again to preallocate the next segment file, because the disk may have free space
+        # again.
+        self._preallocate_next()
         if self._next_ready:
             self.space_exhausted = False
         if self._marked == self._offset:
@@ -469,7 +483,9 @@ class Appender:
         self._fd = self._mark_fd = -1
 
     def drop_before(self, index: int) -> list[Segment]:
-        """Remove segments with only entries below `index` from the list, and return them."""
+        """Drop the segment files that hold only Raft log entries below `index` from the list, and
+        return them for deletion.
+        """
         keep = max(bisect_right([segment.first_index for segment in self.segments], index) - 1, 0)
         dropped, self.segments = self.segments[:keep], self.segments[keep:]
         return dropped
@@ -581,11 +597,10 @@ class Appender:
 
     @staticmethod
     def _pack_entry(packer: Packer, entry: Entry) -> PackedData | None:
-        """Prepare a command's data for compression and encryption, or return None to store it
-        unchanged.
+        """Prepare a Raft log entry's data for compression and encryption, or return None to store
+        the data unchanged.
 
-        Batches are commands too. Configuration changes and empty entries are always stored
-        unchanged.
+        Raft configuration changes and empty entries are always stored unchanged.
         """
         if entry.type is not EntryType.NORMAL or not entry.data:
             return None
@@ -678,7 +693,8 @@ class Appender:
         footer = pack_footer(whole, end, self._previous)
         size = write_all(self._files, self._fd, [footer], end)
         self._files.truncate(self._fd, size)
-        self._files.fsync(self._fd)  # the size changed too, so fdatasync is not enough
+        # Use fsync instead of fdatasync, because the file's size has changed too.
+        self._files.fsync(self._fd)
         change.indexes.append((segment, whole, end, size))
 
     def _begin_segment(
@@ -725,9 +741,10 @@ class Appender:
         self._preallocate_next()
 
     def _preallocate_next(self) -> None:
-        """Preallocate the next segment's file if the reserve allows it.
+        """Preallocate the next segment file if the configured disk space (`reserve-data-size`)
+        allows it.
 
-        Without that file the log counts as full, but remains usable.
+        Without that file the Raft log counts as full, but remains usable.
         """
         if self._next_ready:
             return
@@ -736,7 +753,8 @@ class Appender:
         if self._may_preallocate(closed):
             self._reserve_next()
         elif self.space_exhausted:
-            # The reserve is used up, but the disk may have space again.
+            # The configured space (`reserve-data-size`) allows no further segment, so only check
+            # whether the disk itself is still full.
             free = self._files.free_bytes(self._directory)
             self.space_exhausted = free < self._segment_bytes
 
@@ -773,7 +791,11 @@ class Appender:
 def pack_head(
     header: SegmentHeader, log_start: LogStart, hard_state: HardState
 ) -> tuple[bytes, int]:
-    """Encode the head of a new segment, and return it with the CRC of its last record."""
+    """Encode the beginning of a new segment file: its header, the log's start, and Raft's term,
+    vote and commit index.
+
+    Also returns the CRC of the last record, to which the next record is chained.
+    """
     head, crc = header.pack()
     start, crc = pack_record(RecordKind.LOG_START, log_start.pack(), crc)
     state, crc = pack_record(RecordKind.HARD_STATE, pack_hard_state(hard_state), crc)

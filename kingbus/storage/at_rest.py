@@ -64,8 +64,8 @@ FORMS: Final = COMPRESSED | SEALED
 """All the record flags for compression and encryption that this version knows."""
 
 COMPRESS_BYTES_MIN: Final = 512
-"""Smaller entries are not compressed. They hold single small transactions, for which zstd saves
-only a few dozen bytes.
+"""Raft log entries below this size are not compressed. They hold single small transactions, for
+which zstd saves only a few dozen bytes.
 """
 SAVED_PART_MIN: Final = 16
 """Data is stored compressed only if that saves at least a sixteenth of its size. A smaller saving

@@ -22,7 +22,11 @@ SEGMENT_PART = 4
 
 
 def ballast_bytes(segment_bytes: int) -> int:
-    """Return the size of the ballast file for a log with segments of the given size."""
+    """Return the size of the ballast file, which holds disk space that is released when the disk
+    fills up.
+
+    The size is a fixed fraction of a Raft log segment's size, within a minimum and a maximum.
+    """
     return min(BYTES_MAX, max(BYTES_MIN, segment_bytes // SEGMENT_PART))
 
 
@@ -34,8 +38,8 @@ class Ballast:
         self._size = size
         self._files = files or LocalFileSystem()
         self.is_held = False
-        """Whether the space is reserved. False after a release, or if the file never fitted on the
-        disk.
+        """Whether the ballast file exists and so holds disk space for an emergency. False after the
+        file was deleted, or if the file never fitted on the disk.
         """
 
     def hold(self) -> bool:

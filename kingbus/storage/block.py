@@ -59,8 +59,8 @@ FIXED_BYTES: Final = _COUNT.size + _SIZES.size
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockRange:
-    """Identifies the entries in a block. An encrypted block can only be decrypted with the same
-    values.
+    """Identifies the consecutive Raft log entries that are stored together in one block. An
+    encrypted block can only be decrypted with the same values.
     """
 
     first: int
@@ -129,8 +129,10 @@ def _compress_heads(
 
 
 def _heads_fit_table(width: int, lengths: Numbers) -> bool:
-    """Return whether the longest head is `width` bytes long and the heads fill at least half the
-    table.
+    """Return whether the entries' leading parts (heads) can be stored as rows of a table that is
+    `width` bytes wide.
+
+    The longest head must have exactly that width, and padding must take at most half of the table.
     """
     return bool(0 < width == lengths.max() and width * len(lengths) <= 2 * lengths.sum())
 
@@ -147,8 +149,10 @@ def count_of(body: Bytes) -> int:
 
 
 def tails_offset(body: Bytes) -> int:
-    """Return the offset of the entries' tails in an unencrypted block, given its first
-    FIXED_BYTES.
+    """Return the offset at which the entries' payloads (tails) begin in an unencrypted block of
+    Raft log entries.
+
+    `body` needs to hold only the first `FIXED_BYTES` of the block.
     """
     of_lengths, of_heads, _ = _SIZES.unpack_from(body, _COUNT.size)
     return int(FIXED_BYTES + of_lengths + of_heads)
@@ -202,7 +206,9 @@ class Block:
 
     @cached_property
     def _heads(self) -> tuple[bytes, Numbers]:
-        """The decompressed heads of all entries, and the offset at which each head begins."""
+        """The decompressed leading parts (heads) of all Raft log entries in the block, and the
+        offset at which each head begins.
+        """
         lengths, width, count = self._head_lengths, self._width, self.place.count
         if not width:
             return decompressed(self._frame, int(lengths.sum())), lengths.cumsum() - lengths

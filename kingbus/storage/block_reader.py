@@ -28,8 +28,8 @@ __all__ = ["BlockReader", "read_block", "read_plain_tails"]
 
 BLOCKS_MAX: Final = 8
 KEPT_BYTES_MAX: Final = 512 << 10
-"""Larger blocks are not cached. Such a block holds one large entry, which no reader asks for
-twice.
+"""A decoded block of Raft log entries is cached only up to this size. A larger block holds one
+large entry, which no reader asks for twice.
 """
 
 

@@ -66,7 +66,8 @@ class EntryCache:
             self._first += 1
 
     def trim(self, applied: int) -> None:
-        """Evict the oldest applied entries beyond APPLIED_BYTES_MAX.
+        """Evict the oldest Raft log entries that are already applied, until at most
+        `APPLIED_BYTES_MAX` of them remain.
 
         The cache needs its full size only while commits lag behind.
         """

@@ -35,9 +35,12 @@ class CheckedEntries:
         return len(self._firsts)
 
     def add(self, first: int, stop: int) -> None:
-        """Add entries `first` to `stop` - 1."""
+        """Record that the checksums of Raft log entries `first` to `stop` - 1 need no further
+        verification.
+        """
         assert first < stop, (first, stop)
-        if self._stops and self._stops[-1] == first:  # The usual case: entries were appended.
+        # Extend the last range in the usual case, in which the entries were appended to the log.
+        if self._stops and self._stops[-1] == first:
             self._stops[-1] = stop
             return
         begin = bisect_left(self._stops, first)
@@ -53,7 +56,9 @@ class CheckedEntries:
             del self._firsts[at], self._stops[at]
 
     def forget_before(self, index: int) -> None:
-        """Remove all indexes below `index`."""
+        """Forget that the Raft log entries below `index` were verified, because those entries have
+        been purged.
+        """
         gone = bisect_right(self._stops, index)
         del self._firsts[:gone], self._stops[:gone]
         if self._firsts and self._firsts[0] < index:

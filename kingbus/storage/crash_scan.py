@@ -68,7 +68,9 @@ def find_last(files: FileSystem, directory: Path) -> tuple[Segment, Replay] | No
             0,
             "a packed segment is never the last, so the segment after it is missing",
         )
-    if segment.header.chain_start is not None:  # The hard states in a copy are the donor's.
+    # Refuse a last segment that was copied from another node, because the Raft votes in that file
+    # are not this node's.
+    if segment.header.chain_start is not None:
         raise CorruptRecordError(
             segment.path,
             0,
@@ -101,8 +103,8 @@ def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
     while segment.first_index > first_needed:
         sequence = segment.header.previous_sequence
         if sequence not in paths:
-            # The segment may have been purged, and damage in the last segment may hide the record
-            # of that purge.
+            # Check the last segment for damage first. The missing segment may have been purged, and
+            # damage could hide the record of that purge.
             _check_last(files, *last)
             if replay.fault:
                 raise CorruptRecordError(
@@ -172,9 +174,11 @@ def check_tail(files: FileSystem, fd: int, segment: Segment, replay: Replay) -> 
 
 
 def synced_when_idle(segment: Segment, idle: SyncedMark | None) -> int:
-    """Return the offset up to which the idle mark says that `segment` is durable.
+    """Return the offset up to which `segment` was known to be durable when the Raft log was last
+    idle.
 
-    Returns 0 if there is no mark, or if the mark is about another segment.
+    `idle` is the record that was written at that time. Returns 0 if there is no such record, or if
+    the record is about another segment.
     """
     if idle is None or idle.segment_id != segment.header.segment_id:
         return 0

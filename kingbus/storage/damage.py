@@ -12,7 +12,7 @@ from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.segment import Segment
 
 REPAIR_SECONDS: Final = 60.0
-"""How long a reader of a damaged segment waits for the first repair attempt."""
+"""A reader that hits a damaged Raft log segment waits this long for the first repair attempt."""
 MOVE_SECONDS: Final = 10.0
 """How long a reader of a damaged segment waits once a repair has failed. Replicas that follow the
 cluster move to another node within this time.
@@ -28,7 +28,7 @@ class Damage:
     segment: Segment
     text: str = ""
     obstacle: str = ""
-    """Why the last repair failed."""
+    """The reason why the last attempt to repair this segment file failed, or an empty string."""
 
 
 class Damages:
@@ -97,5 +97,7 @@ class Damages:
         return segment in self._found
 
     def persist(self) -> bool:
-        """Return whether there is damage that a repair has failed to remove."""
+        """Return whether the Raft log has a damaged segment file that an attempted repair has
+        failed to mend.
+        """
         return any(each.text and each.obstacle for each in self.all())

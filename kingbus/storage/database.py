@@ -59,8 +59,9 @@ VERIFY_KEYS = 4096
 a millisecond.
 """
 REGAIN_SECONDS = 5.0
-"""How long a write waits for disk space if another writer has taken the space that the ballast
-freed. The database cannot be read meanwhile, so the node exits after this time.
+"""A write to RocksDB waits this long for disk space if the disk is still full after the ballast
+file (the emergency space) was deleted. The database cannot be read meanwhile, so the node exits
+after this time.
 """
 REOPEN_PAUSE_SECONDS = 0.1
 FLUSH_SECONDS_MAX = 2.0
@@ -76,7 +77,8 @@ def _options(disk_bytes: int | None) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(buffer)
-    options.set_max_write_buffer_number(3)  # one being filled, one being written, one spare
+    # Allow three write buffers: one that is being filled, one that is being flushed, and a spare.
+    options.set_max_write_buffer_number(3)
     options.set_max_total_wal_size(min(WAL_BYTES_MAX, 4 * buffer))
     options.set_max_open_files(OPEN_FILES_MAX)
     options.set_max_background_jobs(2)
@@ -89,7 +91,9 @@ def _options(disk_bytes: int | None) -> Options:
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     options.set_max_manifest_file_size(min(4 << 20, buffer))
-    options.set_manifest_preallocation_size(64 << 10)  # otherwise 4 MiB of the reserve
+    # Preallocate little for the MANIFEST file, because RocksDB's default would take 4 MiB of
+    # `reserve-data-size`.
+    options.set_manifest_preallocation_size(64 << 10)
     table = BlockBasedOptions()
     table.set_block_cache(Cache(BLOCK_CACHE_BYTES))
     table.set_cache_index_and_filter_blocks(True)
@@ -159,7 +163,9 @@ class Database:
         self._gate = Condition()
         self._users = 0
         self._closed = False
-        self._lost = ""  # Why the database could not be reopened, if that happened.
+        # This text says why the database could not be reopened after the disk was full, and is
+        # otherwise empty.
+        self._lost = ""
         try:
             if not read_only:
                 make_directory(path)
@@ -232,7 +238,9 @@ class Database:
             with suppress(Exception):  # An error here only repeats that the disk is full.
                 self._db.close()
             try:
-                ballast.release()  # The node may have restored the ballast since the last try.
+                # Delete the ballast file (the emergency disk space) on each attempt, because the
+                # node may have created the file again.
+                ballast.release()
                 self._db = self._open_at_all()
                 return change()
             except Exception as error:  # noqa: BLE001 - raised below
@@ -337,7 +345,8 @@ class Database:
             failure = self._failure("copying", error)
             if isinstance(failure, DamagedDatabaseError):
                 raise failure from error
-            raise StorageError(str(failure)) from error  # A failed copy is not fatal.
+            # Raise an ordinary StorageError, because a failed checkpoint need not end the process.
+            raise StorageError(str(failure)) from error
         try:
             with closing(Database(path, read_only=True)) as copy:
                 yield copy
@@ -386,10 +395,12 @@ class Database:
             try:
                 self._db.close()
             except Exception as error:
-                # Data that RocksDB could not flush is still in its write-ahead log.
+                # Ignore the failure to close, because data that RocksDB could not flush is still in
+                # its write-ahead log.
                 if self._lost or is_disk_full_error(error):
                     return
-                # Damage is recorded for the next start, which replaces the database.
+                # Do not raise an error for corruption. The damage is recorded in a file, and the
+                # next start replaces the database.
                 if not isinstance(self._failure("closing", error), DamagedDatabaseError):
                     raise
 
@@ -411,7 +422,8 @@ def directory_bytes(path: Path) -> int:
     """
     total = 0
     for each in path.glob("*"):
-        with suppress(FileNotFoundError):  # a database may remove files at any time
+        # Skip a file that has disappeared, because RocksDB may remove files at any time.
+        with suppress(FileNotFoundError):
             found = each.stat()
             total += max(found.st_size, found.st_blocks * 512)
     return total

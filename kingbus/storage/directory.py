@@ -60,7 +60,9 @@ class Identity:
 
     @property
     def served_id(self) -> int:
-        """The cluster id from which server id and server uuid are derived."""
+        """The cluster id from which the server id and server UUID that replicas see are derived. It
+        stays the same after `--force-new-cluster`.
+        """
         return self.origin_id or self.cluster_id
 
     def encode(self) -> bytes:
@@ -85,7 +87,8 @@ class Identity:
         """Decode the JSON. Raises ValueError if it is not valid."""
         try:
             fields = json.loads(data)
-            # Files of earlier versions have no checksum.
+            # Verify the checksum only if there is one, because earlier versions wrote the file
+            # without a checksum.
             if "crc" in fields and fields.pop("crc") != _identity_checksum(fields):
                 raise ValueError("its checksum is wrong")
             return cls(
@@ -204,8 +207,10 @@ class DataDirectory:
         return log_is_torn(self.log_path)
 
     def _finish_copy(self) -> None:
-        """Clean up after a crash during a copy: remove a donor's checkpoint, and finish an
-        installation.
+        """Clean up after a crash that interrupted the copying of files between nodes.
+
+        On the sending node, this removes the temporary database checkpoint. On the receiving node,
+        it finishes installing the copied files.
         """
         shutil.rmtree(self.path / CHECKPOINT_DIRECTORY, ignore_errors=True)
         try:
@@ -217,7 +222,8 @@ class DataDirectory:
             ) from error
 
     def _begin_restore(self) -> None:
-        check_free(self.path)  # checked again, now that the directory is locked
+        # Check again that the directory is empty, now that this process holds its lock.
+        check_free(self.path)
         self.write_file(RESTORING_FILE, b"")
         try:
             for each in self.path.iterdir():
@@ -250,7 +256,9 @@ class DataDirectory:
 
     @property
     def identity(self) -> Identity | None:
-        """The member that the directory belongs to; None before bootstrap or join."""
+        """The name, member id and cluster id of the node that owns this data directory, or None
+        until the node has created or joined a cluster.
+        """
         return self._identity
 
     def set_identity(self, identity: Identity) -> None:
@@ -269,7 +277,9 @@ class DataDirectory:
         self._identity = identity
 
     def replace_identity(self, identity: Identity) -> None:
-        """Replace the identity durably, for a new cluster. Blocks."""
+        """Durably overwrite the node's name and ids in the data directory, when a new cluster is
+        forced. This call blocks.
+        """
         self.write_file(IDENTITY_FILE, identity.encode())
         self._identity = identity
 
@@ -345,8 +355,9 @@ def check_free(path: Path) -> None:
 
 
 def remove_damaged_states(path: Path) -> None:
-    """Delete damaged databases that were moved aside, because the reserve only fits one database.
-    Blocks.
+    """Delete the damaged RocksDB directories that were moved aside. This call blocks.
+
+    The configured disk space (`reserve-data-size`) has room for only one database.
     """
     for aside in path.glob(f"{DAMAGED_STATE_PREFIX}*"):
         shutil.rmtree(aside, ignore_errors=True)

@@ -182,7 +182,9 @@ class LocalFileSystem:
 
     def pread(self, fd: int, length: int, offset: int) -> bytes:
         data = os.pread(fd, length, offset)
-        while len(data) < length:  # a signal may interrupt a read; only the end of the file gives 0
+        # Read again after a short read, which a signal can cause. Only an empty result means the
+        # end of the file.
+        while len(data) < length:
             more = os.pread(fd, length - len(data), offset + len(data))
             if not more:
                 break
@@ -226,7 +228,8 @@ class LocalFileSystem:
         except OSError as error:
             if error.errno == errno.ENXIO:
                 return None
-            return offset  # the file system cannot tell, so everything may be data
+            # The file system does not support SEEK_DATA, so treat the rest of the file as data.
+            return offset
 
     def names(self, directory: Path) -> list[str]:
         return sorted(path.name for path in directory.iterdir())
@@ -276,7 +279,8 @@ class LocalFileSystem:
             os.ftruncate(fd, 0)
             os.pwrite(fd, f"{os.getpid()}\n".encode("ascii"), 0)
         except OSError as error:
-            if not is_no_room(error):  # the process id is only informative
+            # Ignore a full disk, because the process id in the lock file is only informative.
+            if not is_no_room(error):
                 os.close(fd)
                 raise
         return fd
@@ -381,7 +385,9 @@ class DescriptorPool:
         self._lock = Lock()
         self._idle: OrderedDict[Path, list[int]] = OrderedDict()
         self._used: Counter[Path] = Counter()
-        self._gone: set[Path] = set()  # removed files that are still being read
+        # These files were deleted but are still being read, so their descriptors are closed on
+        # return.
+        self._gone: set[Path] = set()
 
     @contextmanager
     def use(self, path: Path, *, may_open: bool = True) -> Iterator[int]:

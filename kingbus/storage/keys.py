@@ -50,22 +50,28 @@ _ROW = struct.Struct(">cIQ")
 
 
 def checkpoint_key(channel: int) -> bytes:
-    """Return the database key of a channel's newest checkpoint."""
+    """Return the RocksDB key under which the latest saved state of a replication channel is
+    stored.
+    """
     return _CHANNEL.pack(b"s", channel)
 
 
 def batch_key(channel: int, index: int) -> bytes:
-    """Return the database key of the row for the batch in entry `index`."""
+    """Return the RocksDB key of the metadata about the binlog events in Raft log entry `index`."""
     return _ROW.pack(b"b", channel, index)
 
 
 def span_key(channel: int, index: int) -> bytes:
-    """Return the database key of the note about the span that begins with entry `index`."""
+    """Return the RocksDB key of the summary of a span (a group of small Raft log entries that is
+    read at once) that begins with entry `index`.
+    """
     return _ROW.pack(b"n", channel, index)
 
 
 def layout_key(channel: int, index: int) -> bytes:
-    """Return the database key of the layout of the span that ends with entry `index`."""
+    """Return the RocksDB key of the byte layout of a span (a group of small Raft log entries that
+    is read at once) that ends with entry `index`.
+    """
     return _ROW.pack(b"l", channel, index)
 
 

@@ -31,10 +31,12 @@ BALLAST_FILE: Final = "ballast"
 COPY_DIRECTORY: Final = "copy"
 """The folder in which files copied from another member wait until they are installed."""
 SWITCH_FILE: Final = "installing"
-"""The file that lists the operations that install a copy. Opening the directory completes them."""
+"""The file that lists the renames and writes that install files copied from another node. After a
+crash, opening the data directory completes these operations.
+"""
 CHECKPOINT_DIRECTORY: Final = "checkpoint"
-"""The folder of a temporary database checkpoint, which exists only while a donor opens its
-files.
+"""The folder of a temporary RocksDB checkpoint, which exists only while this node prepares its
+files for another node to copy.
 """
 
 # A node refuses to start in a directory that contains any of the next three files.

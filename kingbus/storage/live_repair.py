@@ -45,8 +45,8 @@ def repair_segment(
             repair = SegmentRepair(files, fd, seen, after, source)
             try:
                 if not repair.in_place(pause):
-                    # Repair even if the reserve is full, because the damage may be delaying a
-                    # purge.
+                    # Take space for the repair even if `reserve-data-size` is used up, because the
+                    # damage may be delaying a purge.
                     store.lend_room(seen.file_bytes, to="repair")
                     if files.free_bytes(store.directory) < 2 * seen.file_bytes:
                         raise NoRoomError("the disk has no room for a copy of the segment")

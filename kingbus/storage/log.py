@@ -94,16 +94,18 @@ class LogStore(StoredEntries):
         self._segment_bytes = segment_bytes
         self.reserve_bytes = reserve_bytes
         self.index_bytes = index_bytes
-        """The part of the reserve that is set aside for the state database. The database's owner
-        sets it.
+        """The part of the configured disk space (`reserve-data-size`) that is set aside for the
+        RocksDB state database. The database's owner sets this value.
         """
         self.packing_bytes = 0
-        """The part of the reserve that the copy of a segment takes while it is being packed."""
+        """The part of the configured disk space (`reserve-data-size`) taken by the temporary copy
+        of a segment file that is being compacted.
+        """
         self._loans: dict[str, int] = {}
         self._lent_bytes = 0
         self.preallocates = True
-        """Whether the next segment's file is preallocated. If it is not, packing may use that
-        space.
+        """Whether the next segment file is preallocated. If it is not, the compaction (packing) of
+        old segments may use that space.
         """
         self._at_rest = at_rest
         self.problems: list[Problem] = []
@@ -113,11 +115,14 @@ class LogStore(StoredEntries):
         self._hard_state = HardState()
 
         self._snapshot_source: Callable[[], Snapshot] | None = None
-        self._conf = (0, ConfState())  # The newest configuration; saved with the next write.
+        # This is the newest Raft membership configuration with its log index. The next write saves
+        # it to disk.
+        self._conf = (0, ConfState())
 
         self._appender: Appender | None = None
         self._unpublished: tuple[LogWrite, Change] | None = None
-        # Offset and end of an unpublished steady write.
+        # These are the start and end offsets of the entry that `write_steady` has written but
+        # readers cannot see yet.
         self._steady: tuple[int, int] | None = None
         self._obsolete: deque[Segment] = deque()
         self._failed: FatalStorageError | None = None
@@ -287,7 +292,8 @@ class LogStore(StoredEntries):
         except OSError as error:
             raise self._fail("writing the log", error) from error
         except (StorageError, AssertionError):
-            # Part of the gathered write may be in the file and in the writer's state.
+            # Refuse all later writes, because part of this write may already be in the file and in
+            # the writer's state.
             self._failed = FatalStorageError("an earlier write of the log was refused")
             raise
         self._unpublished = (write, change)
@@ -384,7 +390,9 @@ class LogStore(StoredEntries):
             with ExitStack() as holding:
                 # Hold the file open while unlinking it. Otherwise its space would be freed at once,
                 # which stalls writes for 0.1 s.
-                with suppress(OSError):  # The process may be out of file descriptors.
+                # Ignore a failure to open the file, because the process may be out of file
+                # descriptors.
+                with suppress(OSError):
                     holding.callback(self._files.close_removed, self._files.open(segment.path))
                 with self._naming:
                     self._files.unlink(segment.path)
@@ -401,10 +409,11 @@ class LogStore(StoredEntries):
         return self.reserve_bytes - taken - 2 * self._segment_bytes
 
     def lend_room(self, size: int, *, to: str = "copy") -> None:
-        """Set aside `size` bytes of the reserve for the temporary files of the task named `to`.
+        """Set aside `size` bytes of the configured disk space (`reserve-data-size`) for the
+        temporary files of the task named `to`.
 
-        Packing and the preallocation of the next segment yield to these files, but writes do not.
-        This method is thread-safe, and blocks unless `size` is 0.
+        The compaction of old segments and the preallocation of the next segment yield to these
+        files, but log writes do not. This method is thread-safe, and blocks unless `size` is 0.
         """
         with self._lock:
             self._loans[to] = size
@@ -489,15 +498,15 @@ class LogStore(StoredEntries):
 
     @property
     def bytes_used(self) -> int:
-        """Bytes of the records in the log."""
+        """The total size of the records in all segment files of the Raft log."""
         return self._closed_bytes + self._active_bytes
 
     def has_room(self, pending_bytes: int) -> bool:
-        """Return whether the reserve has space for more entries after `pending_bytes` being
-        written.
+        """Return whether `reserve-data-size` leaves space for more Raft log entries after the
+        `pending_bytes` that are being written.
 
         Space is counted in whole segments, because a segment is allocated in full when it begins.
-        MARGIN_BYTES_MAX, or half a segment if that is less, stays free.
+        `MARGIN_BYTES_MAX`, or half a segment if that is less, stays free.
         """
         if self.is_out_of_room:
             return False
@@ -515,8 +524,8 @@ class LogStore(StoredEntries):
 
     @property
     def spare_bytes(self) -> int:
-        """The bytes of the reserve that are left after the database, the segments and the next
-        segment.
+        """The bytes of the configured disk space (`reserve-data-size`) that are left after the
+        database, the log's segment files and the preallocated next segment.
         """
         return self._spare_reserve_bytes(self._closed_bytes)
 
@@ -544,15 +553,19 @@ class LogStore(StoredEntries):
         return AtRest(level=int(header.transforms and key is None), key=key)
 
     def seal_note(self, data: bytes) -> bytes:
-        """Encode a span's note for the database, encrypted if any entries are. This is
-        thread-safe.
+        """Encode a summary of Raft log entries (such as their table names) for storage in the
+        database.
+
+        The summary is encrypted if any log entries are encrypted. This method is thread-safe.
         """
         key_id = self._at_rest.key_id or next((key.key_id for key in self.keys), "")
         return seal_note(data, self.keys, key_id)
 
     def open_note(self, stored: bytes) -> bytes | None:
-        """Decode the result of `seal_note`, or return None if it cannot be decrypted. This is
-        thread-safe.
+        """Decode a stored summary of Raft log entries that `seal_note` has encoded, or return None
+        if it cannot be decrypted.
+
+        This method is thread-safe.
         """
         return open_note(stored, self.keys)
 

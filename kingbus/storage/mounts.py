@@ -28,6 +28,8 @@ def device_overwrites_in_place(mount_table: bytes, device: int) -> bool:
     for line in mount_table.split(b"\n"):
         mount, _, file_system = line.partition(b" - ")
         if mount.split(b" ")[2:3] == [number]:
-            fields = file_system.split(b" ")  # the type, the source, and the options
+            # The fields after the dash are the file system's type, its source device and its mount
+            # options.
+            fields = file_system.split(b" ")
             return fields[0] in _IN_PLACE_TYPES and b"data=journal" not in fields[-1].split(b",")
     return False

@@ -15,13 +15,15 @@ from kingbus.storage.at_rest import Keyring
 
 _CLEAR: Final = bytes(8)
 _SALT: Final = b"notes"
-"""The salt that takes the place of a segment id in key derivation, so that notes have their own
-key.
+"""The salt for deriving the key that encrypts the database's summaries of log entries. It takes the
+place of a segment id, so that the summaries have their own key.
 """
 
 
 def seal_note(data: bytes, keys: Keyring, key_id: str) -> bytes:
-    """Encode a note for storage, encrypted with the key `key_id` unless that id is empty."""
+    """Encode a summary of Raft log entries for the database, encrypted with the key `key_id` unless
+    that id is empty.
+    """
     if not key_id:
         return _CLEAR + data
     nonce = os.urandom(NONCE_BYTES)
@@ -29,7 +31,9 @@ def seal_note(data: bytes, keys: Keyring, key_id: str) -> bytes:
 
 
 def open_note(stored: bytes, keys: Keyring) -> bytes | None:
-    """Decode a stored note, or return None if its key is unknown or the note was modified."""
+    """Decode a summary of Raft log entries from the database, or return None if its encryption key
+    is unknown or the data was modified.
+    """
     key, rest = stored[: len(_CLEAR)], stored[len(_CLEAR) :]
     if key == _CLEAR:
         return rest

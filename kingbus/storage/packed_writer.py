@@ -84,7 +84,9 @@ class PackedWriter:
             waiting.append(entry)
 
     def copy(self, place: BlockRange, body: bytes, flags: int) -> None:
-        """Append an already encoded block, taken from a file with the same segment header."""
+        """Append a block of Raft log entries without encoding it again. The block must come from a
+        file with the same segment header.
+        """
         self._flush()
         self._put(place, body, flags)
 

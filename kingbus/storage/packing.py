@@ -66,8 +66,8 @@ class Packing:
         self._refused: set[int] = set()
 
     def has_work(self, applied: int) -> bool:
-        """Return whether a segment is being packed or is ready to be packed. This call never
-        blocks.
+        """Return whether a Raft log segment is being rewritten in compact (packed) form, or is
+        ready for that. This call never blocks.
         """
         return self._copy is not None or self._next(applied) is not None
 
@@ -84,7 +84,8 @@ class Packing:
         segment, stop = found
         try:
             return self._advance(self._copy) if self._copy else self._begin(segment, stop)
-        except (CompactedError, UnavailableError):  # purged, or replaced by a snapshot
+        # Give up on this segment, because it was purged or replaced by a snapshot meanwhile.
+        except (CompactedError, UnavailableError):
             self.discard()
             return True
         except OSError as error:
@@ -178,8 +179,8 @@ class Packing:
         if copy.segment.first_index < store.first_index():
             raise CompactedError
         if room < 2 * self._block_bytes:
-            # Pause instead of discarding the copy. In a full reserve, the spare space grows as the
-            # active segment fills, so more space will become available.
+            # Pause instead of discarding the copy. When `reserve-data-size` is used up, the spare
+            # space grows as the newest segment fills, so more space will become available.
             return False
         if copy.at < copy.stop:
             entries = store.read_run(copy.at, copy.stop)
@@ -188,7 +189,9 @@ class Packing:
             store.packing_bytes = writer.size + self._block_bytes
             return True
         writer.finish()
-        if writer.size >= copy.segment.file_bytes:  # No gain: compression is now off.
+        # Keep the original segment if the rewritten file is no smaller, which happens after
+        # compression was turned off.
+        if writer.size >= copy.segment.file_bytes:
             self._refused.add(copy.segment.sequence)
         elif store.replace_segment(
             copy.segment, self._path, header=copy.header, index=writer.index, stop=copy.stop

@@ -56,7 +56,9 @@ of packets and their metadata, and the rest is a margin.
 """
 
 ENTRY_TYPES = tuple(EntryType)
-"""Entry types by their numbers: 0, 1 and 2."""
+"""The types of Raft log entries, indexed by the number (0, 1 or 2) that a record's header
+stores.
+"""
 
 
 class RecordKind(IntEnum):
@@ -173,7 +175,7 @@ HARD_STATE_BYTES = HEADER_BYTES + HARD_STATE_BODY.size
 
 _BEFORE = struct.Struct(f"<I{_CHECKED.size}s{MARK_BODY.size}sI{_CHECKED.size}s")
 _AFTER = struct.Struct(f"<I{_CHECKED.size}s{HARD_STATE_BODY.size}s")
-# Plain numbers, because looking up a member of an enum is slow.
+# These record kinds are kept as plain integers, because looking up a member of an enum is slow.
 ENTRY_KIND = int(RecordKind.ENTRY)
 STATE_KIND = int(RecordKind.HARD_STATE)
 MARK_KIND = int(RecordKind.SYNCED)
@@ -191,9 +193,10 @@ def pack_entry_framing(
     previous: int,
     state: HardState | None,
 ) -> tuple[bytes, bytes, int]:
-    """Encode the records that surround one entry's body in a write on the steady path.
+    """Encode the records that surround one Raft log entry's data on disk, for the fast path that
+    writes a single entry.
 
-    Returns the bytes before the body (a sync mark and the entry's header), the bytes after it (the
+    Returns the bytes before the data (a sync mark and the entry's header), the bytes after it (the
     hard state, if any), and the last record's CRC. `pack_record` and `pack_header` give the same
     bytes, with twice as many calls.
     """

@@ -107,7 +107,7 @@ def repair_log(
         if REPAIR_NAME in files.names(directory):
             files.unlink(directory / REPAIR_NAME)
         yield from _repair_headers(files, directory)
-        # The last segment first: its records say where the log begins.
+        # Repair the last segment first, because its records say where the log begins.
         yield from _repair_last(files, directory, source)
         found = find_log(files, directory)
         if found is None:
@@ -247,7 +247,8 @@ class SegmentRepair:
             )
         except BaseException:
             with suppress(FileNotFoundError):
-                files.unlink(path)  # The incomplete copy may be filling the disk.
+                # Delete the incomplete copy, because it may be filling the disk.
+                files.unlink(path)
             raise
         finally:
             files.close(fd)
@@ -263,8 +264,9 @@ class SegmentRepair:
         header, known = segment.header, self._index or self._replay.index
         if header.key_id:
             source.keys.require(header.key_id, segment.path)
-        # The header does not say whether the tails were compressed. Compressing them costs little
-        # in an encrypted segment, whose blocks are read whole anyway.
+        # Compress the payloads if the segment is compressed or encrypted, because the header does
+        # not say which of the two applies. Compression costs little in an encrypted segment, whose
+        # blocks are read whole anyway.
         level = int(header.transforms)
         writer = PackedWriter(
             files, fd, header, keys=source.keys, level=level, head_bytes=source.head_bytes
@@ -423,7 +425,8 @@ def _intact_entries(
         while at + HEADER_BYTES <= end:
             header = files.pread(fd, HEADER_BYTES, at)
             if not _kind_of(header):
-                break  # Continue at the index's next point.
+                # Skip past the damaged header to the next offset that the segment's index records.
+                break
             _, _, body_crc, length, kind, entry_type, flags, found, term = HEADER.unpack(header)
             if length > BODY_BYTES_MAX or kind == RecordKind.INDEX:
                 break
@@ -458,7 +461,9 @@ def _repair_last(
             except CorruptRecordError:
                 idle = read_idle_mark(files, directory / SYNCED_NAME)
                 if idle is not None and idle.position > segment.sequence:
-                    raise  # A later segment existed and is missing.
+                    # Give up, because a later segment file existed and is missing, which no repair
+                    # of this file can mend.
+                    raise
             what, record, taken = _LostRecord(files, fd, segment, replay, source).in_last()
             _write_durably(files, fd, record, replay.end)
         finally:
@@ -539,7 +544,8 @@ class _LostRecord:
                 return True
             if crc32(header[CRC_BYTES:]) == found_crc and found_crc:
                 return False
-        # An intact header here contains its own checksum and that of its body.
+        # Accept the candidate if the damaged record's own header matches, because a header contains
+        # its own checksum and that of its body.
         own = self._files.pread(self._fd, HEADER_BYTES, self._at)
         if len(own) == HEADER_BYTES and own == record[:HEADER_BYTES]:
             return True
@@ -547,7 +553,8 @@ class _LostRecord:
 
     def _sync_mark_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
         idle = _ends_here(self._files, self._segment, self._at + SYNCED_BYTES)
-        # Only a record with the length of a mark is worth a search through the whole segment.
+        # Search the whole segment for possible synced offsets only if the damaged record looks like
+        # a sync mark, because the search is slow.
         around = self._files.pread(self._fd, SYNCED_BYTES + HEADER_BYTES, self._at)
         is_mark = _kind_of(around[:HEADER_BYTES]) == RecordKind.SYNCED or _kind_of(
             around[SYNCED_BYTES:]

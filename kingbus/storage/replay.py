@@ -56,8 +56,8 @@ SCAN_BYTES = 1 << 20
 memory.
 """
 READ_BYTES = 64 << 10
-"""The size of one read of entries, which equals the distance between two points of the sparse
-index.
+"""Raft log entries are read from a segment file in chunks of this size, which equals the distance
+between two offsets in the segment's sparse index.
 """
 _ZEROS = bytes(SCAN_BYTES + SYNCED_BYTES)
 
@@ -92,7 +92,9 @@ class Replay:
         self.index = SegmentIndex(header.first_index)
         self._state = (0, 0, 0)
         self.log_start = LogStart()
-        self.head_end = 0  # The end of the first hard state, which is the head's last record.
+        # This offset is the end of the segment's initial records, the last of which is the first
+        # Raft hard state.
+        self.head_end = 0
         self.end = header.size
         self.previous = header.crc
         self.fault = ""
@@ -117,13 +119,16 @@ class Replay:
         return self
 
     def steps(self) -> Iterator[int]:
-        """Scan block by block; yields the offset reached after each."""
+        """Scan the segment file's records one chunk at a time, and yield the file offset reached
+        after each chunk.
+        """
         while not self._stopped:
             self._need = 0
             block = self._files.pread(self._fd, SCAN_BYTES, self.end)
             self._take(block)
             if self._need > len(block):
-                # One record is larger than a block.
+                # Read again with a larger size, because the next record does not fit into one
+                # chunk.
                 block = self._files.pread(self._fd, self._need, self.end)
                 self._take(block)
             yield self.end
@@ -318,7 +323,9 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
     while position is not None and position < size:
         position = max(position, end)
         block = files.pread(fd, SCAN_BYTES + SYNCED_BYTES, position)
-        is_empty = _ZEROS.startswith(block)  # `rstrip` alone would take seconds for a segment
+        # Test for an all-zero chunk first, because `rstrip` alone would take seconds for a whole
+        # segment.
+        is_empty = _ZEROS.startswith(block)
         if not is_empty:
             reach = position + len(block.rstrip(b"\0")) - end
         at = -1 if is_empty else block.find(header.segment_id)
@@ -329,7 +336,8 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
             at = block.find(header.segment_id, at + 1)
         if position + len(block) >= size:
             break
-        # The overlap finds a mark that lies across two blocks.
+        # Let consecutive chunks overlap, so that a sync mark that lies across their boundary is
+        # found.
         position = files.next_data(fd, position + SCAN_BYTES)
     return Tail(synced=synced, bytes=reach)
 

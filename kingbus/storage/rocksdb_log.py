@@ -40,5 +40,7 @@ def _check(path: Path, begin: int, block: bytes) -> None:
                 path, begin + at, f"a record of kind {kind}, which this database does not use"
             )
         if not kind:
-            return  # unwritten space, or damage that a checksum reveals
+            # Stop at a record type of zero, which is either unwritten space or damage that
+            # RocksDB's checksum reveals.
+            return
         at += _HEADER.size + length

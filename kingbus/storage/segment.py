@@ -60,17 +60,21 @@ must refuse them, so that it does not mistake the stored bytes for data.
 PACKED_VERSION = 3
 """The format version of packed segments, which consist of blocks of entries."""
 _COPIED = 0x100
-"""The flag in the version field of a copied segment, whose header has `chain_start` in place of its
-own length.
+"""This bit in the header's version field marks a segment file that was copied from another node.
+Such a header stores `chain_start` in place of its own length.
 """
 PACKING_NAME = "packing.segment"
-"""The file in which the packed form of a segment is written."""
+"""The name of the temporary file into which a Raft log segment is rewritten in compact (packed)
+form.
+"""
 NEXT_NAME = "next.segment"
 """The preallocated file that becomes the next segment."""
 REPAIR_NAME = "repair.segment"
-"""The file in which a repair writes a segment again."""
+"""The name of the temporary file into which a repair rewrites a damaged Raft log segment."""
 SYNCED_NAME = "synced"
-"""The file with the sync mark from when the log was last idle; see `Appender.note_idle`."""
+"""The name of the file that records how much of the Raft log was durable when the log was last
+idle; see `Appender.note_idle`.
+"""
 
 POINT_BYTES = 64 << 10
 POINT_ENTRIES = 128
@@ -79,7 +83,7 @@ _MAGIC = b"KINGBSEG"
 _HEADER = struct.Struct("<8sIIQQQQQQQ16s")
 _CRC = struct.Struct("<I")
 SEGMENT_HEADER_BYTES = _HEADER.size + _CRC.size
-"""The length of a header of version 1."""
+"""The length in bytes of a segment file's header in format version 1."""
 _KEY_ID = struct.Struct("<8s")
 _TRANSFORMS = struct.Struct("<?3x")
 _HEADER_BYTES = {
@@ -281,13 +285,16 @@ class SegmentIndex:
     def __init__(self, first_index: int) -> None:
         self.first_index = first_index
         self.last_index = first_index - 1
-        self.last_term = -1  # makes the first entry begin a term
+        # No entry has the term -1, so the first entry is always recorded as the start of a term.
+        self.last_term = -1
         self.cut: int | None = None
         self.points = array("Q")
         self.offsets = array("Q")
         self.term_starts = array("Q")
         self.terms = array("Q")
-        self._last_point_offset = -POINT_BYTES  # makes the first entry a point
+        # Start with a negative offset, so that the first entry's offset is always recorded in the
+        # index.
+        self._last_point_offset = -POINT_BYTES
         self._since_point = 0
 
     def tail(self) -> "SegmentIndex":
@@ -341,12 +348,16 @@ class SegmentIndex:
     def add_block(self, first: int, count: int, term: int, offset: int) -> None:
         """Index the BLOCK record at `offset`, which holds the next `count` entries."""
         assert first == self.last_index + 1, (first, self.last_index)
-        self._since_point = POINT_ENTRIES  # Forces an index point for the block.
+        # Force the sparse index to record this block's offset, because every block must be found
+        # directly.
+        self._since_point = POINT_ENTRIES
         self.add(first, term, offset)
         self.last_index += count - 1
 
     def merge(self, tail: "SegmentIndex") -> None:
-        """Add the points and terms of an index that `tail` returned."""
+        """Extend this segment index with the offsets and terms of newly written entries, which were
+        collected in an index from `tail`.
+        """
         if tail.cut is not None:
             self._cut_from(tail.cut)
         self.points.extend(tail.points)
@@ -366,7 +377,9 @@ class SegmentIndex:
         """
         for at in range(bisect_right(self.points, stop - 1), len(self.points)):
             point = self.points[at]
-            if point not in self.term_starts:  # Replaced entries may precede a term start.
+            # Do not truncate where a term begins, because entries that were later replaced may lie
+            # just before that offset.
+            if point not in self.term_starts:
                 other = self.copy()
                 other._cut_from(point)  # noqa: SLF001 - same class
                 other.last_index, other.last_term = point - 1, other.terms[-1]
@@ -390,7 +403,9 @@ class SegmentIndex:
         return self.terms[at]
 
     def locate(self, index: int) -> Location:
-        """Return the run of records that contains the entry `index`."""
+        """Look up in the sparse index the file offset and range of the consecutive entries that
+        include Raft log entry `index`.
+        """
         assert self.first_index <= index <= self.last_index, (index, self.last_index)
         at = bisect_right(self.points, index) - 1
         assert at >= 0, index

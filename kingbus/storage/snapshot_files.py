@@ -102,7 +102,9 @@ def finish_interrupted(
         log.write(write)
         log.publish(write)
     record = RelayState.FromString(state)
-    with suppress(NoRoomError):  # The database then cannot be rebuilt until the next purge.
+    # Carry on if the disk is full. The only consequence is that the database cannot be rebuilt from
+    # the log until the next purge.
+    with suppress(NoRoomError):
         write_start_file(directory, snapshot)
     database.finish_install(snapshot, state=record, members=members)
     return snapshot
@@ -138,7 +140,9 @@ def read_start_file(data_dir: Path, identity: Identity | None) -> bytes:
     if identity is not None and identity.former_ids:
         members, state = unpack_snapshot(snapshot)
         if members.cluster_id in identity.former_ids:
-            members.cluster_id = identity.cluster_id  # a new cluster was forced since then
+            # Update the stored cluster id, because `--force-new-cluster` was used after the file
+            # was written.
+            members.cluster_id = identity.cluster_id
             return _start_file(replace(snapshot, data=pack_snapshot(members, state)))
     return data
 

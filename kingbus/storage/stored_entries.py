@@ -46,7 +46,9 @@ RUN_BYTES_MAX = 1 << 20
 
 
 class StoredEntries:
-    """The reading half of the log store."""
+    """Finds and reads Raft log entries in the segment files. `LogStore` extends this class with
+    writing.
+    """
 
     def __init__(self, *, files: FileSystem, cache_bytes: int, keys: Keyring) -> None:
         self._files = files
@@ -63,10 +65,12 @@ class StoredEntries:
         self._cache = EntryCache(cache_bytes)
         self._checked = CheckedEntries()
         self._blocks = BlockReader(files)
-        self._naming = Lock()  # held while a segment's file is replaced or removed
+        self._naming = Lock()  # This lock is held while a segment's file is replaced or removed.
         self.damages = Damages(lambda: self._segments)
         self.saved_bytes: Mapping[int, int] = {}
-        """The bytes that packing has saved in each segment, keyed by the segment's first index."""
+        """The bytes saved by rewriting each segment file in compact (packed) form, keyed by the
+        segment's first Raft log index.
+        """
 
     def first_index(self) -> int:
         return self._log_start.index + 1
@@ -164,7 +168,9 @@ class StoredEntries:
             with self._lock:
                 header, former = segment.header.pack()[0], segment.former
             with suppress(StorageError, CompactedError), self._descriptor(segment, former) as fd:
-                self._files.file_bytes(segment.path)  # fails if the open file was deleted
+                # Look up the file by name, which fails if the file was deleted while this process
+                # kept it open.
+                self._files.file_bytes(segment.path)
                 has_end = segment is segments[-1] or read_footer(self._files, fd)
                 if not has_end or self._files.pread(fd, len(header), 0) != header:
                     self.damages.note(segment)
@@ -202,7 +208,9 @@ class StoredEntries:
         cached = self.cached(lo, hi, max_size)
         if cached is not None:
             return cached
-        with self.damages.failing_fast(lo):  # The Raft core retries at every commit.
+        # Remember a failed read of damaged data, because the Raft state machine repeats the read at
+        # every commit.
+        with self.damages.failing_fast(lo):
             return self.read_to_damage(lo, hi, max_size)
 
     def read_to_damage(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
@@ -237,8 +245,10 @@ class StoredEntries:
         return self._read(lo, hi, max_bytes).entries
 
     def read_run(self, lo: int, hi: int) -> list[Entry]:
-        """Read entries like `read`, but stop at the next index point, where the next call can begin
-        cheaply.
+        """Read Raft log entries like `read`, but stop at the next offset that the segment's sparse
+        index records.
+
+        The next call can then begin there without skipping over records.
         """
         run = self._run_at(self._segment_at(lo)[0], lo)[2]
         return self.read(lo, min(hi, run.stop), RUN_BYTES_MAX)
@@ -335,7 +345,9 @@ class StoredEntries:
                 header = segment.header
             index = self._index_of(segment)
             with self._lock:
-                if segment.header is header:  # otherwise it has just been packed
+                # Use the index only if the header is unchanged. Otherwise the segment file has just
+                # been rewritten, so try again.
+                if segment.header is header:
                     if at > index.last_index:
                         raise UnavailableError
                     return header, segment.former, index.locate(at)
@@ -390,7 +402,9 @@ class StoredEntries:
         with self._naming:
             if (segment, stop) not in self.closed_segments():
                 return False
-            former = segment.former  # Closed on return, outside the locks, or by its last reader.
+            # Keep the old file open. It is closed on return, outside the locks, or when its last
+            # reader finishes.
+            former = segment.former
             former.keep(self._files, segment.path)
             try:
                 self._files.rename(new, segment.path)
@@ -496,7 +510,9 @@ class StoredEntries:
                 found = replay.index, replay.end
                 self.damages.note(segment)
         with self._lock:
-            if segment.header is header:  # otherwise it has been packed meanwhile
+            # Cache the index only if the header is unchanged, because otherwise the segment file
+            # has been rewritten meanwhile.
+            if segment.header is header:
                 segment.index, segment.rebuilt = found[0], rebuilt
                 segment.end = after.previous_end
                 self._keep_index(segment)

@@ -17,8 +17,8 @@ from kingbus.storage.files import FileSystem
 Numbers = npt.NDArray[np.int64]
 
 GAP_BYTES_MAX: Final = 32 << 10
-"""Tails at most this far apart share one read, because reading the gap costs no more than another
-read.
+"""The payloads (tails) of two Raft log entries are fetched in one read if they are at most this far
+apart, because reading the gap costs no more than another read.
 """
 READ_BYTES: Final = 512 << 10
 """The approximate size of one read, small enough to stay in the processor's cache while the tails
@@ -47,4 +47,5 @@ def joined(data: bytes | memoryview, starts: Numbers, ends: Numbers) -> bytes:
     `ends`.
     """
     pairs = zip(starts.tolist(), ends.tolist(), strict=True)
-    return b"".join([data[start:end] for start, end in pairs])  # faster than a mask in numpy
+    # Join plain slices, because that is faster than selecting the bytes with a numpy mask.
+    return b"".join([data[start:end] for start, end in pairs])

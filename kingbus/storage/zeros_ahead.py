@@ -43,11 +43,15 @@ class ZerosAhead:
         self._stretch_bytes = min(STRETCH_BYTES_MAX, segment_bytes // STRETCHES_PER_SEGMENT_MIN)
         self._small_writes_to_skip = 0
         self.due_after = 0
-        """A write that ends beyond this offset must call `extend` before its sync."""
+        """A write to the Raft log that ends beyond this file offset must call `extend` before its
+        sync, to write more zeros ahead of the log's end.
+        """
         self.begin_segment()
 
     def begin_segment(self) -> None:
-        """Forget the zeros of the previous segment."""
+        """Reset the zero-filled range, because the Raft log has started a new segment file that has
+        no zeros yet.
+        """
         self.due_after = 0 if self._is_enabled else sys.maxsize
 
     def extend(self, fd: int, *, synced: int, end: int) -> None:

@@ -21,8 +21,8 @@ from kingbus.relay.served_batch import Receipts, ServedBatch
 from kingbus.state.command import LENGTH_BYTES
 
 LAYOUT_BYTES_MAX: Final = 16 << 20
-"""The limit for a decompressed span layout, far above the size for a span of the smallest
-transactions.
+"""The maximum decompressed size of a stored layout, which says where the packets of merged Raft log
+entries lie. The limit is far above the size needed for even the smallest transactions.
 """
 
 _INDEX, _LENGTH, _PLACE, _TRANSACTIONS, _RECEIVED, _CAUGHT_UP = _COLUMNS = range(6)
@@ -30,10 +30,11 @@ _INDEX, _LENGTH, _PLACE, _TRANSACTIONS, _RECEIVED, _CAUGHT_UP = _COLUMNS = range
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """The layout of a span: `meta` describes the joined batch, and `crc` is the CRC32 of its
-    packets.
+    """Describes where the MySQL packets of a span (a group of small Raft log entries that is read
+    at once) lie on disk.
 
-    `entries` has one array row for each of `_COLUMNS`, with a number for each entry.
+    `meta` describes the merged batch, and `crc` is the CRC32 of its packets. `entries` has one
+    array row for each of `_COLUMNS`, with a number for each entry.
     """
 
     meta: EventBatch
@@ -42,9 +43,10 @@ class Layout:
 
     @classmethod
     def of(cls, entries: Sequence[Entry], places: Sequence[int]) -> tuple[Self, bytes]:
-        """Join a run of entries (see `runs`), and return its layout and its packets.
+        """Merge consecutive small Raft log entries, and return their layout and their concatenated
+        MySQL packets.
 
-        `places` are the offsets at which the entries' data ends in their segments.
+        `places` are the offsets at which the entries' data ends in their segment files.
         """
         datas = [entry.data for entry in entries]
         heads = np.frombuffer(b"".join([data[:LENGTH_BYTES] for data in datas]), "<u4")
@@ -66,8 +68,8 @@ class Layout:
         return cls(meta=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
 
     def followed_by(self, other: Self, packets: bytes) -> "Layout":
-        """Return the combined layout of this run and the next run `other`, whose packets are
-        `packets`.
+        """Return the layout of these Raft log entries followed by the entries of `other`, whose
+        MySQL packets are `packets`.
         """
         return Layout(
             meta=_merge_batch_metadata(
@@ -94,8 +96,10 @@ class Layout:
         return np.asarray(self.entries[number])
 
     def batch(self, packets: bytes) -> ServedBatch:
-        """Build the span's batch from its packets. Each transaction keeps the time at which its
-        entry was received.
+        """Build one batch of binlog events from the concatenated packets of the merged Raft log
+        entries.
+
+        Each transaction keeps the time at which its entry was received.
         """
         return ServedBatch.joined(self.meta, packets, self._receipts)
 
@@ -163,7 +167,8 @@ def _add_runs(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
     runs = [(run.uuid, run.tag, run.first, run.last) for meta in metas for run in meta.gtid_runs[:]]
     uuid, tag, first, last = runs[0]
     for next_uuid, next_tag, next_first, next_last in runs[1:]:
-        # Anonymous transactions are only counted.
+        # Extend the current GTID range if the next range continues it. Anonymous transactions have
+        # no numbers to compare, so they are only counted.
         if next_uuid == uuid and next_tag == tag and (next_first == last + 1 or not uuid):
             last += next_last - next_first + 1
         else:

@@ -29,7 +29,9 @@ read.
 
 
 class SpanRows(Protocol):
-    """The part of `StateStore` that reads batch rows and span notes."""
+    """The database methods that read the metadata of single Raft log entries and the summaries of
+    merged groups of entries (spans).
+    """
 
     def batch_rows(
         self, channel: int, first_index: int, limit: int
@@ -40,7 +42,7 @@ class SpanRows(Protocol):
 
 
 class SpanEntries(Protocol):
-    """The part of `LogStore` that reads the entries of spans."""
+    """The Raft log's methods that are needed to read a group of small entries (a span) at once."""
 
     def read_with_offsets(
         self, lo: int, hi: int, max_bytes: int
@@ -50,7 +52,9 @@ class SpanEntries(Protocol):
 
 
 class SpanReader:
-    """Reads the spans of all channels. This class is thread-safe."""
+    """Reads spans, which are groups of small Raft log entries that a reader takes as one batch.
+    This class is thread-safe.
+    """
 
     def __init__(self, database: SpanRows, log: SpanEntries) -> None:
         self._database = database
@@ -59,10 +63,11 @@ class SpanReader:
     def rows(
         self, channel: int, after_index: int, limit: int, *, join_after: int, visible_index: int
     ) -> tuple[list[IndexedRow], list[Row]]:
-        """Return the single rows after `after_index` up to the next span note, and the spans' rows
-        from there on.
+        """Return the metadata of the Raft log entries after `after_index` as two lists.
 
-        Only notes of entries between `join_after` and `visible_index` are used.
+        The first list has the single entries up to the next span (a merged group with a stored
+        summary), and the second has the spans from there on. Only spans between `join_after` and
+        `visible_index` are used.
         """
         first = max(after_index, join_after) + 1
         notes = self._database.spans(channel, first, min(limit, NOTES_AT_ONCE))
@@ -83,8 +88,10 @@ class SpanReader:
         return stored, noted
 
     def around(self, channel: int, index: int, *, before: int) -> Row | None:
-        """Return the row of the span that contains `index`, or None unless that span ends before
-        the index `before`.
+        """Return the metadata of the span (group of merged Raft log entries) that contains entry
+        `index`.
+
+        Returns None unless there is such a span and it ends before the index `before`.
         """
         note = self._database.last_span(channel, index) if index < before else None
         return self._row(note) if note and index <= note.last_index < before else None
@@ -103,7 +110,9 @@ class SpanReader:
         return None if opened is None else Contents.decode(opened)
 
     def batch(self, channel: int, row: Row) -> ServedBatch:
-        """Read the batch of a span's row. Raises CompactedError or StorageErrors."""
+        """Read the merged Raft log entries that `row` describes, as one batch of binlog events.
+        Raises CompactedError or StorageErrors.
+        """
         indexes = row.entries
         if not indexes:
             stored = self._database.span_layout(channel, row.index)
@@ -117,11 +126,14 @@ class SpanReader:
                 indexes = self._indexes(channel, row)
         layout, packets = self.join(indexes)
         if len(packets) != row.row.bytes:
-            raise CompactedError  # Some of the span's rows were purged.
+            # The size differs because some of the merged entries were purged meanwhile.
+            raise CompactedError
         return layout.batch(packets)
 
     def _indexes(self, channel: int, row: Row) -> list[int]:
-        """List the indexes of a span's entries by reading their individual rows."""
+        """List the Raft log indexes of the entries that were merged into `row`, by reading each
+        entry's own database row.
+        """
         found: list[int] = []
         first = row.joined_from
         while first <= row.index and (rows := self._database.batch_rows(channel, first, 1024)):

@@ -17,57 +17,64 @@ from kingbus.relay.served_rows import Row
 from kingbus.state.steady_batches import ONE_INTERVAL
 
 SPAN_BYTES: Final = 1 << 20
-"""A span ends once it has this many bytes, like a batch under load."""
+"""Small Raft log entries are merged into one group (a span) until the group has this many bytes,
+the size of a batch of events under load.
+"""
 SPAN_ENTRIES: Final = 8192
-"""A span covers at most this many log indexes, including other channels' entries, because reads
-pass over those too.
+"""A group of merged Raft log entries (a span) covers at most this many log indexes. Other channels'
+entries count too, because reads pass over them.
 """
 SMALL_BYTES: Final = 256 << 10
-"""Entries of this size or more are not joined into spans. Their overhead is small, and they may be
-sent without being read.
+"""Raft log entries of this size or more are not merged with their neighbours for reading. Their
+overhead is small, and they may be sent straight from disk.
 """
 
 _NO_GTIDS: Final = GtidSet().encode()
 
 IndexedRow = tuple[int, BatchRow]
-"""An entry's index and its row."""
+"""A Raft log entry's index, paired with the database row that describes its binlog events."""
 
 
 def is_small(row: BatchRow) -> bool:
-    """Return whether the row can be part of a span, provided that its last transaction ends in the
-    row.
+    """Return whether this batch of events is small and regular enough to be merged with its
+    neighbours for reading.
+
+    The caller must also check that the batch's last transaction ends in the batch.
     """
     return (
         row.bytes < SMALL_BYTES
         and not (row.first_transaction or row.begins_in_transaction or row.gap_before)
-        # The sizes differ if the row was shortened, or holds part of a large event.
+        # Check the batch's size against its binlog positions. They disagree if the batch was
+        # shortened, or holds part of a large event.
         and row.bytes == row.end_position - row.start_position + EVENT_AT * row.packets
     )
 
 
 def has_room(size: int, first: int, last: int) -> bool:
-    """Return whether a span of `size` bytes that begins at entry `first` may grow up to entry
-    `last`.
+    """Return whether a group of merged Raft log entries that has `size` bytes and begins at index
+    `first` may grow up to index `last`.
     """
     return size < SPAN_BYTES and last - first < SPAN_ENTRIES
 
 
 def continues(before: BatchRow, row: BatchRow) -> bool:
-    """Return whether a small row may join the span or small row `before` it."""
+    """Return whether the small batch of events `row` directly follows `before` in the same binlog
+    file, and may be merged with it.
+    """
     return (
         before.end_position == row.start_position
         and before.file == row.file
-        # A dump skips a row by its GTID set, which omits anonymous transactions, so the two kinds
-        # are not mixed.
+        # Do not mix anonymous transactions with transactions that have GTIDs. A replica's stream
+        # skips a batch by its GTID set, which omits anonymous transactions.
         and (before.gtids == _NO_GTIDS) == (row.gtids == _NO_GTIDS)
     )
 
 
 def runs_of(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool]]:
-    """Group all rows but the last into runs, and yield each run with whether it consists of small,
-    joinable rows.
+    """Group consecutive small batches of events that can be merged, and yield each group with a
+    flag that says whether it is mergeable.
 
-    The last row only shows whether the transaction before it has ended.
+    The last row is not yielded: it only shows whether the transaction before it has ended.
     """
     run: list[IndexedRow] = []
     size = 0
@@ -89,8 +96,8 @@ def runs_of(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool
 
 
 def joined_rows(rows: Sequence[IndexedRow], after: int) -> list[Row]:
-    """Convert stored rows to readers' rows, joining those after the index `after` into spans where
-    possible.
+    """Convert the database's metadata of batches of events to `Row` objects, merging small batches
+    after the Raft log index `after` where possible.
     """
     alone = sum(index <= after for index, _ in rows[:-1])
     found = [Row(*each) for each in rows[:alone]]
@@ -104,7 +111,9 @@ def joined_rows(rows: Sequence[IndexedRow], after: int) -> list[Row]:
 
 
 def join(rows: Sequence[BatchRow]) -> BatchRow:
-    """Merge a run of consecutive batch rows into one row."""
+    """Merge the metadata of consecutive batches of binlog events into one row that describes them
+    all.
+    """
     start, end = rows[0].start_position, rows[-1].end_position
     packets = sum([row.packets for row in rows])
     return BatchRow(

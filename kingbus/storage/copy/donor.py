@@ -52,7 +52,9 @@ class Donor:
         self._lock = Lock()
         self._held: dict[str, int] = {}
         self._reading: list[str] = []
-        """The segments that were opened for reads, oldest first."""
+        """The names of the segment files that are open for the copying node to read, oldest
+        first.
+        """
         self._pieces: dict[str, Piece] = {}
         try:
             with storage_errors("offer a copy"):
@@ -70,7 +72,9 @@ class Donor:
         with self._checkpoint() as copy:
             if copy.installing() is not None:
                 raise StaleOfferError("the donor is installing a snapshot")
-            if (applied := copy.applied()) < written:  # RocksDB ignores a torn end of its MANIFEST
+            # Compare the applied indexes, because RocksDB silently ignores a truncated MANIFEST
+            # file.
+            if (applied := copy.applied()) < written:
                 raise DamagedDatabaseError(copy.path, f"it ends at entry {applied}, not {written}")
             for name in filter(INDEX_NAME.fullmatch, self._files.names(copy.path)):
                 self._held[name] = self._files.open(copy.path / name)
@@ -109,7 +113,9 @@ class Donor:
         path = self._data_dir / CHECKPOINT_DIRECTORY / self._files.random_bytes(8).hex()
         with _checkpointing:
             try:
-                path.parent.mkdir(exist_ok=True)  # RocksDB also makes a temporary one in it
+                # Create the parent directory first, because RocksDB also puts a temporary directory
+                # there.
+                path.parent.mkdir(exist_ok=True)
                 with self._database.copy_to(path) as copy:
                     yield copy
             finally:
@@ -162,7 +168,8 @@ class Donor:
                 copy.verify()
             return
         for piece in self.offer.segments:
-            if piece.first <= index < piece.stop:  # the damage may lie between its entries
+            # Have the whole segment file checked, because the damage may lie between its entries.
+            if piece.first <= index < piece.stop:
                 self._log.suspect(Path(piece.name))
         try:
             self._log.read(index, index + 1, 0)

@@ -27,7 +27,8 @@ from kingbus.storage.switch import Switch
 
 
 def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = None) -> None:
-    """Install the copy that `Staging` has completed for this offer.
+    """Replace this node's Raft log and database with the files that `Staging` has copied from
+    another node.
 
     This call blocks and raises StorageErrors. After an error, the next opening of the data
     directory either finds the old files or completes the installation.
@@ -113,7 +114,9 @@ def _prepare(
             end, footer = _segment_end_and_footer(files, source, before, header, found)
             if footer:
                 switch.write(_path(log_path, before), end, footer, is_end=True)
-            if before.packed:  # After a packed segment, `previous_end` is the size before packing.
+            # If the previous segment was rewritten in compact (packed) form, `previous_end` must
+            # keep that segment's original size.
+            if before.packed:
                 end = max(end, header.previous_end)
         before = replace(
             header,
@@ -147,7 +150,8 @@ def _path(log_path: Path, header: SegmentHeader) -> Path:
 
 
 def _hard_state(own: HardState, offer: Offer) -> HardState:
-    """Return the hard state that the member has after installing the copy.
+    """Return the Raft term, vote and commit index that this node has after installing another
+    node's files.
 
     The term rises as it does with a snapshot, so that no deposed leader counts the copied entries.
     """

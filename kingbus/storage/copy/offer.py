@@ -30,8 +30,8 @@ _UNREADABLE: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Piece:
-    """A segment file of `size` bytes in a copy. Only its entries below the index `stop` are
-    used.
+    """A Raft log segment file of `size` bytes that one node copies from another. Only the entries
+    below the index `stop` are used.
     """
 
     header: SegmentHeader
@@ -51,7 +51,9 @@ class Piece:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IndexFile:
-    """A file of the donor's database. `digest` distinguishes files with the same name and size."""
+    """A RocksDB file that a node offers to another node for copying. `digest` distinguishes files
+    with the same name and size.
+    """
 
     name: str
     size: int
@@ -77,12 +79,12 @@ class Offer:
 
     @property
     def index_bytes(self) -> int:
-        """The size of the database."""
+        """The total size of the offered RocksDB files."""
         return sum(each.size for each in self.index_files)
 
     @property
     def total_bytes(self) -> int:
-        """The size of all files."""
+        """The total size of the offered RocksDB files and Raft log segments."""
         return self.index_bytes + sum(each.size for each in self.segments)
 
     def last_term(self, piece: Piece) -> int:

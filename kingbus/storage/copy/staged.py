@@ -23,7 +23,9 @@ PART: Final = ".part"
 
 
 class StagedFiles:
-    """The paths in the staging directory, for the cluster of an offer."""
+    """Builds the paths in the staging directory, where files copied from another node wait until
+    they are installed.
+    """
 
     def __init__(self, files: FileSystem, data_dir: Path, offer: Offer) -> None:
         self._files = files

@@ -48,7 +48,8 @@ class MissingRange:
 
 
 class Staging:
-    """Stores and verifies the files of one offer.
+    """Stores and verifies the files that this node copies from another node, as listed in that
+    node's offer.
 
     All methods block and raise StorageErrors; use one thread at a time. After an error the object
     can only be closed. A new object resumes with the files that are already staged.
@@ -77,7 +78,8 @@ class Staging:
             plan = make_plan(offer, log, commit, verified, offer.segments)
             can_trim = self._can_trim()
             if self._peak_bytes(plan) > log.reserve_bytes and not can_trim:
-                # Staged segments may overlap, or have been packed by the donor since.
+                # Reuse only the segments that are still offered, to save space. Segments from
+                # earlier attempts may overlap, or the sending node may have compacted them since.
                 offered = set(map(self._staged.verified, offer.segments))
                 verified = [each for each in verified if self._staged.verified(each) in offered]
                 plan = make_plan(offer, log, commit, verified, offer.segments)
@@ -104,8 +106,8 @@ class Staging:
         for piece in plan.copied:
             if (key_id := piece.header.key_id) and key_id not in keys:
                 raise UnfitOfferError(f"the donor's log needs the unknown cluster key {key_id}")
-        # The donor's database holds notes about entries, which are encrypted only if the entries
-        # are.
+        # Require the sending node's whole log to be encrypted if this node's log is. The copied
+        # database holds table names, which are encrypted only if the log entries are.
         is_sealed = all(piece.header.key_id for piece in plan.own)
         gained = (*plan.copied, *offer.segments) if is_sealed else plan.copied
         if self._log.at_rest.key_id and not all(piece.header.key_id for piece in gained):
@@ -162,7 +164,8 @@ class Staging:
         missing = [piece for piece in plan.copied if piece not in kept]
         parts = set(map(staged.part, missing))
         for piece in set(verified) - kept:
-            # It was the donor's active segment, and has grown.
+            # Resume fetching this segment, because the sending node was still writing the file
+            # during the earlier attempt and the file has grown.
             if (part := staged.part(piece)) in parts:
                 files.rename(staged.verified(piece), part)
         useful = {staged.state, staged.offer, *parts, *map(staged.verified, kept)}
@@ -254,7 +257,9 @@ class Staging:
     def _open(self, file: Piece | IndexFile) -> int:
         files, path = self._files, self._part(file)
         fd = self._fd = files.open(path, create=not path.exists(), write=True)
-        footer = read_footer(files, fd)  # Drop any footer: the donor's file may have grown.
+        # Look for a footer and cut it off, because the sending node's file may have grown since the
+        # earlier attempt.
+        footer = read_footer(files, fd)
         self._offset = self._synced = min(footer[1] if footer else files.size(fd), file.size)
         self._is_resumed = self._offset > 0
         if self._is_resumed:
@@ -266,8 +271,8 @@ class Staging:
         try:
             self._files.fsync(fd)
         except OSError:
-            # After a failed fsync the file's pages can still be read, but no later sync would write
-            # them.
+            # Delete the partial file, because after a failed fsync its pages can still be read, but
+            # no later sync would write them.
             self._files.unlink(self._part(file))
             raise
         self._synced = self._offset
@@ -300,7 +305,8 @@ class Staging:
         files, last = self._files, piece.stop - 1
         replay = Replay(files, fd, self._part(piece), piece.header).run()
         index = replay.index
-        # A repair pads a segment with records that have the index and term of its last entry.
+        # Check the file's length as well as its last entry, because a repaired segment is padded
+        # with records that have the last entry's index and term.
         is_short = index.last_index < last or replay.end < self._records_end(piece, fd)
         if is_short or index.term(last) != self._offer.last_term(piece):
             raise DamagedCopyError(
