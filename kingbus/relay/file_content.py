@@ -87,11 +87,8 @@ class _ChunkReader:
     def __init__(self, log: ChannelLog, file: FileRow) -> None:
         self._log = log
         self._file = file
-        self._parts: list[
-            tuple[ServedBatch, slice, slice]
-            # Each item is a batch, its wanted packets, and the wanted bytes of their events.
-            # bytes needed from those packets.
-        ] = []
+        # Each item is a batch, its wanted packets, and the wanted bytes of their events.
+        self._parts: list[tuple[ServedBatch, slice, slice]] = []
 
     async def read(self, start: int, stop: int) -> bytes:
         row = await self._find(position_at(self._file, start))

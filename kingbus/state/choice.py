@@ -173,10 +173,8 @@ def choice_for_config(
     old, new = list(before.addresses) if before is not None else [], list(now.addresses)
     if not new or new == old or new[0] == choice.address:
         return choice
-    if (
-        not choice.address
+    if not choice.address:
         # No source is recorded yet, only filtered replicas and approved addresses.
-    ):
         first = amended(choice)
         first.MergeFrom(implied_choice(now, source, has_session=False))
         return first
