@@ -33,7 +33,8 @@ def by_hand(
     tells_start = tells_start and bool(start)
     if dialect.is_mariadb:
         found = _by_hand_mariadb(dialect, start, end, stops, attach)
-        # In strict mode the GTIDs of loading a dump would collide with those that follow.
+        # Reset MariaDB's binary log first, because in GTID strict mode the GTIDs from loading a
+        # dump would collide with the GTIDs that follow.
         forget = f"EXECUTE IMMEDIATE IF(@@GLOBAL.log_bin, {quoted(dialect.forget)}, 'DO 0')"
         return [forget, *found] if tells_start and found else found
     needed = end.subtract(start)

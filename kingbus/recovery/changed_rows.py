@@ -53,8 +53,8 @@ class _Generation:
     form: Form
     hashes: set[int] = field(default_factory=set)
     events: list[tuple[bytes, Sequence[int]]] | None = field(default_factory=list)
-    """The events, each with the indexes of the tracked rows in it; None if they exceeded the
-    budget.
+    """The row events, each with the indexes of its tracked rows. The value is None if keeping the
+    events would exceed the memory limit.
     """
     changes: list[ColumnChange] | None = None
     """The column changes since these rows were logged; None if the table was not altered."""
@@ -87,8 +87,10 @@ class ChangedRows:
             each.views.clear()
 
     def add(self, event: Event, places: Sequence[int]) -> bool:
-        """Track the event's rows at the indexes `places` in their new state; return False if
-        impossible.
+        """Start tracking the event's rows at the indexes `places`, with the values that the event
+        gave them.
+
+        Return False if those values are unknown, or if the memory limit has been reached.
         """
         images = event.images
         if images.afterwards is None or not self._room.take(len(places)):
@@ -105,8 +107,8 @@ class ChangedRows:
         return True
 
     def found_by(self, event: Event) -> set[int] | None:
-        """Return the hashes in `event.images.found_by` that match tracked rows, or None if
-        unknown.
+        """Return the hashes of those rows in a later event that are tracked as differing from the
+        source, or None if that cannot be determined.
         """
         found, form = set[int](), event.images.form
         for each in self._generations:

@@ -52,8 +52,8 @@ other tables.
 """
 ANY: Final = Table(ALL_TABLES, ALL_TABLES)
 ONE_OF_MANY: Final = "*"
-"""A placeholder for many GTIDs in `causes`, which would otherwise be copied for each later
-transaction.
+"""A placeholder that stands for the GTIDs of the skipped transactions when there are many. The
+GTIDs would otherwise be copied into `causes` for each later transaction.
 """
 
 
@@ -64,7 +64,7 @@ class Dependence(IntEnum):
     result.
     """
     DEPENDENT = 2
-    """The transaction brings back the left-out changes, or needs them."""
+    """The transaction would reintroduce changes that the recovery skips, or needs those changes."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -83,7 +83,9 @@ class _TableDifference:
 
     causes: set[str] = field(default_factory=set)
     is_reshaped: bool = False
-    """Whether the table's definition or name differs."""
+    """Whether skipped DDL makes the table's definition or name on the restored server differ from
+    the source's.
+    """
     is_emptied: bool = False
     """Whether the source has truncated the table, which restarts its AUTO_INCREMENT counter."""
     is_blurred: bool = False
@@ -99,11 +101,12 @@ class _TableDifference:
 
 
 class Tracer:
-    """Traces the effects of left-out transactions through later transactions.
+    """Finds the later transactions that depend on the transactions which a recovery skips
+    (`--without`), by tracking the tables and rows that would differ from the source.
 
     Call `begin` for each transaction, and then `take` for each of its events. A transaction that
-    concerns none of `tables` may be skipped, unless it is left out. With `only`, later changes of
-    other tables are not applied, so they are never dependent.
+    concerns none of `tables` need not be passed, unless the recovery skips it. With `only`, later
+    changes of other tables are not applied, so they are never dependent.
     """
 
     def __init__(self, only: TablePatterns | None = None) -> None:
@@ -118,13 +121,16 @@ class Tracer:
         self._maps: dict[int, TableRows] = {}
         self._room = MemoryBudget(ROWS_MAX)
         self._left_out = ""
-        # The traces of the tables read by the statement whose row events follow.
+        # This list holds the differing tables that the current SQL statement reads. The statement's
+        # row events follow it in the binlog.
         self._read: list[_TableDifference] = []
         self._finding = Dependency()
 
     @property
     def tables(self) -> list[Table]:
-        """The tables that differ from the source's; the list only grows."""
+        """The tables in which the restored server would differ from the source because of skipped
+        transactions. The list only grows.
+        """
         return list(self._traces)
 
     def begin(self, *, left_out: str = "") -> Dependency:
@@ -219,7 +225,8 @@ class Tracer:
             found = self._judge_rows(trace, kind, images() if is_asked else None)
             self._record_dependence(found, kind, name, trace)
         for trace in self._read:
-            # The rows were computed from a table that differs from the source's.
+            # Mark the transaction as doubtful if its rows were computed from another table that
+            # differs from the source's.
             if not any(trace is own for own in traces):
                 self._record_dependence(Dependence.DOUBTFUL, kind, name, trace)
 
@@ -233,6 +240,7 @@ class Tracer:
         if trace.is_reshaped:
             return Dependence.DEPENDENT
         if kind == INSERT:
+            # Report an insert as dependent only if it re-creates a row whose deletion was skipped.
             # A different row with the same key stops replication, so only an identical row can go
             # unnoticed.
             is_back = event is not None and trace.removed.found_by(event)
@@ -244,7 +252,8 @@ class Tracer:
         if event is None or not found:
             return otherwise
         if kind == UPDATE:
-            # One event may change a row twice, as INSERT ... ON DUPLICATE KEY UPDATE does.
+            # Track the updated rows with their new values, in order, because one event may change a
+            # row twice, as INSERT ... ON DUPLICATE KEY UPDATE does.
             places = []
             for place, after in enumerate(event.images.afterwards or ()):
                 if event.images.found_by[place] in found:
@@ -283,7 +292,8 @@ class Tracer:
                 self._record_dependence(
                     Dependence.DEPENDENT if needs else Dependence.DOUBTFUL, found.kind, name, trace
                 )
-        # A RENAME or a copy makes other tables differ too.
+        # Mark the statement's other tables as differing from the source too, because a RENAME or a
+        # copy passes the difference on.
         for trace in (*read, *(written if found.kind == DDL else ())):
             for name in found.tables:
                 if self._traces.get(name) is not trace:
@@ -311,7 +321,8 @@ class Tracer:
                 continue
             new = history.name_at(name, 0, 1)
             if self._traces[name].is_reshaped or new is None or any(map(name.meets, arrivals)):
-                # The shadow table of an online schema change brings the source's rows with it.
+                # Treat the statement as more than a harmless migration, because a swapped-in table,
+                # such as that of an online schema change, brings the source's rows with it.
                 return False
             moves[name] = next(filter(new.meets, (name, *names, *arrivals)), new)
         if any(any(map(name.meets, arrivals)) for name in set(names) - set(moves.values())):

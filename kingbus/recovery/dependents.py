@@ -46,8 +46,8 @@ _Gtid = tuple[bytes, str, int]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DependentTransaction:
-    """A later transaction that is dependent or doubtful. `time` is its commit time in
-    microseconds.
+    """A later transaction that depends, or may depend, on a transaction that the recovery skips.
+    `time` is its commit time in microseconds.
     """
 
     gtid: str
@@ -104,7 +104,8 @@ async def find_chain(
         return not is_many(reader.found.dependent) and reader.needs(gtids, contents)
 
     with trio.move_on_after(_CHAIN_SECONDS_MAX):
-        # This loop usually runs twice, and the second pass finds nothing new.
+        # Repeat the search until it finds no further dependent transactions, which usually takes
+        # two passes.
         while not is_many(chain):
             reader = _TracerFeeder(
                 left_out.union(chain), end.executed, LEFT_OUT_MAX, ChainTracer(only)
@@ -155,8 +156,8 @@ async def read_from(
 
 
 class _TracerFeeder:
-    """Feeds the tracer the transactions that concern it. It only computes, so it can run in a
-    thread.
+    """Passes the events of the relevant transactions to the dependency tracer. This class does no
+    I/O, so it can run in a worker thread.
     """
 
     def __init__(
@@ -170,7 +171,8 @@ class _TracerFeeder:
         self._tracer = tracer
         self._crc_bytes = 0
         self._payload: PayloadReader | None = None
-        # The last transaction of the previous batch, with its commit time.
+        # Remember the last transaction of the previous batch of events, with its commit time,
+        # because it may continue in the next batch.
         self._last: tuple[_Gtid, int] | None = None
         self._open: tuple[_Gtid, int, Dependency] | None = None
 
@@ -217,7 +219,8 @@ class _TracerFeeder:
             known = len(self._tracer.tables)
             for turn, part in enumerate(self._parts(batch, count, starts, after=done)):
                 if turn % YIELD_EVERY == 0:
-                    # Release the GIL, for which the event loop would otherwise wait 5 ms.
+                    # Release the GIL regularly, because the event loop's thread would otherwise
+                    # wait 5 ms for it.
                     time.sleep(0)
                 if (begun := transaction(part)) is not None and self._enter_transaction(*begun):
                     self._read(batch, bounds[part], bounds[part + 1])
@@ -227,7 +230,9 @@ class _TracerFeeder:
         self._last = transaction(len(starts))
 
     def _parts(self, batch: ServedBatch, count: int, starts: list[int], *, after: int) -> list[int]:
-        """List the numbers of the batch's parts after `after` that may concern the tracer."""
+        """List the numbers of the transactions in a batch of events, after number `after`, that may
+        depend on the skipped transactions or are skipped themselves.
+        """
         wanted = self._search_criteria()
         if wanted is None:
             return list(range(after + 1, len(starts) + 1))

@@ -35,7 +35,9 @@ from kingbus.statements.query_events import Query
 from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table, statement_of
 
 REFUSED_MAX: Final = LEFT_OUT_MAX + 1
-"""The survey stops at this many refusals, since a recovery cannot leave out so many."""
+"""The scan stops after this many transactions that the table filter cannot handle, because a
+recovery cannot skip so many individually.
+"""
 DEFINITIONS_MAX: Final = 1000
 _NAMES_MAX: Final = 100_000
 _HISTORY_MAX: Final = 20_000
@@ -73,7 +75,9 @@ class Survey:
     listed.
     """
     names_doubt: str = ""
-    """Why `names_at_end` and `later_names` may be incomplete."""
+    """The reason why the recorded table renames (`names_at_end` and `later_names`) may be
+    incomplete, or an empty string.
+    """
     new_schemas: set[str] = field(default_factory=set)
     """The schemas that the surveyed transactions create, in lower case."""
     checksum_tables: dict[str, str] = field(default_factory=dict)
@@ -95,20 +99,25 @@ async def survey_filter(
     later = lacking(end.executed, log.state.executed)
     reader.continue_after_end(later)
     try:
-        # Renames are rare, and without one the other statements after the end do not matter.
+        # Check quickly for a rename after the recovery's target first. Renames are rare, and
+        # without one the other statements after the target do not matter.
         await read_from(log, later, None, partial(may_have_statement, words=RENAMING), reader.peek)
         if reader.has_later_rename:
             await read_from(
                 log, later, None, partial(may_have_statement, words=NAMING), reader.take
             )
-    except KingbusError as error:  # a damaged file after the end must not prevent the recovery
+    # Only note the error, because a damaged binlog file after the recovery's target must not
+    # prevent the recovery.
+    except KingbusError as error:
         reader.found.names_doubt = f"the log after the end cannot be read: {error}"
     await log.in_thread(reader.follow_renames)
     return reader.found
 
 
 class _SurveyBuilder:
-    """Fills a `Survey` from batches. It only computes, so it runs in a thread."""
+    """Scans batches of binlog events to predict what a table filter does in a recovery. This class
+    does no I/O, so it runs in a worker thread.
+    """
 
     def __init__(self, patterns: TablePatterns, gtids: GtidSet) -> None:
         self.found = Survey(unseen=set(patterns.unmatched(())))
@@ -116,16 +125,19 @@ class _SurveyBuilder:
         self._patterns = patterns
         self._filter = StatementFilter(patterns)
         self._gtids = gtids
-        # For each table name, whether the first statement with that name makes an existing table
-        # unnecessary.
+        # This dictionary says for each table name whether the first statement with that name works
+        # without an existing table, as a CREATE TABLE does.
         self._is_new: dict[str, bool] = {}
         self._created: set[Table] = set()
         self._new_programs: set[str] = set()
         self._history = TableHistory(ignores_case=patterns.ignore_case)
-        # The old name of each renamed table, with the rename's point in the history.
+        # This list holds the old name of each renamed table, with the index of the renaming
+        # statement in the DDL history.
         self._renamed: list[tuple[Table, int]] = []
         self._end: int | None = None
-        self._last: tuple[bytes, str, int] | None = None  # The last GTID of the previous batch.
+        # Remember the last GTID of the previous batch of events, because its transaction may
+        # continue in the next batch.
+        self._last: tuple[bytes, str, int] | None = None
 
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
@@ -134,7 +146,8 @@ class _SurveyBuilder:
             for packet in relevant.statements(batch, row.row.packets).tolist():
                 if len(self.found.refused) >= REFUSED_MAX:
                     return
-                # Release the GIL, for which the event loop would otherwise wait 5 ms.
+                # Release the GIL regularly, because the event loop's thread would otherwise wait 5
+                # ms for it.
                 time.sleep(0)
                 gtid = batch.transaction_before(packet + 1) or self._last
                 event, _, is_whole = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
@@ -189,7 +202,9 @@ class _SurveyBuilder:
         self._history.add(replace(statement, text=""), label=gtid)
 
     def _note_new(self, statement: Statement) -> None:
-        """Note the tables and schemas that a server need not have at the start."""
+        """Record the tables and schemas that this statement creates, because the restored backup
+        need not contain them.
+        """
         if len(self._is_new) + len(self.found.new_schemas) >= _NAMES_MAX:
             return
         does, is_conditional = (statement.verb, statement.object), "EXISTS" in statement.options

@@ -44,7 +44,8 @@ def listed(gtids: GtidSet) -> list[str]:
 
 
 def for_request(gtids: GtidSet) -> list[str]:
-    """Format a GTID set like `listed`, but compress long items. `from_request` parses the result.
+    """Format a GTID set as a list of strings for an API request, and compress any string that is
+    too long. `from_request` parses the result.
 
     A node of an earlier version refuses a set with many transactions.
     """
@@ -52,7 +53,11 @@ def for_request(gtids: GtidSet) -> list[str]:
 
 
 def from_request(texts: list[str]) -> GtidSet:
-    """Parse the result of `for_request` into a GTID set. Raises MalformedGtidSetError."""
+    """Parse the list of strings in which an API request gives the transactions to skip into a GTID
+    set.
+
+    The strings may be compressed by `for_request`. Raises MalformedGtidSetError.
+    """
     found = GtidSet()
     for text in texts:
         found.update(unpacked(text, transactions))
@@ -60,8 +65,10 @@ def from_request(texts: list[str]) -> GtidSet:
 
 
 def packed(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> str:
-    """Compress the text of a GTID set if it is long, for `unpacked` to read. `parse` reads the
-    text.
+    """Compress the text of a long GTID set so that it fits into an API request, and return a short
+    text unchanged.
+
+    `parse` converts the text to a set. `unpacked` reverses the compression.
     """
     if len(text) <= _PLAIN_CHARS_MAX:
         return text
@@ -73,8 +80,9 @@ def packed(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> str:
 
 
 def unpacked(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> GtidSet:
-    """Parse the result of `packed`, using `parse` for uncompressed text. Raises
-    MalformedGtidSetError.
+    """Parse a GTID set from an API request, in which a long set is sent compressed by `packed`.
+
+    `parse` is used for uncompressed text. Raises MalformedGtidSetError.
     """
     if not text.startswith(_PACKED):
         return parse(text)

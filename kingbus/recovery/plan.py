@@ -36,11 +36,13 @@ estimate.
 
 
 class PlanError(KingbusError):
-    """An impossible recovery; the message says why."""
+    """The error that says why the requested point-in-time recovery is impossible."""
 
 
 class State(Protocol):
-    """The part of `served_rows.ServedState` that planning uses."""
+    """The binlog files, GTID sets and source settings of the relay that are needed to plan a
+    recovery. This is a subset of `served_rows.ServedState`.
+    """
 
     @property
     def files(self) -> Sequence[FileRow]: ...
@@ -90,7 +92,9 @@ class Plan:
 
     @property
     def seconds(self) -> int:
-        """The estimated duration on a typical server."""
+        """The estimated number of seconds that a typical server needs to apply this recovery's
+        transactions.
+        """
         by_count, by_size = self.transactions / TRANSACTIONS_A_SECOND, self.size / BYTES_A_SECOND
         return round(max(by_count, by_size))
 
@@ -134,7 +138,11 @@ def text_of(gtids: GtidSet) -> str:
 def plan_recovery(
     state: State, backup: GtidSet, end: LogEnd, *, left_out: GtidSet | None = None
 ) -> Plan:
-    """Plan a recovery. Raises PlanError."""
+    """Work out which transactions and binlog files bring a backup with the GTID set `backup` to the
+    target `end`, without the transactions `left_out`.
+
+    Raise PlanError if the recovery is impossible.
+    """
     left_out = left_out or GtidSet()
     executed, target = state.executed, end.executed
     modes = {each.mode for each in (state.source_config, state.source) if each is not None}

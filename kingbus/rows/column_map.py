@@ -46,7 +46,9 @@ class ColumnMap:
     """
 
     then: tuple[Definition, ...] = ()
-    """The types as they were logged, with today's names. Dropped columns are hidden."""
+    """The definition that each column had when the rows were logged, but with the column's current
+    name. Dropped columns are marked as hidden.
+    """
     places: tuple[int | None, ...] = ()
     """The index of each logged column in the current table, or None for a dropped or hidden
     column.
@@ -56,7 +58,9 @@ class ColumnMap:
     added: dict[str, str] = field(default_factory=dict)
     """The constant that existing rows got in each added column that is not generated."""
     unknown: dict[str, str] = field(default_factory=dict)
-    """For each added column that is not in `added`, the reason why its values are unknown."""
+    """For each added column whose initial value in existing rows is unknown, the message that
+    explains why.
+    """
     lost_values: list[tuple[int, re.Pattern[str], str]] = field(default_factory=list)
     """The values that later DDL changed, each as a logged column's index, a pattern for the
     literals, and a refusal message.

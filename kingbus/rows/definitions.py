@@ -9,7 +9,9 @@ from kingbus.mysql.versions import version_of
 from kingbus.rows.errors import InexactError
 
 Ask = Callable[[str, tuple[str, ...]], Iterable[Sequence[Any]]]
-"""Runs a statement with `%s` for its arguments, and returns the rows."""
+"""A function that runs an SQL statement with `%s` placeholders and their arguments on a server, and
+returns the result rows.
+"""
 
 _OF_TABLE: Final = "WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s"
 _TABLE: Final = f"SELECT TABLE_TYPE, ENGINE, VERSION() FROM information_schema.TABLES {_OF_TABLE}"

@@ -28,7 +28,9 @@ from kingbus.rows.table_maps import MappedTable
 
 ABSENT: Final = ""
 Image = list[str]
-"""A literal for each column, or ABSENT. The same stored value always has the same literal."""
+"""A row image as a list with one SQL literal for each column, or an empty string for a column that
+was not logged. The same stored value always has the same literal.
+"""
 
 _Values = list[bytes | None]
 
@@ -209,7 +211,9 @@ def _split_into_values(
         for side in sides
     ]
     data, at, number = rows.data, 0, int.from_bytes
-    count = 0 if any(sides) else 1  # a minimal image of defaults has no columns and no bytes
+    # Count one row if the event has no columns, because with `binlog_row_image=MINIMAL` a row of
+    # default values has no columns and no bytes.
+    count = 0 if any(sides) else 1
     partial: dict[int, int] = {}
     try:
         while at < len(data):

@@ -29,8 +29,9 @@ class ImageSizes:
         ]
         self._null_bytes = (len(there) + 7) // 8
         self._parts: list[tuple[list[tuple[int, Numbers]], int, int]] = []
-        """For each run of fixed-length columns: its size tables, and the prefix size and number of
-        the next column.
+        """One item for each sequence of fixed-length columns. The item holds lookup tables for the
+        sequence's size, and the length-prefix size and index of the variable-length column that
+        follows.
         """
         fixed: dict[int, int] = {}
         for number, (size, prefix) in enumerate(there):

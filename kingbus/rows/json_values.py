@@ -34,7 +34,9 @@ class Unsigned(int):
 
 
 class Opaque(NamedTuple):
-    """A value of a column type that JSON does not have."""
+    """A value in a binary JSON document whose MySQL type has no JSON equivalent, such as a DECIMAL
+    or a DATE.
+    """
 
     type: int
     data: bytes

@@ -27,7 +27,7 @@ ROW_EVENTS: Final[dict[int, str]] = {
     EventType.DELETE_ROWS_COMPRESSED_V1: DELETE,
     EventType.DELETE_ROWS_COMPRESSED: DELETE,
 }
-"""Event types with rows, and what they do to the rows."""
+"""The kind of change (insert, update or delete) that each type of binlog row event makes."""
 COMPRESSED: Final = range(EventType.WRITE_ROWS_COMPRESSED_V1, EventType.DELETE_ROWS_COMPRESSED + 1)
 """The types of MariaDB's compressed row events, which it writes with `log_bin_compress`."""
 PARTIAL: Final = int(EventType.PARTIAL_UPDATE_ROWS)

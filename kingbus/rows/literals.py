@@ -23,7 +23,9 @@ from kingbus.rows.time_literals import TIME_TYPES, Write, time_writer
 from kingbus.rows.times import decimal_layout
 
 VALUE_BYTES_MAX: Final = 1 << 30
-"""The largest `max_allowed_packet`."""
+"""The maximum size in bytes of a decompressed value or row event, which equals the largest
+`max_allowed_packet` that a server allows.
+"""
 
 _INTEGER_CODES: Final = {
     FIELD_TYPE.TINY: "b",
@@ -37,7 +39,8 @@ _PLAIN: Final = frozenset(
 )
 _ALWAYS_HEX: Final = frozenset({"binary", "ucs2", "utf16", "utf16le", "utf32", "swe7"})
 _is_plain: Final = re.compile(rb'[ !"#$&()+-\[\]-}]*').fullmatch
-# An alias, because looking the method up costs as much as calling it.
+# Bind `int.from_bytes` to a module-level name, because looking the method up costs as much as
+# calling it.
 _number: Final = int.from_bytes
 _ZLIB: Final = 8
 
@@ -64,7 +67,11 @@ class Format(NamedTuple):
 
 
 def format_of(column: Column, defined: Definition) -> Format:
-    """Tell how to cut and write a column's values. Raises InexactError, and so may `write`."""
+    """Return the size of a column's values in a row event, with a function that formats them as SQL
+    literals.
+
+    Both this function and the returned function may raise InexactError.
+    """
     digits = (column.metadata or defined.precision) if column.type in TIME_TYPES else 0
     write = _writer(column, defined, digits)
     code = _INTEGER_CODES.get(column.type, "")

@@ -20,7 +20,9 @@ MANY: Final = 8
 """The number of events from which counting all of them together with numpy is faster."""
 
 _Step = tuple[int, int]
-"""Bytes to skip, and the length of the length prefix that follows; 0 for none."""
+"""One step in skipping over a row image: the number of fixed-size bytes to skip, and the size of
+the length prefix that follows them, or 0 if none follows.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -94,8 +96,9 @@ class TableRows:
             raise MalformedEventError("a row event that does not fit its table") from None
         found_by, written = (int.from_bytes(body.images[at], "little") for at in (0, -1))
         afterwards: list[int] | None = None
-        # An insert, a delete, or a minimal update that keeps the key is found by the same image
-        # later.
+        # Use the same row hashes for later events if the event is an insert, a delete, or a minimal
+        # update that keeps the key, because a later event then identifies the row by the same
+        # image.
         if not second or not found_by & written:
             afterwards = first
         elif found_by == written and not body.is_partial:
@@ -104,8 +107,9 @@ class TableRows:
         return Images(form=form, found_by=first, afterwards=afterwards)
 
     def values(self, event: bytes, *, afterwards: bool = False) -> list[Values]:
-        """Return the values of the images that `images` hashes for `found_by`, or for
-        `afterwards`.
+        """Return the raw column values of each row in an event. By default they come from the first
+        row image. With `afterwards`, they come from the image by which a later event would identify
+        the row.
         """
         body = self._body_of(event)
         data, at, found = body.event, body.at, list[Values]()
@@ -170,7 +174,9 @@ class TableRows:
         return rows
 
     def _count_together(self, bodies: Sequence["_Body"]) -> int:
-        """Walk through all events at the same time, one row of each per step."""
+        """Count the rows of many row events with numpy, by advancing through all events at the same
+        time, one row of each per step.
+        """
         ends = np.cumsum([len(body.event) for body in bodies])
         places = ends - [len(body.event) - body.at for body in bodies]
         data = np.frombuffer(b"".join([*(body.event for body in bodies), bytes(8)]), np.uint8)

@@ -10,7 +10,9 @@ from kingbus.rows.table_maps import ByteReader
 
 
 class RowsEvent(NamedTuple):
-    """An insert, update or delete. `present` says for each image which columns it has."""
+    """The parts of a binlog row event for an insert, update or delete. `present` says for each row
+    image which columns it contains.
+    """
 
     kind: str
     is_partial: bool

@@ -25,7 +25,9 @@ SESSION: Final = (
 
 
 def needs_lax_mode(statement: str) -> bool:
-    """Tell whether the statement must run under `LAX_MODE`. No text literal can contain
-    `LAX_MARK`.
+    """Tell whether a statement contains a value that strict SQL mode would reject, and so must run
+    with strict mode off.
+
+    Such values are marked with the comment `LAX_MARK`, which no text literal can contain.
     """
     return LAX_MARK in statement

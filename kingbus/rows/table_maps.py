@@ -51,7 +51,9 @@ _MEMBERS: Final = frozenset({FIELD_TYPE.ENUM, FIELD_TYPE.SET})
 
 
 class _Optional(IntEnum):
-    """Kinds of optional metadata."""
+    """The types of the optional metadata fields in a TABLE_MAP event, which `binlog_row_metadata`
+    controls.
+    """
 
     SIGNEDNESS = 1
     DEFAULT_CHARSET = 2
@@ -83,7 +85,7 @@ class Column:
 
     @property
     def char_bytes(self) -> int:
-        """The size of a CHAR or BINARY."""
+        """The maximum size in bytes of a value of this CHAR or BINARY column."""
         return char_bytes(self.metadata)
 
 

@@ -17,7 +17,8 @@ TIME_TYPES: Final = frozenset(
     | {FIELD_TYPE.DATETIME, FIELD_TYPE.DATETIME2, FIELD_TYPE.TIMESTAMP, FIELD_TYPE.TIMESTAMP2}
 )
 
-# An alias, because looking the method up costs as much as calling it.
+# Bind `int.from_bytes` to a module-level name, because looking the method up costs as much as
+# calling it.
 _number: Final = int.from_bytes
 _DAY: Final = 86400
 _DAYS_KEPT: Final = 1 << 14

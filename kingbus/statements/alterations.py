@@ -60,8 +60,8 @@ class Alteration:
     """
 
     doubt: str = ""
-    """Why the statement may have changed or removed rows, if it may. Changes of type are not judged
-    here.
+    """The reason why the DDL statement may have changed or removed rows, or an empty string if it
+    cannot have. Changes of column types are not judged here.
     """
     columns: list[ColumnChange] = field(default_factory=list)
     defaults: set[str] = field(default_factory=set)
@@ -79,8 +79,8 @@ class Alteration:
     charset: str = ""
     """The table's new default character set."""
     converts: bool = False
-    """Whether the statement has CONVERT TO. That sets `doubt` unless it names utf8mb4, which can
-    only widen columns.
+    """Whether the statement has CONVERT TO CHARACTER SET. A conversion counts as possibly changing
+    rows (`doubt`), unless it is to utf8mb4, which can only widen columns.
     """
     is_in_place: bool = False
     """Whether the statement's ALGORITHM forbids copying the table, so that no stored value has
@@ -138,7 +138,8 @@ class _ClauseParser:
             list(clause_keys(reader))
             if reader.has_more:
                 reader.expect(",")
-        # MariaDB lets a statement redefine the column that it adds.
+        # Treat a column's default as unknown if several clauses name the column, because MariaDB
+        # lets a statement redefine the column that it adds.
         clauses = Counter([*found.defaults, *(each.new.lower() for each in found.columns)])
         for change in found.columns:
             if change.spec and clauses[change.new.lower()] > 1:
@@ -186,7 +187,8 @@ class _ClauseParser:
                 found.defaults.add(name)
         elif reader.take_all("CONVERT", "TO"):
             self._options()
-            # Unique keys may collide in the new collation.
+            # Count a character set conversion as a new constraint, because unique keys may collide
+            # in the new collation.
             found.converts = found.adds_constraint = True
             found.doubt = found.doubt if found.charset == "utf8mb4" else _CONVERTS
         elif reader.take("ORDER"):

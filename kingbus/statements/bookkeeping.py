@@ -20,7 +20,7 @@ class Bookkeeping(Enum):
     RDS = auto()
     """Amazon RDS writes plain values to a table in `mysql`, which cannot have triggers."""
     CHECKSUM = auto()
-    """pt-table-checksum writes its results."""
+    """The statement is one with which pt-table-checksum writes to its table of results."""
 
 
 def bookkeeping_of(

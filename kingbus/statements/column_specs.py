@@ -67,8 +67,8 @@ class ColumnSpec:
 
 
 def clause_keys(reader: StatementReader) -> Iterator[str]:
-    """Consume the rest of a list element, and yield the keys of its tokens outside of
-    parentheses.
+    """Consume the tokens up to the next comma or closing parenthesis, and yield the upper-case
+    keyword of each token that is not inside parentheses.
     """
     while reader.has_more and reader.key() not in {",", ")"}:
         if (key := reader.advance()) == "(":
@@ -88,7 +88,8 @@ def read_column(reader: StatementReader) -> ColumnSpec:
                 spec.is_nullable = reader.key(-2) != "NOT"
             case "DEFAULT" if reader.key(-2) != "SET":
                 _read_default(reader, spec)
-            case "BY":  # PARTITION BY follows the last clause without a comma
+            # Stop at PARTITION BY, which follows the last column clause without a comma.
+            case "BY":
                 reader.finish()
             case "AS":
                 spec.is_generated = True
@@ -176,12 +177,14 @@ def _is_portable(constant: str, spec: ColumnSpec) -> bool:
         # ASCII.
         return bytes.fromhex(constant.split("'")[1]).isascii()
     match spec.type:
-        # MySQL reads a number as a member's name, and MariaDB as a member's index.
+        # Accept only a string as the default of an ENUM or SET, because MySQL reads a number as a
+        # member's name, and MariaDB as a member's index.
         case "enum" | "set":
             return constant.startswith(("'", "_"))
         case "date":
             return bool(_DATE.fullmatch(constant))
-        # Time zone offsets and rounding depend on the session.
+        # Accept only a time without a zone offset or surplus fraction digits, because the effect of
+        # both depends on the session.
         case "time" | "datetime" | "timestamp":
             found = _TIME.fullmatch(constant)
             return found is not None and len(found[1] or "") <= sum(spec.sizes)

@@ -26,8 +26,8 @@ class Step:
         return alteration_of(self.statement)
 
     def doubt(self, reason: str) -> str:
-        """Return a phrase, to follow a table's name, that says that this step altered the table and
-        how.
+        """Build the part of an error message that says that this DDL statement altered a table, and
+        why that matters. The text is meant to follow the table's name.
         """
         how = "may have been" if self.statement.is_unreadable else "was"
         return f"{how} altered since, by {self} ({reason})"
@@ -44,7 +44,9 @@ class ColumnHistory:
     new: str
     specs: list[tuple[Step, ColumnSpec]] = field(default_factory=list)
     displaced_by: Step | None = None
-    """The step that moved or dropped the column."""
+    """The DDL statement that moved or dropped the column, or None if the column has stayed in its
+    position.
+    """
 
 
 def column_histories(
@@ -133,7 +135,9 @@ class ShadowCopy:
 
     shadow: Table
     created: int
-    """The point in the history of the shadow table's CREATE TABLE."""
+    """The index, in the DDL history, of the CREATE TABLE statement that created the shadow
+    table.
+    """
     swap: Step
     is_by_tool: bool
     """Whether the log shows that a known tool made the copy. Such tools copy values unchanged."""
@@ -146,8 +150,8 @@ class SchemaHistory:
     table: Table | None
     names: tuple[Table, ...] = ()
     copies: tuple[ShadowCopy, ...] = ()
-    """The shadow tables of online schema changes that replaced the table. Their steps count as its
-    own.
+    """The shadow tables of online schema changes that replaced the table. The DDL statements on
+    these shadow tables count as part of the table's own history.
     """
     namesakes: tuple[tuple[Step, Table], ...] = ()
     """The other tables that took one of this table's former names, each with its name at the
@@ -159,7 +163,9 @@ class SchemaHistory:
     name.
     """
     needs_earlier: bool = False
-    """Whether DDL from before the start of the history might resolve an uncertainty."""
+    """Whether reading older DDL might reveal a former column definition, or the creation of a table
+    copy, that this history lacks.
+    """
     former: tuple[ColumnSpec, ...] | None = None
     """All columns at the start, or None if the history lacks the table's CREATE TABLE."""
     known: Mapping[str, ColumnSpec] = field(default_factory=dict)

@@ -30,8 +30,8 @@ class _TableLifetime:
     """One physical table, from its creation until it is dropped, across any renames."""
 
     names: list[tuple[int, Table | None]] = field(default_factory=list)
-    """The table's names, each with the point from which it applies. None means that it was
-    dropped.
+    """The names that the table has had, each with the number of DDL statements after which the name
+    applies. A name of None means that the table was dropped.
     """
     steps: list[Step] = field(default_factory=list)
     created: Step | None = None
@@ -74,7 +74,7 @@ class TableHistory:
         self._unreadable: list[Step] = []
         self._dropped_schemas: dict[str, list[Step]] = defaultdict(list)
         self._temporary: set[Table] = set()
-        # The points of the statements that may refer to a temporary table.
+        # This set holds the indexes of the DDL statements that may refer to a temporary table.
         self._ambiguous: set[int] = set()
         self._new_schemas: set[str] = set()
 
@@ -196,9 +196,10 @@ class TableHistory:
     # -- questions --------------------------------------------------------------------------
 
     def _look_up(self, table: Table, point: int) -> _TableLifetime | None:
-        """Look up the table with this name at `point`.
+        """Look up the table that had this name after the first `point` DDL statements.
 
-        Unlike `_table_named`, this does not make an unknown table exist for later statements.
+        Unlike `_table_named`, this method does not make an unknown table exist for later
+        statements.
         """
         table = self._key(table)
         is_known = table in self._holders
@@ -208,9 +209,11 @@ class TableHistory:
         return life
 
     def name_at(self, table: Table, at: int, point: int) -> Table | None:
-        """Return the name at `point` of the table that was named `table` at the point `at`.
+        """Follow a table through renames: return the name at position `point` of the table that was
+        named `table` at position `at`.
 
-        `point` may be earlier or later than `at`. Return None if the table did not exist then.
+        A position is a number of DDL statements, and `point` may be earlier or later than `at`.
+        Return None if the table did not exist then.
         """
         life = self._look_up(table, at)
         while life and life.successor and at <= life.successor[0].point < point:
@@ -226,8 +229,8 @@ class TableHistory:
         return {name for name, _, _ in self.spans(table)} | {self._key(table)}
 
     def spans(self, table: Table) -> list[tuple[Table, int, int | None]]:
-        """List the `names` of a table, each with the points at which it began and ceased to
-        apply.
+        """List all names of the tables that ever had this name, each with the positions in the DDL
+        history at which the name began and ceased to apply.
         """
         lives = [life for _, life in self._holders.get(self._key(table), ()) if life]
         found: list[tuple[Table, int, int | None]] = []
@@ -252,7 +255,9 @@ class TableHistory:
         return any(point <= start <= swap.point and each == name for start, each in life.names)
 
     def shadows(self, table: Table, at: int) -> set[Table]:
-        """Return the shadow tables that online schema changes of a table have at the point `at`."""
+        """Return the shadow tables that online schema changes of a table are filling after the
+        first `at` DDL statements.
+        """
         life, table = self._look_up(table, at), self._key(table)
         copies = [
             self._table_named(each, at) for each in self._holders if is_shadow_name(each, table)
@@ -261,8 +266,11 @@ class TableHistory:
         return {name for each in copies if each and (name := each.name_at(at))}
 
     def follow(self, table: Table, since: int, until: int | None = None) -> SchemaHistory:
-        """Return the schema history, up to `until`, of the table that had this name at the point
-        `since`.
+        """Return the DDL history of the table that had this name at position `since`, up to
+        position `until`.
+
+        A position is a number of DDL statements. The history follows the table through renames and
+        online schema changes.
         """
         until = self.now if until is None else until
         life = self._look_up(table, since) or self._unlogged_table(self._key(table), since)
@@ -282,6 +290,7 @@ class TableHistory:
                     ShadowCopy(shadow=shadow, created=created, swap=swap, is_by_tool=is_by_tool)
                 )
             if not is_whole and copy.created and not column_histories(steps):
+                # Take the columns from the shadow table's CREATE TABLE, because
                 # pt-online-schema-change logs the table's whole definition for its copy.
                 copied, is_whole = self._specs(copy, copy.created.point + 1)
                 specs = copied if is_whole else specs
@@ -438,7 +447,8 @@ def _unclear_columns(steps: list[Step]) -> Iterator[str]:
         name = each.new.lower()
         if name != each.old.lower() and name in left:
             yield each.new
-        # Each row gets the default that applies when the row is copied.
+        # Report an added column whose default changed, because each row gets the default that
+        # applies when the row is copied.
         elif name and not each.old:
             defaults = {(spec.default, spec.is_nullable) for _, spec in each.specs}
             if len(defaults) > 1 or any(name in step.alteration.defaults for step in steps):

@@ -16,7 +16,9 @@ SERVER_OBJECTS: Final = frozenset(
     {"USER", "ROLE", "SERVER", "INSTANCE", "RESOURCE", "REFERENCE", "MASKING"}
     | {"TABLESPACE", "LOGFILE"}
 )
-"""The objects that belong to no schema."""
+"""The kinds of server-wide objects in DDL statements, such as users and tablespaces, which belong
+to no schema.
+"""
 
 _DEPTH: Final = {"(": 1, ")": -1}
 _NO_CHANGE: Final = frozenset(
@@ -90,11 +92,14 @@ class Parser:
         self.subject: Name | None = None
         self.drops_constraint = False
         self._reader = reader
-        self._common: set[str] = set()  # The names of the statement's common table expressions.
-        self._depth = 0  # The number of open parentheses in a list of tables.
+        # This set holds the names of the statement's common table expressions.
+        self._common: set[str] = set()
+        self._depth = 0  # This counter is the number of open parentheses in a list of tables.
 
     def effect(self) -> Effect:
-        """Read as much of the statement as it takes to tell what it does."""
+        """Parse as much of the SQL statement as is needed to classify it, and return whether it
+        writes rows, alters tables, or has another effect.
+        """
         reader = self._reader
         match verb := self._read_verb():
             case "INSERT" | "REPLACE" | "LOAD":
@@ -310,7 +315,8 @@ class Parser:
                 self._take_table()
         elif what in PROGRAMS:
             self.subject = self._reader.name()
-            if (verb, what) == ("CREATE", "TRIGGER"):  # DROP TRIGGER does not name the table
+            # Read the table only for CREATE TRIGGER, because DROP TRIGGER does not name the table.
+            if (verb, what) == ("CREATE", "TRIGGER"):
                 self._reader.skip_past("ON")
                 # The table is in the trigger's schema, not in the current schema.
                 self._take_table(self.subject.db)
@@ -386,7 +392,9 @@ class Parser:
             while (word := self._take_next({",", "DROP", "RENAME", "TABLE"})) not in {",", ""}:
                 if word == "DROP":
                     self.drops_constraint |= reader.key() in {"FOREIGN", "CONSTRAINT"}
-                elif word == "TABLE":  # This table exchanges its rows with a partition.
+                # Record the table of an EXCHANGE PARTITION clause, because it exchanges its rows
+                # with a partition.
+                elif word == "TABLE":
                     self._take_table()
                 elif reader.key() not in {"COLUMN", "INDEX", "KEY"}:
                     self._skip("TO", "AS", "=")

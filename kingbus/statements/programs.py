@@ -21,7 +21,9 @@ _BUILT_IN: Final = frozenset(
 )
 _CHANGE: Final = re.compile(r"(?i)(?<!KEY )\b(?:INSERT|UPDATE|DELETE|REPLACE)\b")
 _CHANGES_MAX: Final = 20
-"""The most words such as UPDATE in one statement of a body. The statement is read once for each."""
+"""The maximum number of keywords such as UPDATE in one statement of a trigger's body. The limit
+exists because the statement is parsed once for each such keyword.
+"""
 _OF_SEQUENCE: Final = re.compile(r"(?i)\bNEXT\s+VALUE\b|\b(?:NEXTVAL|SETVAL)\b")
 _QUOTES: Final = frozenset("'\"")
 _WITHOUT_QUOTING: Final = str.maketrans(dict.fromkeys("'\"`[#/*-", "+"))
@@ -46,8 +48,8 @@ def may_write(body: str | None) -> bool:
 
 
 def tables_used(body: str | None, schema: str) -> set[Table] | None:
-    """Return the tables that a body changes and that its changes read, or None if that is
-    unknown.
+    """Return the tables that the body of a trigger or routine writes, and those that its writing
+    statements read. Return None if they cannot all be determined.
     """
     if not body or _OF_SEQUENCE.search(body):
         return None

@@ -39,8 +39,8 @@ there.
 
 
 class Frame(IntEnum):
-    """The role of a statement in its transaction: it begins it, is a marker inside it, ends it, or
-    none.
+    """The role of a logged statement in its transaction. The statement begins the transaction
+    (BEGIN), is a marker inside it (XA END), ends it (COMMIT), or does none of these.
     """
 
     NONE = 0
@@ -214,7 +214,9 @@ def bare_query(text: bytes, size: int = 0) -> bytes:
 
 
 def _replace_status_variable(status: bytes, variable: int, by: bytes) -> bytes:
-    """Replace one of the two status variables that contain names."""
+    """Replace the Query event's status variable that lists the updated databases, or the variable
+    that names the invoker, with the bytes `by`.
+    """
     start = status_variable_offsets(status).get(variable) if variable in status else None
     if start is None:
         return status

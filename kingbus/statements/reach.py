@@ -65,7 +65,11 @@ def reach_of(statement: Statement) -> Reach:
 
 
 def reach_in(reader: StatementReader) -> Reach:
-    """Find what a change reads and calls, in the reader's dialect. Raises RefusedStatementError."""
+    """Find the tables and views that a DML statement reads and the stored functions that it may
+    call, using the reader's `sql_mode` and character set.
+
+    Raises RefusedStatementError.
+    """
     reach = Reach()
     _read(reader.data, reader.database, reader.dialect, reach)
     return reach

@@ -56,7 +56,8 @@ _TOKEN: Final = r"""
 
 
 class RefusedStatementError(KingbusError):
-    """A table filter can neither send a statement nor safely leave it out.
+    """The error for a logged statement that cannot be parsed or filtered safely, so that a relay
+    user who is limited to some tables can neither receive it nor skip it.
 
     The message reveals nothing about tables outside the filter.
     """
@@ -159,7 +160,9 @@ def tokens_of(text: bytes, dialect: Dialect) -> Iterator[Token]:
 
 
 def dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
-    """Yield the ways in which the source may have read the text, the stated one first."""
+    """Yield each combination of `sql_mode` and server flavor with which the source may have
+    tokenized this statement, starting with the combination that the event states.
+    """
     yield stated
     if b"/*M!" in text:
         yield replace(stated, is_mariadb=False)
@@ -212,11 +215,11 @@ class StatementReader:
         self.database = database
         self.dialect = dialect
         self.index = 0
-        """The number of the next token."""
+        """The index of the next token that the reader will consume."""
         self.data = text
         self._unread = tokens_of(text, dialect)
         self._tokens: list[Token] = []
-        self._first = 0  # The number of the first token that is still kept.
+        self._first = 0  # This is the index of the first token that is still in the buffer.
 
     def _token(self, index: int) -> Token | None:
         if index < self._first:
@@ -251,14 +254,16 @@ class StatementReader:
         return token is not None and token.kind in {"word", "name", "quoted"}
 
     def key(self, ahead: int = 0) -> str:
-        """Return the key of the token `ahead` places from the next token, or "" if there is no such
-        token.
+        """Return the upper-case keyword or punctuation mark of the token `ahead` positions after
+        the next token, without consuming it. Return "" for any other token, and at the end.
         """
         token = self._token(self.index + ahead)
         return token.key if token else ""
 
     def advance(self) -> str:
-        """Consume the next token, which must exist, and return its key."""
+        """Consume the next token, which must exist, and return its upper-case keyword or
+        punctuation mark, or "" for any other token.
+        """
         token = self._token(self.index)
         if token is None:
             raise unreadable()
@@ -266,14 +271,14 @@ class StatementReader:
         return token.key
 
     def take(self, *keys: str) -> str:
-        """Consume the next token if its key is one of `keys`. Return the key, or "" if it is
-        not.
+        """Consume the next token if it is one of these upper-case keywords or punctuation marks,
+        and return it. Otherwise return "".
         """
         return self.advance() if self.key() in keys else ""
 
     def take_all(self, *keys: str) -> bool:
-        """Consume the next tokens if their keys are exactly `keys`, and return whether they
-        were.
+        """Consume the next tokens if they are exactly this sequence of upper-case keywords or
+        punctuation marks, and return whether they were.
         """
         if any(self.key(ahead) != key for ahead, key in enumerate(keys)):
             return False
@@ -310,7 +315,7 @@ class StatementReader:
     def name(self, database: str = "") -> Name:
         """Read a table's name. If given, `database` replaces the statement's default database."""
         start = self.index
-        self.take(".")  # older servers accept `.table`
+        self.take(".")  # Skip a leading dot, because older servers accept `.table` as a table name.
         first = self.index
         db, table = database or self.database, self.identifier()
         if self._has_part():

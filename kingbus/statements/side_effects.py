@@ -10,7 +10,9 @@ from kingbus.statements.statement import ALL_TABLES, Statement
 PROGRAMS_MAX: Final = 100_000
 """The most views and triggers to remember. With more, every table counts as having a trigger."""
 WORDS: Final = (b"trigger", b"view", b"rename", b"drop")
-"""Every relevant statement contains one of these words. Only the first two can create something."""
+"""The keywords of which every statement that creates, renames or drops a view or trigger contains
+at least one. Only statements with the first two keywords can create such an object.
+"""
 
 _VIEW: Final = ""
 """The placeholder trigger name that marks a name as a view."""
@@ -32,7 +34,9 @@ class SideEffects:
 
     @property
     def words(self) -> tuple[bytes, ...]:
-        """The subset of `WORDS` that can currently change the tracked state."""
+        """The keywords that a statement must contain to affect the known views and triggers. As
+        long as none is known, RENAME and DROP do not matter.
+        """
         return WORDS if self._known else WORDS[:2]
 
     def writing_has_side_effects(self, db: str, table: str) -> bool:

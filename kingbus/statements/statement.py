@@ -113,7 +113,9 @@ class Statement:
 
     @property
     def kind(self) -> str:
-        """One of KINDS, or "" for a statement that changes nothing by itself."""
+        """The kind of change that the statement makes: "ddl", "insert", "update" or "delete". It is
+        "" for a statement that changes nothing by itself, such as BEGIN.
+        """
         return "" if self.effect is Effect.NONE else _KINDS.get(self.verb, DDL)
 
     @property

@@ -19,7 +19,9 @@ _STRING_BYTES_MAX: Final = 4000
 hashed.
 """
 _JSON_CHARACTERS_MAX: Final = 500_000
-"""Longer JSON is not compared. A few values of this size fit into the smallest usual packet."""
+"""A JSON value with more characters than this is left out of row comparisons, so that a query with
+a few such values fits into the smallest usual max_allowed_packet.
+"""
 
 
 def is_same(column: ExactColumn, one: str, other: str) -> str:

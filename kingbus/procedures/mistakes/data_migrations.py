@@ -162,7 +162,8 @@ class DataMigrations:
             first, self._others, page=1, table=names, kind=DELETE, min_rows=BULK_ROWS
         )
         for hit in islice(deletes, 1):
-            # REPLACE, or DELETE and INSERT, fills columns as an UPDATE does.
+            # Count a bulk delete with as many inserts as a backfill, because REPLACE, or DELETE and
+            # INSERT, fills columns as an UPDATE does.
             columns = sorted(steps) if hit["changes"].get(INSERT, 0) >= BULK_ROWS else []
             text = f"{_describe_transaction(hit)} deleted {BULK_ROWS} rows or more from {table}"
             if columns:
@@ -275,8 +276,10 @@ class DataMigrations:
         return list(islice(takewhile(lambda hit: not until or is_after(until, hit), hits), limit))
 
     def _drop_of(self, course: SchemaHistory, point: int) -> Found:
-        """Return the transaction that dropped a column at `point`, or the swap if a shadow table
-        lost it.
+        """Return the transaction that dropped a column with the DDL statement at index `point`.
+
+        If an online schema change dropped the column from its shadow table, return the transaction
+        that swapped the tables.
         """
         swaps = (it.swap.point for it in course.copies if it.created < point)
         return self._timeline.ddl[max([point, *swaps])].found

@@ -28,14 +28,18 @@ from kingbus.texts import plain
 
 _CATCH_UP_SECONDS_MAX: Final = 5.0
 _RANGES_AT_ONCE: Final = 600
-"""The most GTID ranges in one request, whose text must fit into a URL."""
+"""The maximum number of binlog byte ranges in one request to the relay, because the list of ranges
+must fit into a URL.
+"""
 _SET_CHARS_MAX: Final = 8000
 _NAMES_BYTES_MAX: Final = 2000
 _PAGE_MAX: Final = 5000
 
 
 class History:
-    """A client that searches and reads the log and the archive of one channel."""
+    """A client of the relay's admin API that searches and reads the stored and archived binlog
+    files of one replication channel.
+    """
 
     def __init__(self, api: AdminClient, channel: str) -> None:
         self._api = api
@@ -51,8 +55,8 @@ class History:
 
     def lacking(self, executed: GtidSet, *, is_mariadb: bool) -> GtidSet:
         """Return the GTIDs of `executed` that the relay still lacks after a short wait."""
-        # MariaDB reports only each server's last sequence number, and earlier numbers may belong to
-        # other servers.
+        # On MariaDB, wait only for each server's last sequence number. MariaDB reports no other
+        # numbers, and earlier numbers may belong to other servers.
         if is_mariadb:
             runs, executed = executed.runs(), GtidSet()
             for uuid, tag, _, last in runs:

@@ -34,7 +34,8 @@ def read_timeline(
     # The parent tables are not known yet, so every table in the same schemas is considered.
     changed = {table for ddl in later for table in ddl.statement.tables}
     courses = [timeline.course(each, 0) for each in changed if _schema_of(str(each)) in schemas]
-    # A dropped table of the mistake may have been the shadow of an abandoned schema change.
+    # Also examine the changed tables that were dropped since, because such a table may have been
+    # the shadow table of an abandoned online schema change.
     dropped = [it for it in courses if not it.table and any(str(n) in names for n in it.names)]
     wanting = dropped + [
         course

@@ -70,7 +70,8 @@ def select(api: AdminClient, channel: str, selection: Selection, summary: Summar
     assert gtids or given, "nothing would select everything"
     collected = _SearchResults(selection)
     if gtids is None:
-        # With a start time, the node warns if its log begins too late.
+        # Always send a start time, because only then does the relay node warn if its stored binlog
+        # begins too late.
         given.setdefault("from", _EARLIEST_TIME)
     parts = (
         [given]
@@ -105,7 +106,8 @@ def _check_search_complete(last: Mapping[str, Any], selection: Selection) -> Non
     uncoded = [{"code": "", "text": last["warning"]}] if last["warning"] else []
     for warning in last.get("warnings", uncoded):
         code = warning["code"]
-        # If the search needed the missing archive, there is also a `BEFORE_LOG` warning.
+        # Ignore the warning about a missing archive, because a search that needed the archive also
+        # has a `BEFORE_LOG` warning.
         if code in _HARMLESS_WARNINGS or code == Code.NO_ARCHIVE:
             continue
         if code == Code.BEHIND and selection.is_received:

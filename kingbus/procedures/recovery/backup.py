@@ -46,9 +46,13 @@ NAMES: Final = (
 """The files in a backup directory that state the backup's position, in order of preference."""
 
 HEAD_BYTES: Final = 64 << 20
-"""Bytes read from the start; a GTID set of a million intervals has about 40 MB of text."""
+"""The number of bytes that are read from the start of a backup file to find its GTID set. A set of
+a million intervals has about 40 MB of text.
+"""
 TAIL_BYTES: Final = 4 << 20
-"""Bytes read from the end, where mariadb-dump and some versions of mysqldump write the GTID set."""
+"""The number of bytes that are read from the end of a dump, where mariadb-dump and some versions of
+mysqldump write the GTID set.
+"""
 
 _FILE: Final = r"[^\s'\"]+\.\d{6,20}"
 _DUMPED_SET: Final = r"(?im)^[ \t]*(?:--|/\*)?[ \t]*SET (?:@@)?GLOBAL[. ]"
@@ -111,7 +115,9 @@ _DECOMPRESSORS: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
     b"\xfd7zXZ\0": lzma.LZMAFile,
     b"BZh": bz2.BZ2File,
 }
-"""Decompressors by the first bytes of a file."""
+"""The decompressor for each format of compressed backup, keyed by the magic bytes at the start of
+the file.
+"""
 _ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 """Matches the start of a zstd frame, or of the skippable frame with which pzstd begins a file."""
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
@@ -192,8 +198,9 @@ def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     if not gtids:
         return BackupState(gtids=gtids)
     if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
-        # These versions read the set at the start, even if they write it later. They hold a lock
-        # only with certain options.
+        # These versions of mysqldump read the GTID set before the tables, even if they write it at
+        # the end. They hold a lock only with certain options, so the dump may contain later
+        # changes.
         return BackupState(gtids=gtids, may_be_ahead=not _DUMPED_POSITION.search(text))
     is_late = _DUMPED_TABLE.search(text, 0, at) is not None
     position = _DUMPED_POSITION.search(text) if version or is_late else None

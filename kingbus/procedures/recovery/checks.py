@@ -19,9 +19,13 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.texts import plain
 
 RECOVERY_USER: Final = "recovery-"
-"""The prefix of the users that `POST /recoveries` creates."""
+"""The name prefix of the temporary replication users that the relay creates for recoveries (`POST
+/recoveries`).
+"""
 LEAVE_OUT_USER_PREFIX: Final = "recovery-without-"
-"""The prefix of the users of recoveries that leave out transactions."""
+"""The name prefix of the temporary replication users of recoveries that skip transactions
+(`--without`).
+"""
 _TABLE_OF_GTIDS: Final = (5, 7)
 _TABLE_UP_TO_DATE: Final = (8, 0, 17)
 NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
@@ -29,7 +33,9 @@ _NAMED_MAX: Final = 500
 
 
 def is_resumed(status: TargetStatus) -> bool:
-    """Whether an earlier recovery of this server was interrupted."""
+    """Tell whether an earlier recovery of this server was interrupted, which shows in the server
+    still being set up to replicate as a recovery user.
+    """
     replication = status.replication
     return replication is not None and replication.user.startswith(RECOVERY_USER)
 
@@ -40,7 +46,11 @@ def leaves_out(replication: ReplicaStatus) -> bool:
 
 
 def check(status: TargetStatus, *, names_backup: bool) -> None:
-    """Check everything that does not depend on the log. Raises TargetError."""
+    """Check that the restored server is safe to recover, as far as its own status shows.
+
+    Raise TargetError if, for example, the server is in use, is a replica, lacks GTIDs or has
+    replication filters.
+    """
     if status.group:
         raise TargetError(
             f"the server is a member of {status.group}",
@@ -128,13 +138,17 @@ def _gtid_set_needs_binlogs(status: TargetStatus) -> bool:
 
 
 def knows_its_set(status: TargetStatus) -> bool:
-    """Whether a copy of the server's files has the whole GTID set, even without binary logs."""
+    """Tell whether a physical copy of this server has its complete GTID set even without the binary
+    logs, which is true from MySQL 8.0.17 on.
+    """
     dialect = Dialect.of(status.flavor, status.version)
     return not dialect.is_mariadb and dialect.version >= _TABLE_UP_TO_DATE
 
 
 def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup: bool) -> None:
-    """Check the server against the log's sources, which the plan lists. Raises TargetError."""
+    """Raise TargetError if the restored server has another flavor than the binlog's sources, shares
+    a source's server_uuid or server_id, or has unexplained transactions of its own.
+    """
     if plan["flavor"] != status.flavor:
         raise TargetError(
             f"the server is {NAMES[status.flavor]}, but the log is from {NAMES[plan['flavor']]}"
@@ -200,9 +214,10 @@ def is_left_out(applied: Mapping[str, bool | None]) -> bool:
 
 
 def check_contained(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
-    """Raise TargetError if a server that has the unwanted transactions `had` has not reached `end`.
+    """Raise TargetError if the server already contains the transactions to skip (`had`), but has
+    not reached the recovery's target GTID set (`end`).
 
-    If the server has reached the end, an earlier run has probably brought it there.
+    If the server has reached the target, an earlier run has probably brought it there.
     """
     if lacking(start, end):
         raise TargetError(
@@ -232,7 +247,9 @@ def check_unwritten(status: TargetStatus) -> None:
 
 
 def check_end(status: TargetStatus, end: GtidSet) -> None:
-    """Raise TargetError if an interrupted run went past this end."""
+    """Raise TargetError if an interrupted recovery has already applied transactions beyond the
+    target GTID set `end`.
+    """
     if further := lacking(end, status.executed.subtract(own_writes(status))):
         raise TargetError(
             "an earlier run brought the server past that end: it already has "
@@ -242,7 +259,9 @@ def check_end(status: TargetStatus, end: GtidSet) -> None:
 
 
 def uncertain_end_error(plan: RecoveryPlanData | NewRecoveryData) -> TargetError | None:
-    """Return an error if the relay may lack commits from before the end, and otherwise None."""
+    """Return an error if the relay may not have received all commits up to the recovery's target
+    time, and otherwise None.
+    """
     if plan["certain"]:
         return None
     until = plan["received_until"]

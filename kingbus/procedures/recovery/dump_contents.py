@@ -87,11 +87,14 @@ class RowCounter:
         self.keyless: dict[Table, None] = {}
         """The tables without a primary key."""
         self.programs: Counter[str] = Counter()
-        """The numbers of `triggers`, `routines` and `views`, which come after the rows."""
+        """The numbers of `triggers`, `routines` and `views` in the dump. A dump creates these
+        objects after the rows.
+        """
         self._schema = ""
         self._last: Table | None = None
         self._has_comments = False
-        self._filled: Table | None = None  # The table whose INSERT may continue on the next line.
+        # This is the table whose INSERT statement may continue on the next line of the dump.
+        self._filled: Table | None = None
         self._is_in_program = False
         self._begun = bytearray()
         self._is_too_long = False
@@ -118,7 +121,7 @@ class RowCounter:
         elif line.startswith(b"DELIMITER "):
             self._is_in_program = line.split()[1:] != [b";"]
         elif self._is_in_program:
-            return  # The body of a trigger or procedure may contain any statement.
+            return  # Skip the body of a trigger or procedure, because it may contain any statement.
         elif found := _USE.match(line) or _HOST.match(line):
             self._schema = _unquoted(found[1])
         elif (found := _CREATE.match(line)) and (table := self._table(found[1])):

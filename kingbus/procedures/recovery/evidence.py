@@ -31,7 +31,9 @@ def same_tables(dumped: Collection[Table], found: Collection[Table]) -> dict[Tab
 
 
 def check_tables(dumped: Collection[Table], there: Collection[Table], backup: GtidSet) -> None:
-    """Raise TargetError unless all tables of the dump are `there`."""
+    """Raise TargetError unless the restored server has all tables of the dump. `there` lists the
+    dumped tables that were found on the server.
+    """
     if missing := [str(table) for table in dumped if table not in there]:
         raise _backup_mismatch_error(f"it lacks {some(missing)}", backup)
 
@@ -73,7 +75,9 @@ def gtids_lost_by_reset(status: TargetStatus) -> GtidSet:
 
 
 def is_older(status: TargetStatus, backup: GtidSet) -> bool:
-    """Whether the server's set is that of an earlier state of the source."""
+    """Tell whether the server's GTID set is not empty but lacks transactions of the named backup,
+    as if the server had been restored from an older backup.
+    """
     has = status.executed.subtract(own_writes(status))
     return bool(has and lacking(has, backup))
 

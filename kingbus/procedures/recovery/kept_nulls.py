@@ -13,7 +13,9 @@ from kingbus.statements.statement import DELETE, INSERT, Table
 
 
 class KeptNulls(TransactionReader):
-    """Scans the mistake's transactions for removed NULLs. Raises MalformedEventError."""
+    """Scans the transactions that a recovery skips for NULL values that they removed from a column
+    which later DDL makes NOT NULL. The methods raise MalformedEventError.
+    """
 
     def __init__(
         self, course_of: Callable[[str, Table], SchemaHistory], *, is_mariadb: bool

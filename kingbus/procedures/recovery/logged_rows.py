@@ -25,7 +25,9 @@ from kingbus.statements.statement import Statement, Table
 
 TABLES_MAX: Final = 50
 ROWS_MAX: Final = 200
-"""The most rows sampled from each table, on each side of the GTID set."""
+"""The maximum number of rows that are sampled from each table, both before and after the server's
+GTID position in the binlog.
+"""
 KEYLESS_ROWS_MAX: Final = 10
 """The most rows sampled from a table without a unique key, where each lookup is a scan."""
 _STATES_MAX: Final = 8
@@ -49,15 +51,21 @@ class LoggedRow:
     image: Image
     gtid: str
     is_later: bool
-    """Whether the transaction `gtid` comes after the GTID set."""
+    """Whether the transaction `gtid` comes after the server's GTID position, so that the server
+    should not have applied it yet.
+    """
     order: int = 0
-    """For a row from before the set, the sequence number of its change. Higher is closer to the
-    set.
+    """For a row that was changed before the server's GTID position, the sequence number of that
+    change. A higher number is a more recent change.
     """
     others: list[Image] = field(default_factory=list)
-    """The row's other states on the same side of the GTID set, nearest first."""
+    """Other states of the row, nearest first: its earlier states if the row was sampled before the
+    server's GTID position, and otherwise its later states.
+    """
     changed_by: list[str] = field(default_factory=list)
-    """For a row from after the set, the GTIDs of the transactions that produced `others`."""
+    """For a row that was sampled after the server's GTID position, the GTIDs of the transactions
+    that produced its later states (`others`).
+    """
 
 
 class LoggedRows(TransactionReader):
@@ -74,7 +82,9 @@ class LoggedRows(TransactionReader):
         super().__init__()
         self.is_later = False
         self.unsure: set[str] = set()
-        """The GTIDs before the set whose changes a server may legitimately lack."""
+        """The GTIDs that the server counts as executed but whose changes it may legitimately lack,
+        because an earlier recovery skipped them.
+        """
         self._count = 0
         self._shape_of = shape_of
         self._shapes: dict[Table, TableStructure | None] = {}
@@ -101,8 +111,8 @@ class LoggedRows(TransactionReader):
                 yield from rows.values()
 
     def is_followed(self, row: LoggedRow) -> bool:
-        """Tell whether `row.others` has every change that the transactions made to this row after
-        the set.
+        """Tell whether all changes that the scanned later transactions made to this row are known
+        and listed in `row.others`.
         """
         is_hidden = self._is_over or any(map(row.shape.table.meets, self._hidden))
         return not is_hidden and len(row.others) < _STATES_MAX

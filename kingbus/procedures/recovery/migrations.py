@@ -55,7 +55,9 @@ class Migrations:
 
 
 def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
-    """Return the relay's transactions up to the plan's end, including those to leave out."""
+    """Return the GTIDs that the relay has received up to the recovery's target, including those
+    that the recovery skips.
+    """
     received = history.received().subtract(given_up_in(plan))
     return received.subtract(lacking(GtidSet.parse(plan["end"]), received))
 
@@ -192,7 +194,8 @@ def _lossy_column_changes(
             continue
         unnamed = replace(blank, charset=old.charset or new.charset or "utf8mb4")
         types = as_specified(old, unnamed), as_specified(new, unnamed)
-        # A negative value either stops replication or is found when the rows are looked up.
+        # Accept any wider integer type. Only a negative value could be lost, and such a value
+        # either stops replication or is found when the rows are looked up.
         reason = "" if is_wider_integer(*types) else value_loss_reason(*types)
         if not (reason or keeps_members(old.members, new.members)):
             reason = "had its members removed, renamed or reordered"

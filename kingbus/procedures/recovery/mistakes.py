@@ -70,7 +70,10 @@ class MistakeCheck:
         self._has_backup = has_backup
 
     def check_following(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
-        """Warn if the server has the transaction after the end, which its backup may have had."""
+        """Yield warnings if the server's data shows the first transaction after the recovery's
+        target, which is usually the mistake. The backup may already have contained that
+        transaction.
+        """
         found = first_of(self._history, gtid) if self._has_backup else []
         tables = _TableResolver(
             self._target, found, Timeline(), lambda table: compares_rows and self._wanted(table)
@@ -151,7 +154,8 @@ class MistakeCheck:
     def _row_warnings(
         self, touched: TouchedRows, shape: TableStructure, related: set[Table], first: Found
     ) -> Iterator[str]:
-        """Look up a table's touched rows, and yield the first difference.
+        """Look up on the recovered server the rows of one table that the mistake changed, and yield
+        a warning for the first difference.
 
         Only foreign keys between `related` tables are checked.
         """

@@ -15,7 +15,9 @@ UNREACHED_SECONDS_MAX: Final = 15.0
 
 
 class Nodes:
-    """The relay's nodes; `addresses` are in the order in which they are tried."""
+    """Selects the relay node from which the restored server replicates. The `addresses` are tried
+    in the given order.
+    """
 
     def __init__(self, addresses: Sequence[Address], *, now: float) -> None:
         self._addresses = addresses

@@ -102,6 +102,8 @@ def _empties(statement: Statement, tables: Collection[Table]) -> bool:
 
 
 def _is_boundary(event: bytes) -> bool:
-    """Whether the event is only the statement BEGIN or COMMIT; a checksum may follow."""
+    """Tell whether the event is a Query event with only BEGIN or COMMIT. The event may end in a
+    checksum.
+    """
     texts = b"\0BEGIN", b"\0COMMIT"
     return event.endswith(texts) or event[:-CRC_BYTES].endswith(texts)

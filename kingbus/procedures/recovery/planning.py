@@ -1,4 +1,6 @@
-"""Requests the plans of a recovery from the relay, and finds what its server leaves out."""
+"""Requests recovery plans from the relay, and finds out which transactions the restored server must
+skip.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -24,7 +26,9 @@ from kingbus.recovery.plan import lacking, text_of
 from kingbus.state.identity import identity_of
 
 PLAN_SECONDS_MAX: Final = 600.0
-"""How long to wait for a plan. To find the end, the node may have to read a large archive file."""
+"""How long to wait for the relay to compute a recovery plan. To find the target transaction, the
+relay may have to read a large archived binlog file.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +68,9 @@ class Planner:
         self.earlier: GtidSet | None = None
         """The GTIDs that an interrupted run left out, or None if they are unknown."""
         self.is_left_out = True
-        """False if it is unknown whether the transactions to omit were applied on the server."""
+        """Whether the unwanted transactions that the server already counts as executed were
+        certainly skipped. It is False if they may have been applied.
+        """
         self.left_out = options.left_out
         """All transactions to leave out, including those that earlier runs left out on this
         server.
@@ -72,8 +78,8 @@ class Planner:
 
     def plan(self, fields: PlanRecovery) -> RecoveryPlanData:
         body: PlanRecovery = {**end_fields(self._options.end), "search": False, **fields}
-        # Pack the set, because after an interrupted run it may have a gap for every transaction of
-        # a job.
+        # Compress the GTID set, because after an interrupted run the set may have a gap for every
+        # skipped transaction of a batch job.
         if backup := body.get("backup_gtids"):
             body["backup_gtids"] = packed(backup)
         if self.only:
@@ -98,8 +104,9 @@ class Planner:
         if not (self.is_left_out or checks.is_resumed(status) or noted.contains(had)):
             checks.check_contained(start, had, GtidSet.parse(plan["end"]))
         for gtid in split_unless_many(noted.subtract(lacking(start, noted)).subtract(requested)):
-            # The server may have been restored again since, from a backup that contains the
-            # transaction.
+            # Check the server's binary log instead of trusting the relay's record of skipped
+            # transactions, because the server may since have been restored from a backup that
+            # contains the transaction.
             applied = self._target.was_applied(gtid, status.executed)
             if applied is False or (applied is None and self._options.backup is None):
                 had.update(gtid)
@@ -182,8 +189,8 @@ def recorded_left_out(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
 
 
 def given_up_in(plan: RecoveryPlanData) -> GtidSet:
-    """Return the GTIDs before the end that the plan omits because the next source never applied
-    them.
+    """Return the GTIDs that a recovery omits because they were lost in a change of source: the old
+    source committed them, but the new source never applied them.
 
     The set is empty in plans from nodes of earlier versions.
     """

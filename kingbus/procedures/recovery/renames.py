@@ -20,9 +20,10 @@ from kingbus.texts import sql_name
 def needed(
     patterns: TablePatterns, survey: OnlyData, tables: Collection[Table] | None
 ) -> list[str]:
-    """List the table names to add to the filter so that it follows the renames.
+    """List the other names that the tables of `--only` have during the recovery, which must be
+    added to the table filter so that it follows RENAME TABLE.
 
-    `tables` are those that the server has, or None if they are unknown.
+    `tables` are the tables that the server has, or None if they are unknown.
     """
     found = [
         other["table"]
@@ -40,7 +41,9 @@ def needed(
 
 
 def check_schemas(added: Sequence[str], survey: OnlyData, schemas: Collection[str]) -> None:
-    """Raise TargetError if a table passes through a schema that the server lacks."""
+    """Raise TargetError if a table to recover is renamed from or to a schema that the restored
+    server lacks.
+    """
     known = {name.lower() for name in (*schemas, *survey.get("new_schemas", ()))}
     used = {_table(name).schema for name in added}
     if absent := sorted(name for name in used if name.lower() not in known):
@@ -53,7 +56,9 @@ def check_schemas(added: Sequence[str], survey: OnlyData, schemas: Collection[st
 
 
 def given_later(survey: OnlyData) -> list[Table]:
-    """List the names that tables get only after the end of the recovery."""
+    """List the new names that the source gave to tables by renaming them after the recovery's
+    target.
+    """
     return [_table(name) for name in survey.get("later_names", {}).values()]
 
 
@@ -101,7 +106,9 @@ def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> l
 
 
 def at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]:
-    """Map each of the `tables` that the source renamed after the end to its current name."""
+    """Map each of the `tables` that the source renamed after the recovery's target to its current
+    name on the source.
+    """
     return {
         table: _table(new)
         for old, new in survey.get("later_names", {}).items()
@@ -110,8 +117,8 @@ def at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]
 
 
 def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) -> list[str]:
-    """List warnings that the tables chosen by `wanted` may not be the tables that the operator
-    means.
+    """List warnings that the recovered tables may not be the tables that the operator means by
+    `--only`, because no table matches or because tables were renamed.
     """
     found = [] if tables else [f"No table matches {option(asked.texts)} at that end."]
     taken = [

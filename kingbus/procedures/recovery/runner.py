@@ -1,4 +1,6 @@
-"""Performs a recovery: requests a plan and users from the relay, and performs the `steps`."""
+"""Performs a point-in-time recovery: requests a plan and temporary replication users from the
+relay, and makes the restored server replicate up to the target.
+"""
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -96,11 +98,15 @@ class Recovery:
         automatically.
         """
         self.renamed: dict[Table, Table] = {}
-        """Today's names of the recovered tables that the source has renamed after the end."""
+        """The current names of the recovered tables that the source has renamed after the
+        recovery's target.
+        """
         self.cautions: list[str] = []
         """Warnings that the tables in `wanted` may not be the tables that the operator means."""
         self.unapplied: Sequence[str] = ()
-        """The views, stored programs and foreign keys whose changes were left out."""
+        """The views, stored programs and foreign keys whose DDL the table filter (`--only`) has
+        skipped.
+        """
 
     def run(self) -> RecoveryPlanData:
         """Perform the recovery, and return its plan.
@@ -171,7 +177,8 @@ class Recovery:
             self._follow(stage, plan)
             self._target.perform(steps.skip_statements(self._target.dialect, stage))
             if stage.passed and (replication := self._target.replication()) is not None:
-                # The relay allows only a few recovery users at a time.
+                # Delete the temporary users of finished stages now, because the relay allows only a
+                # few recovery users at a time.
                 self._remove(self._users - {replication.user})
         self._finish(status, GtidSet.parse(plan["end"]))
         self.verification.check_result(plan, scope, start)
@@ -214,7 +221,8 @@ class Recovery:
                 f"this: {error}"
             )
         plan = self.planner.plan({"backup_gtids": ""})
-        # The server's backup may have contained the transactions that the plan omits.
+        # Also allow the transactions that were lost in a change of source, because the server's
+        # backup may have contained them.
         end = GtidSet.parse(plan["end"]).union(given_up_in(plan))
         checks.check_end(status, end)
         known = {found["user"]: found for found in self._api.get_recoveries()}
@@ -262,15 +270,18 @@ class Recovery:
             )
 
     def _stages(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[Stage]:
-        """Yield the stages of replication up to the end, creating each stage's user only when
-        needed.
+        """Yield the stretches of replication that lead to the recovery's target. MariaDB may need
+        several, because it stops before each transaction to skip.
+
+        The temporary relay user of each stretch is created only when it is needed.
         """
         end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
         if not lacking(start, end):
             return
         without = for_request(self._options.left_out)
-        # Stopping before each left-out transaction works with members of any version, but each stop
-        # takes a second.
+        # For a few transactions, stop MariaDB before each one to skip it, which works with relay
+        # nodes of any version. For many, ask the relay to send them as empty transactions, because
+        # each stop takes a second.
         empties = is_mariadb and is_many(self._options.left_out)
         for stop in plan["stops"] if is_mariadb and not empties else ():
             passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
@@ -336,7 +347,9 @@ class Recovery:
     # -- the server -------------------------------------------------------------------------
 
     def _follow(self, stage: Stage, plan: RecoveryPlanData) -> None:
-        """Wait until the server has reached the end of the stage."""
+        """Make the restored server replicate, and wait until it has reached the stage's GTID set.
+        Report progress, and switch to another relay node if necessary.
+        """
         nodes, standstill = Nodes(stage.addresses, now=time.monotonic()), _StallDetector()
         starts = 0
         while True:
@@ -392,7 +405,9 @@ class Recovery:
             )
 
     def _finish(self, status: TargetStatus, end: GtidSet) -> None:
-        """Detach the server, and compare its GTID set with the end."""
+        """End the restored server's replication, and raise TargetError unless its GTID set equals
+        the recovery's target `end`.
+        """
         if self._target.replication() is not None:
             own = {name: status.settings[name] for name in self._settings}
             self._target.perform(steps.detach_statements(self._target.dialect, own))

@@ -31,7 +31,9 @@ from kingbus.texts import counted, plain
 
 TRANSACTIONS_MAX: Final = 500
 BYTES_MAX: Final = 1 << 20
-"""How much of the log is read on each side of the GTID set."""
+"""The number of binlog bytes that are read before, and again after, the server's GTID position in
+order to sample rows.
+"""
 SCANNED_ROWS_MAX: Final = 50_000
 """The largest table, in rows, that is compared even though it has no unique key."""
 _EXAMINED_MAX: Final = 50
@@ -46,15 +48,19 @@ class Sample:
     rows: int = 0
     tables: int = 0
     earlier: int = 0
-    """The number of compared rows that come from transactions before the GTID set."""
+    """The number of compared rows that come from transactions which the server counts as
+    executed.
+    """
     differ: int = 0
     example: str = ""
     is_elsewhere: bool = False
-    """Whether the server lacks the last change before the set, or has a change from after the
-    set.
+    """Whether the rows show that the server's GTID set is wrong: the server lacks the last change
+    in its set, or has a change from a later transaction.
     """
     first_unapplied: Found | None = None
-    """The first transaction after the set that a row with a unique key proves to be unapplied."""
+    """The first transaction beyond the server's GTID set that the server has provably not applied,
+    judging by a row with a unique key.
+    """
 
     def __str__(self) -> str:
         return f"{counted(self.rows, 'row')} of {counted(self.tables, 'table')}"
@@ -141,7 +147,8 @@ def compare(
     earlier, has_gap = _last_of(history, received.subtract(ahead))
     history.read([] if has_gap else _newest_within_limit(earlier), logged)
     later, has_gap = history.among(ahead, limit=TRANSACTIONS_MAX)
-    # A complete plan has no gap up to its end, so those transactions can still be used.
+    # If the stored binlog has a gap, use only the transactions up to the recovery's target, because
+    # a complete plan has no gap before its target.
     if has_gap:
         later = [hit for hit in later if not lacking(end, one_transaction(hit["gtid"]))]
     logged.is_later, logged.unsure = True, set()

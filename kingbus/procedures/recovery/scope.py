@@ -1,5 +1,5 @@
-"""Determines the tables of a recovery, by gathering from relay and server what `selection`
-needs.
+"""Determines which tables a recovery with `--only` applies, by querying the relay and the restored
+server for the checks in `selection`.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,7 +28,7 @@ class Scope:
     added: Sequence[str] = ()
     """The patterns that the operator did not ask for, but that renames or foreign keys require."""
     unapplied: Sequence[str] = ()
-    """The views, stored programs and foreign keys whose changes are left out."""
+    """The views, stored programs and foreign keys whose DDL the table filter (`--only`) skips."""
     warnings: list[str] = field(default_factory=list)
 
 
@@ -58,7 +58,8 @@ def checked_scope(
         return None
 
     def surveyed() -> OnlyData:
-        # Survey from where the first run began, so that a repeated run ends with the same warnings.
+        # Scan the binlog from where the first run of this recovery began, so that a repeated run
+        # ends with the same warnings.
         fields: PlanRecovery = {"backup_gtids": text_of(since), "only": [*only, *added]}
         return selection.survey_of(plan_with({**fields, "search": True}))
 

@@ -34,8 +34,10 @@ def option(only: Sequence[str]) -> str:
 
 
 def survey_of(plan: RecoveryPlanData) -> OnlyData:
-    """Return the plan's survey for `--only`. Raises TargetError if the node does not support
-    `--only`.
+    """Return the part of a recovery plan that reports how the table filter `--only` affects the
+    transactions to apply.
+
+    Raise TargetError if the relay node does not support `--only`.
     """
     found = plan.get("only")
     if found is None:
@@ -73,7 +75,8 @@ def filtered_since(
         return start
     since = GtidSet.parse(record["since"])
     if only and record["only"]:
-        # The earlier run applied nothing, or the server was restored again.
+        # Accept any table filter if the earlier run applied nothing, or if the server was restored
+        # again.
         if not lacking(since, start):
             return start
         if set(only) == set(record["only"]):
@@ -98,14 +101,16 @@ def check_transactions(
     only: Sequence[str] = (),
     leaving_out: str = ADD_WITHOUT,
 ) -> None:
-    """Raise TargetError if the filter for these tables would stop on the way."""
+    """Raise TargetError if the recovery would reach a transaction that the table filter (`--only`)
+    cannot filter, and that the operator has not chosen to skip.
+    """
     ahead = [
         transaction
         for transaction in survey["unfilterable"]
         if lacking(start, gtid := one_transaction(transaction["gtid"]))
         and (transaction["is_lasting"] or not left_out.contains(gtid))
     ]
-    # The survey stopped at this limit.
+    # The relay stops listing unfilterable transactions at this limit, so more of them may follow.
     if not ahead and len(survey["unfilterable"]) > LEFT_OUT_MAX:
         raise TargetError(
             f"more than {LEFT_OUT_MAX} transactions cannot be filtered, so it is unknown whether "
@@ -181,7 +186,8 @@ def check_patterns(
     """
     for table in tables:
         error = patterns.case_error(table.schema, table.name)
-        # The wrong letter case is in an exclusion.
+        # Raise the error about wrong letter case only if a pattern selects the table, which means
+        # that the wrong case is in an exclusion.
         if error and patterns.pattern_of(table.schema, table.name):
             raise TargetError(reason_for("--only", error))
     absent = patterns.unmatched((table.schema, table.name) for table in (*tables, *later))
@@ -347,7 +353,9 @@ def of_unmatched_exclusions(patterns: TablePatterns, tables: Collection[Table]) 
 
 
 def is_excluded(patterns: TablePatterns, name: str) -> bool:
-    """Return whether the list excludes a table, so that adding its name would have no effect."""
+    """Tell whether the patterns of `--only` explicitly exclude a table, so that adding the table's
+    name would have no effect.
+    """
     ((schema, table),) = TablePatterns.of([name]).names
     return patterns.cannot_add(schema, table or "")
 

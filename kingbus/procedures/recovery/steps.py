@@ -125,7 +125,9 @@ def _check_applying(stage: Stage, replication: ReplicaStatus, missing: GtidSet) 
 
 
 def wants_tls(stage: Stage, replication: ReplicaStatus) -> bool:
-    """Whether the node refused the server because it did not use TLS."""
+    """Tell whether the relay node refused the restored server's connection because the connection
+    did not use TLS.
+    """
     return not stage.tls and replication.lacks_tls
 
 
@@ -148,7 +150,8 @@ def attach_statements(
     settings: Mapping[str, int],
 ) -> list[str]:
     """Return the statements that set the server up to replicate up to the end of the stage."""
-    # Parallel workers may have left gaps, which prevent a change of the source.
+    # Stop and reset any earlier replication first, because parallel workers may have left gaps,
+    # which prevent a change of the source.
     statements = [dialect.stop, dialect.reset] if is_set_up else []
     statements += _set_global_statements(settings)
     if dialect.is_mariadb:

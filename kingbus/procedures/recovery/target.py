@@ -84,7 +84,9 @@ class Target:
         self._client.close()
 
     def claim(self) -> None:
-        """Keep other recoveries away until this connection ends. Raises TargetError."""
+        """Take a named lock on the restored server, which keeps other recoveries away until this
+        connection ends. Raise TargetError if another recovery holds the lock.
+        """
         owner = self._lock()
         if owner:
             raise TargetError(

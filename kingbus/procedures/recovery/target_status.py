@@ -1,4 +1,6 @@
-"""The status of the restored server, on which decisions are based."""
+"""Defines the status of a restored server, from which a recovery decides whether and how to
+proceed, and the errors about that server.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -18,9 +18,13 @@ from kingbus.statements.statement import DELETE, Statement, Table
 
 _BATCH_CHARACTERS: Final = 150_000
 _SCAN_CHARACTERS: Final = 3_000_000
-"""The batch size for a table without a key, which is larger because each batch needs a scan."""
+"""The number of characters of row values that one lookup query may have for a table without a key.
+It is large because each such query scans the table.
+"""
 _ROW_CHARACTERS: Final = 40
-"""The overhead of each row in a batch, in addition to the length of its values."""
+"""The number of characters that each row adds to a lookup query, in addition to the length of its
+values.
+"""
 
 DecoderOf = Callable[[str, Table, bytes], tuple[TableStructure, ExactTable] | None]
 """A function from a GTID, a logged table name and its table map to the server's table definition
@@ -29,15 +33,18 @@ and a decoder.
 
 
 def _shows_former(row: TouchedRow) -> bool:
-    """Whether a lookup of the former row fails on a server that has the mistake."""
+    """Tell whether looking up this row's former values would fail on a server that has applied the
+    mistake, and so would reveal the mistake.
+    """
     pairs = zip(row.former, row.left, strict=False)
     return row.copies > 0 or not row.former or any(was and now and was != now for was, now in pairs)
 
 
 class TouchedRows(TransactionReader):
-    """Collects the rows that transactions touch.
+    """Collects the rows that the unwanted transactions changed, so that they can be looked up on
+    the recovered server.
 
-    It must be given the oldest transaction first. Raises MalformedEventError and sqlite3.Error.
+    Pass the oldest transaction first. The methods raise MalformedEventError and sqlite3.Error.
     """
 
     def __init__(self, decoder_of: DecoderOf) -> None:
@@ -87,12 +94,12 @@ class TouchedRows(TransactionReader):
         )
 
     def results(self, table: Table) -> Iterator[list[TouchedRow]]:
-        """Yield batches of the rows that the table's first transaction wrote, as `former` images to
-        look up.
+        """Yield batches of the rows that the first unwanted transaction wrote to a table. A server
+        that has all of these rows may have applied that transaction.
 
-        Yield nothing if `batches` can already show whether a server has that transaction. `batches`
-        cannot show that for an INSERT into a table without a key, or for an UPDATE that did not log
-        the former values.
+        The values to look up are in each row's `former` image. Nothing is yielded if the former
+        rows (`batches`) can already reveal the transaction. They cannot for an INSERT into a table
+        without a key, or for an UPDATE that did not log the former values.
         """
         changed = "is_first AND (last <> '[]' AND last <> former OR copies <> 0 AND former <> '[]')"
         if not any(map(_shows_former, self._rows(table, changed))):

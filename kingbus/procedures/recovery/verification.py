@@ -147,7 +147,8 @@ class Verification:
             return
         sample = self.at_start = self._sample(plan, scope, start)
         is_resumed = checks.is_resumed(status)
-        # After an interruption, the operator may have repaired rows by hand, following a hint.
+        # Do not refuse differing rows after an interrupted run, because the operator may have
+        # repaired rows by hand, following a hint.
         if not (is_resumed or plan.get("left_out_in_backup")):
             check_sample(sample, status, start, backup)
         if sample.differ:
@@ -168,10 +169,12 @@ class Verification:
         server would log a transaction of its own during the recovery.
         """
         in_memory, uncloned = self._target.empty_among(status.in_memory), list[Table]()
-        # CLONE exists only from MySQL 8.0.17 on, which is the version that this tests for.
+        # Look for tables that CLONE left empty only on MySQL 8.0.17 and later, because earlier
+        # versions have no CLONE.
         if checks.knows_its_set(status):
             uncloned = self._target.empty_among(status.uncloned)
-        # Only a physical backup by another tool than CLONE lists its schemas.
+        # A backup that lists its schemas is a physical backup by another tool, so CLONE did not
+        # create this server.
         is_other = self._options.backup is not None and bool(self._options.backup.schemas)
         may_be_clone = status.is_clone or (len(uncloned) == len(status.uncloned) and not is_other)
         for empty, why in (
@@ -191,7 +194,9 @@ class Verification:
         return bool(checks.own_writes(replace(status, executed=self._target.executed())))
 
     def check_result(self, plan: RecoveryPlanData, scope: Scope | None, start: GtidSet) -> None:
-        """Check the server once it has reached the end."""
+        """Check the restored server's data once it has reached the recovery's target, and collect
+        warnings about any differences from the binlog.
+        """
         self._check_afterwards(plan)
         if lacking(start, GtidSet.parse(plan["end"])):
             self._compare_end(plan, scope)
@@ -202,7 +207,9 @@ class Verification:
             self.warnings.append(warnings.unknown_outcome_warning(self._planner.left_out))
 
     def _check_afterwards(self, plan: RecoveryPlanData) -> None:
-        """Add the warnings that only the server can show."""
+        """Add the warnings that require querying the recovered server: about foreign keys, triggers
+        and views that skipped transactions involve, and about prepared XA transactions.
+        """
         try:
             if changes := plan.get("left_out_tables"):
                 children = evidence.cascaded_tables(changes, self._target.setting_keys())

@@ -21,8 +21,8 @@ from kingbus.statements.statement import DDL, Table
 from kingbus.texts import plain
 
 BEHIND_SECONDS: Final = 5
-"""The lag up to which the receiver is assumed to have every commit from before the command was
-typed.
+"""The relay's replication lag in seconds up to which it is assumed to have every commit from before
+the operator typed the command.
 """
 CLOCKS_SECONDS: Final = 60
 """How far the source's clock may be ahead of the clock that set the backup file's time."""

@@ -158,7 +158,8 @@ class Checks:
         )
 
     def permit(self) -> None:
-        """Refuse the hazards that the operator has not accepted, and warn of the accepted hazards.
+        """Refuse the undo if it has a risk (from triggers, cascades or later DDL) that the operator
+        has not accepted with an option, and add a warning for each accepted risk.
 
         Call this method before any trigger can run.
         """

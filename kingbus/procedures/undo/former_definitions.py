@@ -59,11 +59,16 @@ def check_former_definitions(
 def _was_in_place(
     session: Session, shape: TableStructure, mistake: Mistake, later: LaterLog, point: int
 ) -> bool:
-    """Tell whether the server proves that no statement has rewritten the table since `point`."""
+    """Tell whether the server proves that the table was not rewritten by the DDL statement with
+    index `point`, or by any later statement.
+
+    An ALTER TABLE that does not rewrite the table cannot have changed its stored values.
+    """
     table, course = shape.table, mistake.course(shape.table)
     if _has_older_id(session, table, mistake.timeline, point):
         return True
-    # MariaDB writes a hidden metadata row when it adds, drops or moves a column.
+    # Require that no column was added, dropped or moved, because MariaDB then writes a hidden
+    # metadata row, which counts as a write to the table.
     columns = column_histories(step for step in course.steps if step.point >= point)
     is_untouched = (
         later.is_whole

@@ -43,7 +43,9 @@ def unread_table_hazards(unread: Mapping[Table, str]) -> Iterator[Hazard]:
 
 
 def migration_hazards(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
-    """Yield a hazard for each later data migration that depends on the mistake."""
+    """Yield a reason to refuse the undo for each later backfill that ran while the rows to restore
+    were missing or wrong.
+    """
     does = "goes on, and saves the keys of the rows that need the backfill again"
     yield from (Hazard(it.text, ACCEPT_DEPENDENT, does) for it in migrations if it.is_dependent)
 

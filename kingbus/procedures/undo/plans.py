@@ -30,9 +30,10 @@ class UndoOptions:
 
 @dataclass(slots=True, kw_only=True)
 class Plan:
-    """Everything that `Preparation` finds out before the undo compares rows.
+    """The tables, risks and sizes that an undo learns from the binlog and the server before it
+    compares rows.
 
-    `own_size` is the size in bytes of the mistake's row events. `size` also includes the row events
+    `own_size` is the size in bytes of the row events to undo. `size` also includes the row events
     of later transactions.
     """
 
@@ -46,9 +47,13 @@ class Plan:
     of_ddl: list[hazards.Hazard] = field(default_factory=list)
     migrations: list[DataMigration] = field(default_factory=list)
     shadows: set[Table] = field(default_factory=set)
-    """The tables into which running online schema changes copy the mistake's tables."""
+    """The shadow tables that running online schema changes are filling with the rows of the tables
+    to undo.
+    """
     originals: dict[Table, list[TableStructure]] = field(default_factory=dict)
-    """For each changed table that may be a copy, its possible originals; see `unknown_copies`."""
+    """For each table to undo that may be a copy of another table, the definitions of the tables
+    that it may have been copied from.
+    """
     catalogue: Catalogue | None = None
     is_written_since: Callable[[Table], bool] = lambda _: False
 

@@ -157,7 +157,9 @@ class Preparation:
             is_mariadb=session.is_mariadb,
         )
         for logged in (work.logged for work in self._plan.tables):
-            if logged.use.kinds != {INSERT}:  # Rows that the undo removes need no backfill.
+            # Search for backfills only if the undo restores rows, because rows that the undo merely
+            # deletes need no backfill.
+            if logged.use.kinds != {INSERT}:
                 self._plan.migrations += finder.find(logged.course, found[logged.use.gtids[0]])
                 self._plan.migrations += check_swaps(history, session, logged, decoders, others)
 
@@ -254,7 +256,8 @@ class Preparation:
         try:
             shapes = list(filter(None, map(catalogue.shape, tables)))
         except KingbusError:
-            # A table that seems to be missing may only be hidden from this user.
+            # Check the privileges before passing the error on, because a table that seems to be
+            # missing may only be hidden from this user.
             self._session.require(rights.ALWAYS, tables)
             raise
         self._session.require(rights.ALWAYS, [shape.table for shape in shapes])
@@ -310,9 +313,11 @@ class Preparation:
 def _check_no_recent_ddl(
     history: History, newest: GtidSet, shapes: Sequence[TableStructure]
 ) -> None:
-    """Raise KingbusError if the `newest` transactions have altered one of the tables.
+    """Raise KingbusError if the transactions `newest`, which committed while the undo was being
+    prepared, have altered a table to undo or one of its parent tables.
 
-    Such DDL ran after the timeline was read, so the table definitions may not match the timeline.
+    The table definitions that were read may then no longer match the DDL history that was read
+    earlier.
     """
     tables = {shape.table for shape in shapes}
     tables.update(key.parent for shape in shapes for key in shape.parents)

@@ -91,12 +91,14 @@ class Preview:
         copy = quoted(table.schema, name)
         try:
             session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {in_sql(table)}")
-        # A table with partitions or a FULLTEXT index, for example, cannot be temporary.
+        # Report the constraints as unchecked if the server cannot create the temporary copy, as for
+        # a table with partitions or a FULLTEXT index.
         except ServerRefusedError:
             self.unchecked.append(f"whether the rows fit the constraints and partitions of {table}")
             return
         error = self._fill(work, copy)
-        # Each statement has its own snapshot, so conflicting rows may never have existed together.
+        # Retry without the rows that applications wrote during the dry run. Each statement has its
+        # own snapshot, so the conflicting rows may never have existed together.
         if error and (count := work.drop_rows_written_meanwhile()):
             self.unchecked.append(
                 f"the constraints of {table} for {rows_text(count)} written during the dry run"
@@ -134,7 +136,8 @@ class Preview:
         for key in work.shape.children:
             if not (DELETE in work.planned or work.stage.moves(key.referenced)):
                 continue
-            # A trigger may delete the child rows, or assign them to another parent.
+            # Find out whether a trigger may satisfy the foreign key, by deleting the child rows or
+            # by assigning them to another parent row.
             is_mended = any(
                 t.removes_from(key.child)
                 or (t.may_write_to(key.child) and not t.adds_to(key.child))
@@ -220,7 +223,8 @@ class Preview:
             return now
         places = [work.logged.places[name] for name in names]
         columns = [f"c{at}" for at in places]
-        # Each side of a key gets its own table, since a query can open a temporary table only once.
+        # Create one temporary table for the parent side of a foreign key and another for the child
+        # side, because a query can open a temporary table only once.
         side = table, names, is_parent
         if side not in self._balances:
             name = quoted(table.schema, f"#kingbus_b{self._generation}_{len(self._balances)}")

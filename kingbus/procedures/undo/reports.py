@@ -54,7 +54,9 @@ class UndoReport:
     refused: str | None = None
     instead: str | None = None
     skipped_file: str | None = None
-    """The file with the former values of the skipped rows."""
+    """The path of the file that lists the rows which the undo skipped, with their values from
+    before the mistake.
+    """
     backfill_file: str | None = None
     """The file with the keys of the rows that later data migrations or bulk updates have missed."""
 

@@ -65,8 +65,9 @@ class Undo:
         try:
             self._preparation.prepare(history, file, bar)
         except NoRowsError as error:
-            # MariaDB logs statements instead of rows for transaction-versioned tables, whatever the
-            # binlog format.
+            # Check whether a table is system-versioned, to give a more precise error. MariaDB logs
+            # statements instead of rows for transaction-versioned tables, whatever the binlog
+            # format.
             catalogue = self._read_catalogue()
             for table in error.tables:
                 catalogue.check_unversioned(table)
@@ -78,7 +79,9 @@ class Undo:
     def run(self, bar: Update) -> None:
         """Perform the undo, or only report its effects if the option `applies` is false."""
         report, migrations = self._report, self._plan.migrations
-        if migrations:  # Write the backfill file before any row is locked.
+        # Save the keys of the rows that need a backfill now, so that no row is locked while the
+        # file is written.
+        if migrations:
             rows = (
                 backfill_rows(work.shape, migrations, work.logged.former_rows())
                 for work in self._plan.tables
@@ -96,7 +99,8 @@ class Undo:
 
     def _run(self, bar: Update) -> None:
         session, report, options = self._session, self._report, self._options
-        # At READ COMMITTED, INSERT ... SELECT reads a snapshot and does not lock the rows it reads.
+        # A dry run uses READ COMMITTED, because INSERT ... SELECT then reads a snapshot and does
+        # not lock the rows that it reads.
         level = "REPEATABLE READ" if options.applies else "READ COMMITTED"
         session.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
         if options.applies and self._insert_directly(bar):
@@ -108,14 +112,16 @@ class Undo:
             keys = work.shape.children if work.has_replaced_rows else ()
             work.written_children = [key for key in keys if self._plan.is_written_since(key.child)]
         check_copies(self._plan)
-        # Values that strict mode rejects must be copied too. The result is verified later.
+        # Turn strict SQL mode off if the rows have values that strict mode rejects, because those
+        # values must be restored too. The result is verified later.
         if session.has_lax_values:
             session.run(LAX_MODE)
         if not options.applies:
             try:
                 self._preview(bar)
             except (RefusedError, ServerRefusedError):
-                # A concurrent ALTER TABLE would be the real cause of the error.
+                # Check for a concurrent ALTER TABLE before passing the error on, because the ALTER
+                # TABLE would be the real cause.
                 self._check_definitions_unchanged()
                 raise
             self._check_definitions_unchanged()
@@ -128,7 +134,8 @@ class Undo:
             except ServerError as error:
                 if error.code != DEADLOCK or not attempts_left:
                     raise
-                # The rollback also returns the temporary tables to their loaded state.
+                # Roll back after the deadlock and try again. The rollback also returns the
+                # temporary tables to their loaded state.
                 session.run("ROLLBACK")
             else:
                 return
@@ -253,7 +260,8 @@ class Undo:
                 work.apply(is_disturbed=self._plan.is_disturbed)
                 if work.shape.triggers or self._plan.is_disturbed:
                     work.correct()
-            # A trigger may have written to a table that was already undone.
+            # Correct all tables once more, because a trigger may have written to a table that was
+            # already undone.
             if self._plan.is_disturbed:
                 for work in ordered:
                     work.correct()

@@ -51,7 +51,8 @@ class Session:
         self, address: Address, *, user: str, password: Secret, policy: LoginPolicy = ANY_SERVER
     ) -> None:
         self.address = address
-        # The iterator given to `load` may query the server while the thread of `load` inserts.
+        # This lock guards the connection, because `load` inserts rows in one thread while its row
+        # iterator may query the server in another.
         self._lock = Lock()
         self._variables = 0
         self.has_lax_values = False
@@ -83,7 +84,8 @@ class Session:
 
     def close(self) -> None:
         """Close the connection. The server rolls back any uncommitted changes."""
-        # Servers before MySQL 8 may log the removal of temporary tables, even in row format.
+        # Turn binary logging off before closing, because servers before MySQL 8 may log the removal
+        # of temporary tables, even in row format.
         if self._dialect.version < (8,):
             with suppress(ServerError):
                 self.run("ROLLBACK", "SET sql_log_bin = 0")
@@ -177,7 +179,9 @@ class Session:
                     running = thread.submit(self._insert, *statement)
                 return count + (running.result() if running else 0)
             except KeyboardInterrupt:
-                self._client.interrupt()  # The inserting thread may be waiting for a row lock.
+                # Interrupt the running statement, because the inserting thread may be waiting for a
+                # row lock.
+                self._client.interrupt()
                 raise
 
     def _insert(self, head: str, values: str) -> int:
@@ -232,9 +236,11 @@ class Session:
 
 
 def batches(rows: Iterable[tuple[str, str]], size_max: int) -> Iterator[tuple[str, list[str]]]:
-    """Group the rows' values by name into batches of at most `size_max` characters.
+    """Group rows by their target table into lists of at most `size_max` characters, so that each
+    list fits into one INSERT statement.
 
-    Only a batch with a single row can be larger.
+    Each row is a pair of the table's name and the row's SQL values. Only a list with a single row
+    can be larger.
     """
     waiting: dict[str, list[str]] = {}
     size = 0

@@ -20,7 +20,9 @@ from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 _PROGRESS: Final = "_ghc"
 """The name suffix of the table in which gh-ost records its progress."""
 _KEPT_CHARS_MIN: Final = 50
-"""A shadow table's name contains at least this many characters of a long table name."""
+"""An online schema change may truncate a long table name when it names its shadow table, but keeps
+at least this many characters.
+"""
 
 
 class ShadowTables:
@@ -52,7 +54,9 @@ class ShadowTables:
         )
 
     def leave_out(self) -> list[str]:
-        """Remove the shadow tables from the mistake, and return a note for each."""
+        """Exclude the shadow tables of online schema changes from the tables to undo, and return a
+        note for the report about each excluded table.
+        """
         self._check_swaps_ended()
         shadows = dict(
             (*self._shadows_by_triggers(), *self._shadows_by_name(), *self._shadows_by_history())
@@ -177,8 +181,8 @@ class ShadowTables:
                 )
 
     def _check_successors(self) -> None:
-        """Refuse the undo if a table has taken another table's name and may have been its
-        shadow.
+        """Refuse the undo if a table to undo has since lost its name to another table, which
+        triggers may have filled as its copy during an online schema change.
         """
         for table, use in self._uses.items():
             for name in set(use.names.values()) - {table}:
@@ -237,7 +241,8 @@ class ShadowTables:
 
 
 def _is_named_after(shadow: Table, table: Table) -> bool:
-    # This cheap test saves time in a schema with many tables.
+    # Reject most names with a cheap substring test first, which saves time in a schema with many
+    # tables.
     if table.name[:_KEPT_CHARS_MIN] not in shadow.name:
         return False
     return is_shadow_name(shadow, table) or shadow == Table(

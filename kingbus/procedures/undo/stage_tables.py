@@ -56,7 +56,9 @@ class StageTables:
         if self._model == self._bare:
             columns = ", ".join(map(quoted, self._defined))
             yield f"DROP TEMPORARY TABLE IF EXISTS {self._bare}"
-            yield (  # The server may require a primary key.
+            # Give the temporary table a dummy primary key, because the server may require every
+            # table to have a primary key.
+            yield (
                 f"CREATE TEMPORARY TABLE {self._bare} (`#n` INT DEFAULT 0 PRIMARY KEY)"
                 f" SELECT {columns} FROM {self._real} LIMIT 0"
             )

@@ -166,9 +166,10 @@ class Staging:
     # -- comparing --------------------------------------------------------------------------
 
     def compare(self, lock: str) -> Iterator[str]:
-        """Yield SQL that marks the rows that are no longer as the mistake left them.
+        """Yield SQL that marks a row to be skipped if the row has changed since the transactions to
+        undo.
 
-        For a table without a key, the SQL only stores the digests that `scans` needs.
+        For a table without a key, the SQL only stores the row checksums that `scans` needs.
         """
         yield self.drop_marked()
         if self._key:
@@ -193,8 +194,8 @@ class Staging:
             )
 
     def plan(self, written: Iterable[ForeignKey]) -> Iterator[str]:
-        """Yield SQL that marks rows whose later changes only the log shows, and computes the
-        restored rows.
+        """Yield SQL that computes the rows to restore, after marking as skipped the rows whose
+        later changes show only in the binlog and not in their current values.
 
         `written` lists the foreign keys of child tables that were written since the mistake.
         """
@@ -239,8 +240,8 @@ class Staging:
             f"{mark} {SkipReason.UNDONE} FROM {self._from('pw')} {self._join('w')}"
             f" WHERE {_PART} AND {self._same('t', 'w', self._known)}{lock}"
         )
-        # A missing row may not be deleted: unless the log shows a DELETE, a cascade or trigger may
-        # have changed its key.
+        # Count a missing row as deleted only if the binlog shows a DELETE, because otherwise a
+        # cascade or a trigger may have changed the row's key.
         unexplained = SkipReason.GONE if self._logged.is_followed else SkipReason.UNDONE
         yield (
             f"{mark} IF({absent}, IF(p.fate, {SkipReason.UNDONE}, {unexplained}), "
@@ -269,8 +270,10 @@ class Staging:
         )
 
     def mark_taken(self, lock: str, *, inserts: bool) -> Iterator[str]:
-        """Yield SQL that marks rows whose unique values belong to a row outside the plan or a newer
-        row.
+        """Yield SQL that marks a row to be skipped if restoring it would violate a unique key.
+
+        The conflicting row is either a row that the undo does not change, or a newer row that the
+        undo also restores.
         """
         for names in self._logged.shape.unique if self._key else ():
             places = [self._logged.places.get(name, -1) for name in names]
@@ -284,7 +287,8 @@ class Staging:
                     f" WHERE {_PART} AND {_writes_any_column(places)} GROUP BY p.n HAVING "
                     f"COUNT(h.n) = 0{lock}"
                 )
-                # A job may have deleted a row, and later also the row that replaced it.
+                # If several rows to restore have the same unique value, skip the oldest. This
+                # happens when a job has deleted a row, and later also the row that replaced it.
                 if len(self._logged.use.gtids) > 1 and not set(places) >= set(self._key):
                     given = " AND ".join(f"NOT {self._column('w', at)} <=> NULL" for at in places)
                     yield (
@@ -320,7 +324,9 @@ class Staging:
         )
 
     def skipped(self) -> str:
-        """Build a query for the numbers and marks of the skipped rows, for `Session.pages`."""
+        """Build a query for the row number and the SkipReason of each row that the undo skips. The
+        query is meant for `Session.pages`.
+        """
         return f"SELECT m.n, m.mark FROM {self._from('m')} WHERE m.mark <> {SkipReason.UNDONE}"
 
     def count_written(self) -> str:
@@ -461,9 +467,11 @@ class Staging:
         return f"DELETE t FROM {self._from('pw')} {self._join('w')} WHERE {self._is_wrong(among)}"
 
     def delete_wanted(self) -> str:
-        """Build a DELETE for the rows of a table without a key that equal rows to be restored.
+        """Build a DELETE that removes, from a table without a key, any rows that equal the rows
+        which the undo is about to insert.
 
-        The comparison found no such rows, so a trigger must have inserted them.
+        The earlier comparison found no such rows, so a trigger must have inserted them, and they
+        would become duplicates.
         """
         return f"DELETE t FROM {self._by_values('w')}"
 
@@ -475,8 +483,11 @@ class Staging:
         return f"SELECT p.n FROM {rows} WHERE {self._absent('t')}"
 
     def wrong_times(self) -> str:
-        """Build a query for the numbers of incorrect rows, each with the time that a column should
-        have.
+        """Build a query for the restored rows that still have wrong values, each with the Unix time
+        that its wrong time column should have, or 0.
+
+        The undo writes these rows again under SET timestamp, so that a trigger's NOW() gives the
+        former time.
         """
         times = "".join(
             f"IF({self._same('t', 'w', [at])}, NULL, UNIX_TIMESTAMP({self._column('w', at)})), "
@@ -593,8 +604,10 @@ class Staging:
         )
 
     def _with_second_halves(self, aliases: str) -> list[str]:
-        """List these table aliases, followed by the aliases of the second halves of split
-        tables.
+        """List these aliases of temporary tables, followed by the aliases of their overflow tables.
+
+        If the real table is too wide for one temporary table, an overflow table such as `l2` stores
+        every second column.
         """
         return [*aliases, *(f"{each}2" for each in aliases if self._is_split(each))]
 
@@ -645,7 +658,8 @@ class Staging:
         return ", ".join(self._column(alias, at) for at in places)
 
     def _absent(self, alias: str) -> str:
-        # IS NULL is also true for a zero date in a column that is NOT NULL.
+        # Test with `<=> NULL`, because IS NULL is also true for a zero date in a column that is NOT
+        # NULL.
         return f"({self._column(alias, self._key[0])} <=> NULL)"
 
     def _equal(self, one: str, two: str, places: Iterable[int]) -> str:
@@ -676,7 +690,9 @@ class Staging:
         index.
         """
 
-        def value(at: int) -> str:  # The checksum must be the same in every time zone.
+        # Convert a TIMESTAMP to Unix time, because the checksum must be the same in every time
+        # zone.
+        def value(at: int) -> str:
             column = self._column(alias, at)
             return f"UNIX_TIMESTAMP({column})" if self._columns[at].type == "timestamp" else column
 

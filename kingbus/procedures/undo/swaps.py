@@ -32,15 +32,17 @@ _SAMPLE_BYTES_MAX: Final = 64 << 20
 def check_swaps(
     history: History, session: Session, logged: LoggedTable, decoders: Decoders, others: GtidSet
 ) -> Iterator[DataMigration]:
-    """Yield a data migration for each table copy that was made by hand or may have skipped a
-    column.
+    """Yield a DataMigration for each copy that has replaced the table since the mistake, if the
+    copy was made by hand or may have skipped a column.
+
+    The undo cannot repeat such copying for the rows that it restores.
     """
     table, timeline = logged.shape.table, decoders.timeline
     for copy in logged.course.copies:
         created, swap = (timeline.ddl[point].found for point in (copy.created, copy.swap.point))
         shadow = patterns_for([copy.shadow])
-        # A tool also repeats the application's single-row inserts, which are not part of the
-        # copying.
+        # Ignore single-row inserts if an online schema change tool made the copy, because those
+        # only repeat the application's inserts.
         min_rows = 2 if copy.is_by_tool else None
         hits = history.after(created, others, table=shadow, kind=INSERT, min_rows=min_rows)
         chunks: list[Found] = [
@@ -127,7 +129,8 @@ def _is_default(session: Session, logged: LoggedTable, column: str, value: str) 
     query = f"SELECT DEFAULT({column}) <=> {value} FROM {in_sql(logged.shape.table)} LIMIT 1"  # noqa: S608
     try:
         return any(is_default for (is_default,) in session.ask(query))
-    except ServerRefusedError:  # The column has no default, or its default is an expression.
+    # The server rejects DEFAULT() if the column has no default, or if its default is an expression.
+    except ServerRefusedError:
         return False
 
 

@@ -49,8 +49,8 @@ class TableWork:
     ) -> None:
         """Set up the undo of one table.
 
-        `permit` is called whenever `fired` gains a kind of statement, and raises if its triggers
-        must not run.
+        `permit` is called before the undo runs an additional kind of statement (such as a
+        correcting UPDATE), and raises an error if the triggers of that statement must not run.
         """
         self.logged = logged
         self.shape = logged.shape
@@ -63,8 +63,8 @@ class TableWork:
         self.has_replaced_rows = False
         """Whether a key value has passed from one row to another. `load` sets this flag."""
         self.written_children: list[ForeignKey] = []
-        """The foreign keys of child tables that were written since the mistake, if
-        `has_replaced_rows`.
+        """The foreign keys of the child tables that were written since the mistake. The list is
+        filled only if a key value has passed from one row of this table to another.
         """
         self.is_unscanned = False
         """Whether a dry run has given up comparing a table without a key."""
@@ -154,7 +154,8 @@ class TableWork:
                 yield from self.stage.values(number, change)
 
         self._session.run(f"USE {quoted(self.shape.table.schema)}")
-        # Strict mode rejects some existing types, such as an ENUM with a duplicate member.
+        # Turn strict SQL mode off while creating the temporary tables, because it rejects some
+        # existing types, such as an ENUM with a duplicate member.
         self._session.run(LAX_MODE)
         self._create_stages()
         self._session.run(STRICT_MODE)
@@ -319,7 +320,9 @@ class TableWork:
         return {number for query in queries for (number,) in self._session.ask(query)}
 
     def read(self, query: str) -> Iterator[tuple[Any, ...]]:
-        """Run a dry run's query in short parts, and yield its rows."""
+        """Run a query of a dry run over small ranges of rows, and yield its result rows. Short
+        statements do not keep a concurrent ALTER TABLE waiting.
+        """
         for part in self.stage.in_parts(query):
             yield from self._session.ask(part)
 
@@ -403,7 +406,8 @@ class TableWork:
         def replace(among: Sequence[int]) -> Sequence[str]:
             return stage.delete_wrong(among), stage.insert_lacking(among)
 
-        # A trigger that writes would treat a replaced row as deleted, and remove its related rows.
+        # Delete and reinsert a row only if no DELETE or INSERT trigger writes other rows, because
+        # such a trigger would treat the row as deleted and remove its related rows.
         may_replace = not (self._may_write(DELETE) or self._may_write(INSERT))
         for way in (update, replace) if may_replace else (update,):
             # A missing row may exist under another key that a trigger assigned, so do not insert it

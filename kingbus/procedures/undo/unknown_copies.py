@@ -25,7 +25,8 @@ _SHARED_MIN: Final = 0.8
 def find_originals(
     mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue, ask: Ask
 ) -> dict[Table, list[TableStructure]]:
-    """Find the possible originals of each table that separate transactions have filled.
+    """Find, for each table that some of the transactions to undo fill on their own, the similar
+    tables from which its rows may have been copied.
 
     Raise KingbusError if such a table has since replaced another table.
     """
@@ -64,9 +65,10 @@ def find_originals(
 
 
 def check_copies(plan: Plan) -> None:
-    """Raise KingbusError if the undo would remove rows from a copy but not from its original.
+    """Raise KingbusError if the undo would delete rows from a copy of a table, such as that of an
+    online schema change, while the rows stay in the original table.
 
-    The plan's tables must be loaded.
+    The rows to undo must already be loaded into the temporary tables.
     """
     works = {work.shape.table: work for work in plan.tables}
     for table, originals in plan.originals.items():
@@ -81,8 +83,10 @@ def check_copies(plan: Plan) -> None:
 
 
 def _separately_filled_tables(mistake: Mistake) -> Iterator[Table]:
-    """Yield the tables with inserts that some transactions change alone, and others do not
-    change.
+    """Yield the tables that may be the target of a table copy.
+
+    Such a table receives inserts, is the only table of at least one transaction to undo, and is not
+    changed by all of these transactions.
     """
     if len(mistake.uses) < 2:
         return
@@ -117,7 +121,9 @@ def _count_shared(work: TableWork, shape: TableStructure, other: TableWork | Non
             conditions.append(f"{theirs} = {value}")
         elif own[name] == (column.declared, column.charset) and not column.is_generated:
             if other and other.stage.moves([name]):
-                continue  # The mistake's update may not have reached the copy yet.
+                # Do not compare a column that the mistake updated, because the update may not have
+                # reached the copy yet.
+                continue
             conditions.append(is_same(work.logged.columns[places[name]], theirs, value))
     query, count = work.stage.count_removed_in(in_sql(shape.table), " AND ".join(conditions)), 0
     for removed, shared in work.read(query):

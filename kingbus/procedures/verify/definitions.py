@@ -37,7 +37,7 @@ class Column:
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Column":
-        """Convert a row of `information_schema.columns`."""
+        """Build a column definition from a row of `information_schema.columns`."""
         kind, declared = (
             row[name].replace("geomcollection", "geometrycollection")
             for name in ("DATA_TYPE", "COLUMN_TYPE")
@@ -146,7 +146,8 @@ def read_definition(server: Server, table: Table) -> Definition | None:
     found = ask("tables", "table_type, engine")
     if not found or found[0]["TABLE_TYPE"] == "VIEW":
         return None
-    # Unlike `information_schema`, this fails for a locked or damaged table, and says why.
+    # Read the indexes with SHOW INDEX, because, unlike `information_schema`, that statement fails
+    # for a locked or damaged table and says why.
     keys = server.ask(f"SHOW INDEX FROM {sql_name(table.schema)}.{sql_name(table.name)}")
     rows = sorted(ask("columns"), key=lambda row: row["ORDINAL_POSITION"])
     period = [row for row in rows if row.get("GENERATION_EXPRESSION") == "ROW START"]
@@ -163,7 +164,9 @@ def read_definition(server: Server, table: Table) -> Definition | None:
 
 
 def _index(parts: list[dict[str, Any]]) -> Index | None:
-    """Convert the rows of SHOW INDEX for one index; None if no query can use it for keys."""
+    """Build an Index from the rows that SHOW INDEX returns for one index. Return None for an
+    invisible, non-BTREE or functional index, which cannot be used to read the table in key order.
+    """
     first = parts[0]
     is_hidden = first.get("Visible") == "NO" or first.get("Ignored") == "YES"
     if is_hidden or first["Index_type"] != "BTREE" or not all(p["Column_name"] for p in parts):

@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 from typing import Final, Generic, TypeAlias, TypeVar
 
 SAMPLES_FOR_DIFFERENCE: Final = 24
-"""The number of samples that prove a difference. A value that merely goes back and forth is
-unlikely to differ this often at random moments.
+"""The number of repeated reads of both servers after which a value that never matched counts as
+different. A value that merely goes back and forth is unlikely to differ this often at random
+moments.
 """
 _WEIGHT_OF_QUIET_SAMPLE: Final = 8
 _REMEMBERED_MAX: Final = 500
@@ -23,7 +24,9 @@ Rows: TypeAlias = Mapping[_K, Sequence[Hashable]]
 
 
 def weight(*, is_quiet: bool) -> int:
-    """Return how much a sample counts. It is quiet if nothing was committed while it was read."""
+    """Return how much one read of both servers counts towards proving a difference. The read counts
+    more if the source committed nothing meanwhile (`is_quiet`).
+    """
     return _WEIGHT_OF_QUIET_SAMPLE if is_quiet else 1
 
 
@@ -34,7 +37,9 @@ class _Cell:
     seen: tuple[set[Hashable], set[Hashable]] = field(default_factory=lambda: (set(), set()))
     last: tuple[Hashable, Hashable] | None = None
     mismatches: int = 0
-    """The weight of the samples that showed two different values at a common position."""
+    """The weighted number of reads in which the two servers had different values at the same GTID
+    position.
+    """
 
     def remember(self, values: tuple[Hashable, Hashable]) -> None:
         for seen, value in zip(self.seen, values, strict=True):

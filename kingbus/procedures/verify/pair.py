@@ -25,13 +25,18 @@ STATEMENT_SECONDS_MAX: Final = 3600.0
 _STOPPED_SECONDS_MAX: Final = 3.0
 _SHORT_LAG_SECONDS: Final = 0.05
 _WORK_SECONDS: Final = 1.0
-"""How long chunks are read without a pause before a lagging replica is given time to catch up."""
+"""The number of seconds for which table rows are compared without a pause before a lagging replica
+is given time to catch up.
+"""
 _WATCH_SECONDS: Final = 0.2
 _UNWATCHED_SECONDS_MAX: Final = 0.7
-"""How long a statement may run if the user cannot see whether another session waits for it."""
+"""The number of seconds that a checksum query may run if the user lacks the PROCESS privilege, and
+so cannot see whether the query blocks another session.
+"""
 _SESSION: Final = (
     "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 2"
-    # Otherwise, reading information_schema would write cached statistics.
+    # Disable MySQL 8's cache of table statistics, because reading information_schema would
+    # otherwise write to that cache.
     " /*!80003 , information_schema_stats_expiry = 0 */"
 )
 _LOCKING_SESSION: Final = (
@@ -56,7 +61,8 @@ class LagError(KingbusError):
 
 
 class Pair:
-    """The verified server and the reference server, in this order. All methods block.
+    """The two servers whose data is compared: the verified server and the reference server, in this
+    order. All methods block.
 
     `source` may be one of the two, or a third server. It is None if the source is down.
     """
@@ -65,7 +71,7 @@ class Pair:
         self._bar = bar
         self._caught_up_at = 0.0
         self.run_seconds = 0.0
-        """How long the last call of `run` took."""
+        """The number of seconds that the last pair of queries (`run`) took."""
         self.servers = servers
         self.source = source
         self.is_mariadb = servers[0].dialect().is_mariadb
@@ -73,7 +79,7 @@ class Pair:
         self.packet_bytes = min(int(_variable(each, "max_allowed_packet")) for each in servers)
         self.sees_sessions = all(each.grants().allow("PROCESS") for each in servers)
         self.lag_seconds = 0.0
-        """How long the servers took to catch up before the last sample."""
+        """The number of seconds that the two servers last needed to catch up with the source."""
         self._ids = [int(each.rows("SELECT CONNECTION_ID()")[0][0]) for each in servers]
         self._watchers = [each.twin() for each in servers]
         self._threads = ThreadPoolExecutor(len(servers))
@@ -127,7 +133,8 @@ class Pair:
         return found, self._position() == position
 
     def first_sample(self, read: Callable[[], _T]) -> tuple[_T, bool]:
-        """Sample like `sample`, but wait for a lagging replica only after each second of work.
+        """Read both servers like `sample`, but wait for a lagging replica only about once a second,
+        which is faster.
 
         The result can prove that rows are equal, but not that they differ.
         """
@@ -191,7 +198,8 @@ class Pair:
         finally:
             timer.cancel()
             holder.close()
-            # Give the application's writers as much time as they were blocked.
+            # Pause for as long as the rows were locked, so that the application's writers get as
+            # much time as they were blocked.
             time.sleep(min(time.monotonic() - begun, LOCK_SECONDS_MAX))
 
     def has_unconfirmed_commit(self) -> bool:
@@ -207,7 +215,9 @@ class Pair:
         return {session for (session,) in rows}
 
     def _position(self) -> GtidSet:
-        """Read a position that includes every transaction that either server can show now."""
+        """Read a GTID set that includes every transaction whose changes either of the two compared
+        servers can show now.
+        """
         if self.source is None:
             return self._applied(self.servers[0]).union(self._applied(self.servers[1]))
         if self.is_mariadb:

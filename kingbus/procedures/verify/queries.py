@@ -18,8 +18,8 @@ Key: TypeAlias = tuple[str | None, ...]
 
 BUCKETS: Final = 1024
 COLUMN_BYTES_MAX: Final = 280
-"""The most bytes that one column adds to a row's encoding, which must fit in
-`max_allowed_packet`.
+"""The maximum number of bytes that one column adds to the string from which a row's hash is
+computed. That string must fit in `max_allowed_packet`.
 """
 _INLINE_BYTES_MAX: Final = 255
 _NUMBERS: Final = frozenset(("tinyint", "smallint", "mediumint", "int", "bigint", "decimal"))
@@ -94,8 +94,10 @@ class Queries:
         self._bucket = f"CRC32({_encoding(self.key or self.columns)}) % {BUCKETS}"
 
     def chunk_end(self, after: Key | None, rows: int) -> str:
-        """Build a query for the last key of the next chunk of `rows` rows. It is empty for the last
-        chunk.
+        """Build a query for the key at which the next chunk of the table ends, `rows` rows after
+        the key `after`.
+
+        Tables are compared chunk by chunk. The query returns no row if fewer rows remain.
         """
         names = ", ".join(sql_name(column.name) for column in self.order)
         return (
@@ -104,7 +106,8 @@ class Queries:
         )
 
     def between(self, after: Key | None, last: Key | None) -> str:
-        """Write the condition for a chunk. None leaves that end open.
+        """Build the WHERE condition for the rows whose key is greater than `after` and at most
+        `last`. A limit of None is left out.
 
         The condition for the rows after a key is the exact complement of that for the rows up to
         the key, so every row is in some chunk, whichever keys a server has.
@@ -138,7 +141,9 @@ class Queries:
         )
 
     def in_buckets(self, chunk: str, buckets: Iterable[Key]) -> str:
-        """Narrow a chunk's condition down to some of its buckets."""
+        """Extend the WHERE condition for a range of rows so that it selects only the rows in these
+        hash buckets.
+        """
         return f"{chunk} AND {self._bucket} IN ({', '.join(str(it[0]) for it in buckets)})"
 
     def row_hashes(self, chunk: str, limit: int) -> str:
@@ -173,18 +178,22 @@ def _encoding(columns: Sequence[Column]) -> str:
 
 
 def _encoded(column: Column) -> str:
-    """Write the arguments of CONCAT_WS for one column, which are all NULL if the column is."""
+    """Build the CONCAT_WS arguments that serialize one column for a row's hash. All arguments are
+    NULL if the column is NULL.
+    """
     name, kind = sql_name(column.name), column.kind
     if kind in _NUMBERS or kind in _PRINTED:
         return f"{name} + 0" if column.is_zerofill else name
     if kind in _ORDINALS:
         return f"CAST({name} AS UNSIGNED)"
     if kind in {"float", "double"}:
-        # A POINT stores the exact bits of its coordinates, whereas a number may be printed rounded.
+        # Hash a float as a POINT, because a POINT stores the exact bits of its coordinates, whereas
+        # a number may be printed rounded.
         return f"POINT({name}, 0)"
     if kind == _OLD_JSON:
         return _encoded_old_json(name)
-    # Unlike CAST and CONCAT, SHA2 takes a value that is larger than `max_allowed_packet`.
+    # Pass the value directly to SHA2, because, unlike CAST and CONCAT, SHA2 accepts a value that is
+    # larger than `max_allowed_packet`.
     digest = f"CAST(SHA2({name}, 256) AS BINARY)"
     if kind not in _STRINGS:
         return digest

@@ -61,7 +61,9 @@ class VerifyOptions:
 
 @dataclass(slots=True)
 class Report:
-    """The result of a run. `recorded` is a sentence that says what the cluster has recorded."""
+    """The result of `kingbus instance verify`. `recorded` is a sentence that says whether the relay
+    cluster has stored the result.
+    """
 
     address: str
     against: str
@@ -101,7 +103,9 @@ class Verification:
             pair = stack.enter_context(closing(Pair(servers, source, self._bar)))
             try:
                 self._compare(pair)
-                pair.catch_up()  # The applier may have stopped at a row that looked equal.
+                # Wait for replication once more, because the replica's applier may have stopped at
+                # a row that looked equal.
+                pair.catch_up()
                 if [it.started() for it in servers] != [it.started for it in facts]:
                     self._report.error = "a server was restarted during the comparison"
             except (ServerError, LagError) as error:
@@ -147,11 +151,11 @@ class Verification:
         )
 
     def _report_observations(self, servers: list[Server]) -> int:
-        """Report both servers' last restarts and current filters, so the relay can mark them as
-        suspect.
+        """Report the restarts and replication filters of both servers to the relay, which may mark
+        a server as suspected of having diverged.
 
-        Return the number of the verified server's latest suspect mark, so that this run does not
-        clear a later mark.
+        Return the number of the verified server's latest mark, so that this run does not clear a
+        later mark.
         """
         channel, api = self._options.channel, self._member.api
         nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]

@@ -27,11 +27,13 @@ EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = (
 )
 KEYS_SHOWN_MAX: Final = 5
 _ATTEMPTS_MAX: Final = 8
-"""How many consecutive times a chunk may fail, as happens while the table is altered."""
+"""How many consecutive times the checksum query for a range of rows may fail, as happens while the
+table is altered.
+"""
 _UNDECIDED_SECONDS_MAX: Final = 30.0
 _FRUITLESS_SAMPLES_MAX: Final = 3 * SAMPLES_FOR_DIFFERENCE
-"""The most samples without progress. It allows for samples that prove nothing because the rows were
-just written.
+"""The maximum number of repeated reads of both servers that may decide no row as equal or
+different. The limit allows for reads that prove nothing because the rows were just written.
 """
 _FIRST_CHUNK_ROWS: Final = 1000
 _CHUNK_ROWS_MAX: Final = 200_000
@@ -113,8 +115,8 @@ class TableComparison:
         if len(own.columns) * COLUMN_BYTES_MAX > self._pair.packet_bytes:
             raise _UndecidedError("max_allowed_packet is too small for this many columns")
         queries = Queries(own, other, [server.dialect() for server in self._pair.servers])
-        # Start over only if the chunk order changed. After other DDL, the finished chunks are still
-        # valid.
+        # Start the table over only if the index by which it is read has changed. After other DDL,
+        # the ranges that were already compared are still valid.
         if queries.order != self._order:
             self._order, self._after, verdict.rows = queries.order, None, 0
         verdict.keys = []
@@ -151,7 +153,9 @@ class TableComparison:
             _pause()
 
     def _compare_chunks(self, queries: Queries) -> bool:
-        """Compare the remaining chunks up to the first that differs. Return whether none does."""
+        """Compare the checksums of the table's remaining key ranges, and stop at the first range
+        that differs. Return True if all ranges are equal.
+        """
         goal = _CHUNK_SECONDS if self._engines == {"INNODB"} else _BLOCKING_CHUNK_SECONDS
         while True:
             last = None
@@ -182,7 +186,9 @@ class TableComparison:
             self._chunk_rows = max(1, min(int(self._chunk_rows * goal / seconds), _CHUNK_ROWS_MAX))
 
     def _compare_buckets(self, queries: Queries, chunk: str) -> bool:
-        """Narrow a chunk down to the rows that look different, and judge those rows."""
+        """Find the rows that look different in a key range whose checksums differ, and read them
+        again to decide. Return True if all of them turn out to be equal.
+        """
         if not queries.key:
             return self._compare_without_key(queries, chunk)
         buckets = _unequal(self._settled(queries.bucket_totals(chunk)), 1)

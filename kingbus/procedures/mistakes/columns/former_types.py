@@ -160,5 +160,7 @@ def _text_loss_reason(old: Definition, new: Definition) -> str:
 
 
 def keeps_members(old: Sequence[str | None], new: Sequence[str | None]) -> bool:
-    """Whether each member of an ENUM or a SET has kept its number."""
+    """Tell whether each member of an ENUM or a SET has the same number in the new column definition
+    as in the old definition.
+    """
     return None not in old and old == new[: len(old)]

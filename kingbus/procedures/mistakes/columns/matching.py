@@ -34,7 +34,7 @@ from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, column
 
 _CONDITIONS_MAX: Final = 8
 _PADS_CHARS: Final = 1 << 31
-"""PAD_CHAR_TO_FULL_LENGTH in `sql_mode`."""
+"""The bit of PAD_CHAR_TO_FULL_LENGTH in the `sql_mode` that a Query event records."""
 _DROPPED_COLUMN: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
 _ZERO_TIME: Final = "'0000-00-00 00:00:00'"
 _IMPLICIT: Final = {
@@ -202,7 +202,9 @@ class _Mapper:
         return bool(self._conversions) and now.charset != "binary"
 
     def _unchanged(self, column: ColumnHistory, logged: Column) -> Definition:
-        now = self._current_definition(column)  # A new primary key makes its columns NOT NULL.
+        # Take the nullability from the table map if DDL has changed the primary key, because a new
+        # primary key makes its columns NOT NULL.
+        now = self._current_definition(column)
         return replace(now, is_nullable=logged.is_nullable) if self._changes_key else now
 
     # -- values -----------------------------------------------------------------------------
@@ -340,7 +342,9 @@ class _Mapper:
             is_required = spec.is_nullable is False or not (is_modified or now.is_nullable)
             value = _IMPLICIT.get(spec.type) if is_required else "NULL"
             if spec.type == "timestamp" and is_modified and not spec.is_nullable:
-                value = None  # The value depends on explicit_defaults_for_timestamp.
+                # Treat the value of the added TIMESTAMP column as unknown, because it depends on
+                # explicit_defaults_for_timestamp.
+                value = None
         reason = ""
         if value is None:
             reason = "was filled with values that are not in the log"

@@ -16,8 +16,9 @@ MOVED_MAX: Final = 8
 Order: TypeAlias = tuple[ColumnHistory | None, ...]
 """An order of columns, in which None stands for a column that was dropped or is irrelevant."""
 _State: TypeAlias = tuple[int, frozenset[ColumnHistory], int]
-"""A search state: the count of unmoved columns placed, the moved columns left, and the count of
-dropped columns left.
+"""A state in the search for a table's former column order. It consists of the number of unmoved
+columns that have a position, the moved columns that still need a position, and the number of
+dropped columns that still need a position.
 """
 
 

@@ -20,7 +20,8 @@ def added_times(course: SchemaHistory, timeline: Timeline) -> Iterator[tuple[str
         query = timeline.ddl[step.point].query
         assert query is not None
         zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
-        # An online schema change gives each row the time at which that row was copied.
+        # Find out whether an online schema change added the column. Each row then has the time at
+        # which it was copied, and not the time of the ALTER TABLE.
         is_copied = any(map(step.statement.may_name, course.shadows))
         if spec.is_stamped and spec.type in {"datetime", "timestamp"} and not is_copied:
             moment = datetime.fromtimestamp(EventHeader.decode(query.head).timestamp, UTC)

@@ -18,13 +18,17 @@ from kingbus.rows.exact_rows import Image, Rows
 Step = tuple[Image, Image]
 """The images of a row before and after one change. An image is empty if the row does not exist."""
 Turn = tuple[int, list[Step]]
-"""A list of row changes, preceded by the number of the mistake's transactions begun up to then."""
+"""A list of row changes with its position in the binlog, which is given as the number of
+transactions to undo that have begun up to that position.
+"""
 
 _INDEX_OLD: Final = "CREATE INDEX IF NOT EXISTS o ON r (old)"
 
 
 class LaterStep(NamedTuple):
-    """A row change (`Step`) made by a later transaction, which is not being undone."""
+    """The before-image and after-image of a row change that a later transaction made. The undo does
+    not revert that transaction.
+    """
 
     before: Image
     after: Image
@@ -44,7 +48,9 @@ class LaterOutcome(IntEnum):
     """The effect of later transactions on a row that the mistake changed."""
 
     LEFT = 0
-    """The row was not changed, or only in columns that the mistake did not change."""
+    """Later transactions did not change the row, or changed only columns that the undo does not
+    restore.
+    """
     REWRITTEN = 1
     """The row was changed again. If it now looks as the mistake left it, a later transaction did
     that.
@@ -69,15 +75,19 @@ class Change(NamedTuple):
     transactions.
     """
     is_replaced: bool = False
-    """Whether another row has taken this row's key, so that all columns must be compared."""
+    """Whether another row has taken this row's primary key, in which case the undo must compare all
+    columns instead of only the changed columns.
+    """
     copies: int = 1
     """In a table without a key, the number of equal rows, each of which has its own `Change`."""
     copy: int = 0
-    """The index of this row among the equal rows that `copies` counts."""
+    """In a table without a key, the index of this row among the identical rows that the mistake
+    added or removed.
+    """
     fate: int = LaterOutcome.LEFT
     is_tied: bool = False
-    """Whether the row may be one of the rows that took each other's keys; see
-    `KeyedRows.is_entangled`.
+    """Whether the row may belong to a group of rows that took each other's keys. Such a group must
+    be undone completely or not at all.
     """
     is_written: bool = False
     """Whether later transactions updated the row's other columns, perhaps based on the wrong
@@ -97,16 +107,22 @@ def steps_of(rows: Rows) -> Iterator[Step]:
 
 
 def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
-    """Return the net change after one more step. `clocks` lists the columns that every update
-    sets.
+    """Merge one more change of a row into the row's net change so far, and return the new net
+    change.
+
+    `clocks` lists the indexes of the timestamp columns that every update sets.
     """
     before, after = step
     former, is_broken = list(change.former), change.is_broken
     for at, (left, found) in enumerate(zip(change.left, before, strict=True)):
         if found and found != left:
             if former and (former[at] == left or at in clocks):
-                former[at] = found  # Another transaction wrote this value, so the undo keeps it.
-            elif left:  # A column that was added since has no earlier value to compare with.
+                # Another transaction wrote this value between two of the transactions to undo, so
+                # the undo keeps the value.
+                former[at] = found
+            # Report a conflict only if an earlier value is known, which is not the case for a
+            # column that was added since.
+            elif left:
                 is_broken = True
     after = [new or old for new, old in zip(after, change.left, strict=False)]
     return Change(former, after, is_broken, fate=change.fate, is_written=change.is_written)
@@ -144,18 +160,21 @@ class KeyedRows:
         self._has_later = False
 
     def changes(self, steps: Iterable[Step]) -> Iterator[Change]:
-        """Yield the net change of each row, given the steps in log order."""
+        """Yield the net change of each row, from its first before-image to its last after-image.
+        `steps` must list the individual row changes in binlog order.
+        """
         with closing(temporary_database()) as rows:
             self._has_later = False
-            # A row has three keys: `old` before the mistake, `new` after it, and `now` after later
-            # steps.
+            # Track three key values for each row: `old` from before the mistake, `new` from after
+            # the mistake, and `now` from after the later transactions.
             rows.execute(
                 "CREATE TABLE r (old, new UNIQUE, now, former, latter, broken, fate, written)"
             )
             for kind, run in groupby(steps, type):
                 is_later = issubclass(kind, LaterStep)
                 if is_later and not self._has_later:
-                    # Building the indexes only now is faster than maintaining them from the start.
+                    # Build the SQLite indexes only when the first later change arrives, which is
+                    # faster than maintaining them from the start.
                     self._has_later = True
                     rows.execute(_INDEX_OLD)
                     rows.execute("CREATE INDEX IF NOT EXISTS n ON r (now) WHERE now IS NOT NULL")
@@ -163,7 +182,8 @@ class KeyedRows:
                 for step in run:
                     take(rows, step)
             rows.execute(_INDEX_OLD)
-            # Of several rows that once had one key, only the newest can get it back.
+            # If several rows once had the same key, mark all but the newest as conflicting, because
+            # only one row can get the key back.
             rows.execute(
                 "UPDATE r SET broken = 1 WHERE EXISTS"
                 " (SELECT 1 FROM r s WHERE s.old = r.old AND s.rowid > r.rowid)"
@@ -201,7 +221,7 @@ class KeyedRows:
         )
 
     def _take_later(self, rows: sqlite3.Connection, step: Step) -> None:
-        """Record how a later transaction's step affects the mistake's rows.
+        """Record how a row change by a later transaction affects the rows that the undo restores.
 
         A different row that has used a deleted row's key only temporarily does not block the undo.
         """
@@ -223,10 +243,13 @@ class KeyedRows:
                 self.reused = self.reused or start.replace("\t", ", ")
             if now and now == start:
                 key, is_hit = end, not is_left or end != start
-            # The key was free, so a cascade must have removed the tracked row without logging it.
+            # A later change gave the tracked row's key to another row, so a cascade must have
+            # removed the tracked row without logging it.
             elif now and now == end:
                 key, is_hit = None, True
-            else:  # The row may have been restored, for example by an undo.
+            # Check whether the later change restored the row's former values, as an earlier undo
+            # would.
+            else:
                 key, is_hit = now, bool(old) and _is_like(change.former, step[1])
             if is_hit:
                 fate = LaterOutcome.REWRITTEN if key in {None, old, new} else LaterOutcome.MOVED

@@ -14,7 +14,9 @@ from kingbus.statements.statement import Table
 
 
 class Decoders:
-    """Decoders that turn rows from any point of the timeline into images of today's `columns`."""
+    """A cache of decoders that convert row events, even those logged before an ALTER TABLE, into
+    row images of the tables' current `columns`.
+    """
 
     def __init__(
         self,
@@ -52,7 +54,9 @@ class Decoders:
     def mapping(
         self, table: Table, table_map: bytes, point: int, only: tuple[str, ...]
     ) -> ColumnMap | None:
-        """Match a table map's columns with today's; None if the table has had no DDL since."""
+        """Match the columns of a table map event with the table's current columns. Return None if
+        the table has had no DDL since the event.
+        """
         logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
         course = self.timeline.course(Table(logged.schema, logged.name), point)
         mapping = map_columns(course, logged, self._columns[table], only) if course.steps else None

@@ -15,17 +15,19 @@ from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table
 
 
 class IndirectWrites:
-    """Collects the tables and functions that later statements use. Call `take` in log order.
+    """Collects the tables and functions that later SQL statements use, to find writes through
+    views, triggers and stored functions. Call `take` in binlog order.
 
-    Each name is stored with the turn of its last use, which is the number of the mistake's
-    transactions before that use.
+    Each name is stored with the position of its last use, counted as the number of transactions to
+    undo that precede the use.
     """
 
     def __init__(self) -> None:
         self._written: dict[Table, int] = {}
         self._read: dict[Table, int] = {}
         self._called: dict[Table, int] = {}
-        # The tables that were created in this log and have no trigger so far.
+        # This set contains the tables that were created in the scanned part of the binlog and have
+        # no trigger so far.
         self._plain: set[Table] = set()
         self._doubts: dict[str, int] = {}
 
@@ -43,8 +45,11 @@ class IndirectWrites:
             self._define(statement)
 
     def found(self, catalogue: Catalogue) -> Iterator[tuple[int, str]]:
-        """Yield each turn in which a statement may have changed any table, with what the statement
-        did.
+        """Yield a description of each statement that may have changed any table through a view, a
+        trigger or a stored function.
+
+        Each description is preceded by the number of transactions to undo that were logged before
+        the statement.
         """
         yield from ((turn, text) for text, turn in self._doubts.items())
         for verb, uses, ask in (
@@ -61,7 +66,9 @@ class IndirectWrites:
         replaces = verb == "DROP" or "REPLACE" in statement.options
         if subject is not None and what == "TRIGGER":
             self._forget_plain(statement.tables)
-            if replaces:  # The statement does not name the table of the former trigger.
+            # Suspect all written tables of the schema, because a statement that drops or replaces a
+            # trigger does not name the former trigger's table.
+            if replaces:
                 schema = Table(subject.db, ALL_TABLES)
                 self._mark_dropped(self._written, [schema], "whose schema has lost a trigger since")
         elif subject is not None and what == "FUNCTION":

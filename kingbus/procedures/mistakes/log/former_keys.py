@@ -42,8 +42,10 @@ def drops_no_cascade(timeline: Timeline, point: int, parents: Collection[Table])
 def had_no_cascade(
     timeline: Timeline, child: Table, point: int, parents: Collection[Table]
 ) -> bool:
-    """Tell whether the log has the whole history of `child`, and it shows no cascade from
-    `parents`.
+    """Tell whether the binlog proves that the table `child` had no foreign key that cascaded
+    deletes from the tables `parents`.
+
+    The proof needs all DDL of the table, from its CREATE TABLE up to the DDL index `point`.
     """
     if timeline.course(child, point).former is None:
         return False
@@ -101,7 +103,9 @@ def _key_types(timeline: Timeline, catalogue: Catalogue, table: Table) -> dict[s
 
 
 def are_added_since(timeline: Timeline, point: int, keys: Sequence[ForeignKey]) -> bool:
-    """Tell whether each of these foreign keys was added by DDL after `point`."""
+    """Tell whether each of these foreign keys was added by a DDL statement at index `point` or
+    later, so that an earlier DELETE cannot have cascaded through it.
+    """
 
     def is_added(key: ForeignKey) -> bool:
         child = timeline.former(key.child, point)

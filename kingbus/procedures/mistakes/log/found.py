@@ -22,7 +22,7 @@ def gtids_of(found: Iterable[Found]) -> GtidSet:
 
 
 def is_among(found: Found, gtids: GtidSet) -> bool:
-    """Tell whether a set contains a transaction."""
+    """Tell whether the GTID set contains the GTID of this transaction from a binlog search."""
     return gtids.contains_gtid(*_parse_gtid(found))
 
 

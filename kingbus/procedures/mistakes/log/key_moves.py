@@ -23,7 +23,9 @@ from kingbus.statements.statement import DELETE
 class KeyChanger(Enum):
     MISTAKE = auto()
     UNDO = auto()
-    """An earlier undo, of this mistake or of another."""
+    """The key was changed by an earlier run of `kingbus recover undo`, for the same transactions or
+    for others.
+    """
     OTHERS = auto()
 
 
@@ -37,7 +39,9 @@ class KeyMove(NamedTuple):
     turn: int
     mover: KeyChanger
     digest: bytes
-    """A hash of the row's values with the new key, or else with the old one."""
+    """A hash of the row's values after the change, or before the change if the row no longer has a
+    key. The hash recognizes a row that later returns.
+    """
 
 
 def key_moves(
@@ -49,7 +53,8 @@ def key_moves(
     """
     if why := later.unread.get(key.parent):
         raise InexactError(why)
-    # The timeline points from which only the key's columns can be followed.
+    # Remember the positions in the DDL history at which a later ALTER TABLE leaves only the key's
+    # columns decodable.
     doubtful: set[int] = set()
     for run, mover in _runs(key, mistake, later):
         only = key.referenced if run.point in doubtful else ()
@@ -71,7 +76,8 @@ def key_moves(
                 old = old if all(old) else ()
                 values = "\t".join(compress(whole if new else before, stored))
                 if new and (only or key.parent in decoders.only):
-                    # A subset of the columns cannot prove that the same row has come back.
+                    # Hash no values if only some columns were decoded, because a subset of the
+                    # columns cannot prove that the same row has come back.
                     values = ""
                 yield KeyMove(old, new, run.turn, mover, hashlib.sha256(values.encode()).digest())
 

@@ -9,7 +9,7 @@ from kingbus.procedures.mistakes.shapes import quoted
 from kingbus.rows.definitions import Ask, Definition
 
 Key = tuple[str, ...]
-"""The literals of a key's columns."""
+"""The value of a key, as one SQL literal for each of the key's columns."""
 
 _STATEMENT_BYTES: Final = 1 << 16
 
@@ -42,13 +42,16 @@ class KeyWeights:
         return literals
 
     def _weigh_texts(self, column: Definition, literals: Sequence[str]) -> Iterator[str]:
-        # Even without PAD SPACE, a VARCHAR with trailing spaces can refer to a CHAR.
+        # Strip trailing spaces, because a VARCHAR with trailing spaces can refer to a CHAR through
+        # a foreign key even without PAD SPACE.
         texts = (f"RTRIM({_collated(each, column)})" for each in literals)
-        # Other characters can weigh the same as a space, as the no-break space often does.
+        # Also trim trailing characters that have the same collation weight as a space, as the
+        # no-break space often does.
         space = _weight(_collated("' '", column), column)
         ((digits,),) = self._ask(f"SELECT HEX({space})", ())
         weights = (f"TRIM(TRAILING X'{digits}' FROM {_weight(each, column)})" for each in texts)
-        # A digest, because weights can be many times as long as their text.
+        # Fetch a hash of each collation weight, because a weight can be many times as long as its
+        # text.
         terms = [f"IFNULL(SHA2({each}, 224), '-')" for each in weights]
         count = max(1, _STATEMENT_BYTES // max(map(len, terms)))
         for at in range(0, len(terms), count):

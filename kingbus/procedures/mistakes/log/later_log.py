@@ -39,10 +39,11 @@ _FIRST_EVENTS: Final = frozenset(
 
 
 class LaterLog:
-    """The changes that other transactions made after the mistake's first transaction.
+    """Collects the row changes that other transactions made to the affected tables after the first
+    transaction to undo.
 
-    Feed the log to `cutter`. Rows that were logged and then rolled back count too, which can only
-    cause additional refusals.
+    Feed the binlog to `cutter`. Rows that were logged and then rolled back count too, which can
+    only cause additional refusals.
     """
 
     def __init__(self, mistake: Mistake, keys: Iterable[ForeignKey]) -> None:
@@ -50,8 +51,8 @@ class LaterLog:
         their parents.
         """
         self.tables = {table: use.turn for table, use in mistake.uses.items()}
-        """The watched tables, each with the number of the mistake's transaction from which it is
-        watched.
+        """The tables whose later changes are collected. Each value is the number, counted from 1,
+        of the transaction to undo after which the collecting starts.
         """
         for key in keys:
             if (use := mistake.uses[key.child]).kinds != {INSERT} or key.on_update:
@@ -64,8 +65,8 @@ class LaterLog:
         self._mistake = mistake
         self._spool = mistake.spool
         self._begun = self._spool.size
-        # Offsets in the spool: where the later log starts, then the start and end of each earlier
-        # undo.
+        # This list holds offsets in the temporary file of row events: first where the later
+        # transactions start, then the start and the end of each earlier undo.
         self._borders = [self._begun]
         self._ends: dict[Table, int] = {}
         self._detours = IndirectWrites()
@@ -85,8 +86,8 @@ class LaterLog:
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
 
     def check_indirect_writes(self, catalogue: Catalogue) -> None:
-        """Add to `unread` the tables that statements may have changed indirectly. Call it after
-        reading.
+        """Record in `unread` the tables that later statements may have changed through views,
+        triggers or stored functions. Call this method after the binlog has been read.
         """
         for turn, text in self._detours.found(catalogue):
             for table, since in self.tables.items():

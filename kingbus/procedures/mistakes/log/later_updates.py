@@ -37,7 +37,9 @@ class _Transaction:
     rows: int = 0
     columns: set[str] = field(default_factory=set)
     watched: dict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
-    """The rows in which the transaction has changed each watched column."""
+    """For each column that DDL has recently changed, the rows in which this transaction has updated
+    the column.
+    """
     has_other_purpose: bool = False
     is_undo: bool = False
 
@@ -52,12 +54,12 @@ class LaterUpdates(TransactionReader):
     def __init__(self, watched: Collection[str], names_of: NamesOf, *, is_mariadb: bool) -> None:
         super().__init__()
         self.backfill: tuple[str, list[str]] | None = None
-        """The first transaction that changed a watched column in several rows, or raised the total
-        to `BULK_ROWS`.
+        """The first transaction that looks like a backfill, with its columns. It updated a recently
+        altered column in several rows, or raised the total of such rows to `BULK_ROWS`.
         """
         self.single: tuple[str, list[str]] | None = None
-        """The first transaction that changed only watched columns of one row, as a row-by-row
-        backfill would.
+        """The first transaction that updated only recently altered columns of one row, as a
+        row-by-row backfill would, with those columns.
         """
         self.bulk: tuple[str, list[str]] | None = None
         """The first transaction that updated at least `BULK_ROWS` rows."""
@@ -66,12 +68,15 @@ class LaterUpdates(TransactionReader):
         self._is_mariadb = is_mariadb
         self._current = _Transaction()
         self._changed_rows: dict[str, set[int]] = defaultdict(set)
-        # Maps the hash of a row's current values to its first hash, which identifies the row.
+        # This dictionary maps the hash of a row's current values to the row's first hash, which
+        # identifies the row across updates.
         self._identities: dict[int, int] = {}
 
     @property
     def is_done(self) -> bool:
-        """Whether further transactions cannot change the verdict."""
+        """Whether a backfill or a bulk update has been found, so that no further transactions need
+        to be read.
+        """
         return bool(self.backfill if self._watched else self.bulk)
 
     def end(self) -> None:
@@ -117,7 +122,8 @@ class LaterUpdates(TransactionReader):
         current.has_other_purpose |= any(
             names.get(at) not in self._watched
             and mapped.columns[at].type not in TIME_TYPES
-            # An increase by one is probably a version counter or a flag.
+            # Ignore a column that increases by one, because it is probably a version counter or a
+            # flag.
             and _number(after[at]) != _number(before.get(at)) + 1
             for at in places
         )

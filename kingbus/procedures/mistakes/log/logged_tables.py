@@ -107,8 +107,8 @@ class LoggedTable:
         self.named = self.key or stored[:_NAMED_COLUMNS]
         """The indexes of the columns that identify a row in a report."""
         self.new_rows = NewRows(self.key, self.named, limit)
-        """The rows inserted since the mistake. Valid after `changes`, or after `frees_keys_later`
-        returned False.
+        """The rows that other transactions have inserted since the mistake. The attribute is filled
+        once `changes` has run, or once `frees_keys_later` has returned False.
         """
         self.clocks = {at for at, each in enumerate(self.columns) if _is_clock(each)}
         self.clocks -= set(self.key)
@@ -119,8 +119,8 @@ class LoggedTable:
         """
         self._referenced = {name for key in shape.children for name in key.referenced}
         self.parents: list[ParentKeys] = []
-        """A tracker for each parent table that has changed since. Each receives all of the
-        mistake's steps.
+        """One tracker for each parent table that has changed since the mistake. A tracker detects
+        whether a referenced key now belongs to a different parent row.
         """
         defined = {each.name.lower(): each for each in shape.columns if not each.is_hidden}
         for key in watched:
@@ -165,7 +165,9 @@ class LoggedTable:
         if not self.key:
             changes = keyless_changes(steps)
         elif is_plain and not self._later.has_rows_of(self.shape.table):
-            changes = (Change(*step) for step in steps)  # no row can occur twice
+            # A single transaction that only inserts or only deletes cannot change a row twice, so
+            # each row change is already a net change.
+            changes = (Change(*step) for step in steps)
         else:
             changes = self.rows.changes(steps)
         for each in changes:
@@ -194,9 +196,8 @@ class LoggedTable:
         )
 
     def _all_steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
-        """Merge the row changes of the mistake and of later transactions in log order.
-
-        Among changes with the same turn number, the mistake's changes come first.
+        """Merge the row changes of the transactions to undo and of all other transactions, in
+        binlog order.
         """
         turns = heapq.merge(
             self._mistake_steps_by_turn(advance),
@@ -251,8 +252,8 @@ class LoggedTable:
     def _images(
         self, runs: Sequence[RowEventRun]
     ) -> Iterator[tuple[RowEventRun, list[Image], list[Image]]]:
-        """Yield the before-images and after-images of each event. All runs must share one table
-        map.
+        """Decode groups of row events, and yield the before-images and after-images of each event.
+        All groups must have the same table map event.
         """
         decoder = self._decoders.of(self.shape.table, runs[0].table_map, runs[0].point)
         lacking = [at for at in self._filled if self._kept[at] in decoder.added]

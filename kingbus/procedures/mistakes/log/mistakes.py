@@ -20,7 +20,9 @@ from kingbus.texts import plain
 
 _NO_FOREIGN_KEY_CHECKS: Final = 2
 _CASCADES_ARE_LOGGED: Final = 16
-"""A row event flag that MySQL 9.6 and later set, unless `innodb_native_foreign_keys` is on."""
+"""The row event flag that says that foreign key cascades are logged as row events. MySQL 9.6 and
+later set it, unless `innodb_native_foreign_keys` is on.
+"""
 
 
 @dataclass(slots=True)
@@ -34,10 +36,14 @@ class TableChanges:
     turn: int = 0
     """The number of the mistake's first transaction that changed the table."""
     names: dict[int, Table] = field(default_factory=dict)
-    """The table's name at each timeline point at which the mistake changed it."""
+    """The names that the table had when the transactions to undo changed it, keyed by the number of
+    DDL statements before the change.
+    """
     start: int = 0
     end: int = 0
-    """The table's events lie between the offsets `start` and `end` in the spool file."""
+    """The table's row events lie between the offsets `start` and `end` in the temporary file of row
+    events.
+    """
 
     @property
     def point(self) -> int:
@@ -54,12 +60,14 @@ class Mistake(TransactionReader):
         super().__init__()
         self.timeline = timeline or Timeline()
         self.points = [self.timeline.start]
-        """The timeline point of each of the mistake's transactions, indexed by the transaction's
-        number.
+        """For each transaction to undo, the number of DDL statements that precede it. The list is
+        indexed by the transaction's number, counted from 1.
         """
         self.uses: dict[Table, TableChanges] = {}
         self.turns: dict[bytes, int] = {}
-        """Maps the GTID event of each transaction to its number (its turn), counted from 1."""
+        """The number of each transaction to undo, counted from 1 and keyed by the bytes of its GTID
+        event.
+        """
         self.spool = Spool(file, self.timeline)
         self.has_xa = False
         """Whether the mistake has an XA statement. An XA COMMIT changes rows without logging them

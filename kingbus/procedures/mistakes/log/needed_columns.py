@@ -10,8 +10,10 @@ from kingbus.statements.statement import UPDATE
 
 
 def skip_uncertain_columns(mistake: Mistake, shape: TableStructure, decoders: Decoders) -> None:
-    """Restrict a table's decoders to the columns that match with certainty, if the undo needs no
-    others.
+    """Exclude from decoding the columns that later DDL has made uncertain, if the undo of an UPDATE
+    does not need them.
+
+    The undo needs only the key columns and the columns that the UPDATE changed.
     """
     table, use = shape.table, mistake.uses[shape.table]
     course = mistake.course(table)

@@ -27,14 +27,16 @@ class NewRows:
     def __init__(self, key: Sequence[int], named: Sequence[int], limit: int) -> None:
         self.count = 0
         self.first: list[Image] = []
-        """The values of the `named` columns for the oldest new rows."""
+        """The identifying values of the oldest rows that were inserted since the mistake, which the
+        report lists.
+        """
         self._key = key
         self._named = named
         self._limit = limit
 
     def watch(self, steps: Iterable[Step]) -> Iterator[Step]:
-        """Yield the steps unchanged while tracking new rows, and set `count` and `first` at the
-        end.
+        """Pass the row changes through unchanged while tracking the rows that later transactions
+        insert. Set `count` and `first` when the changes are exhausted.
         """
         with closing(temporary_database()) as rows:
             rows.execute("CREATE TABLE new (key, name)")

@@ -18,10 +18,11 @@ from kingbus.servers.foreign_keys import ForeignKey
 
 _BATCH_ROWS: Final = 1000
 
-# For each parent key, this table stores the last turn in which other transactions gave the key to a
-# row (`taken`), in which they removed it from the row that `mark` identifies (`freed`), and in
-# which the mistake or an undo gave it to a row (`lent`). `moved` is like `taken`, but for a row
-# that had another key before and may have brought its children along.
+# This SQLite table records when each key of the parent table last changed its owner. Times are
+# counted in transactions to undo. `taken` is when other transactions gave the key to a row, `freed`
+# is when they removed it from the row that `mark` identifies, and `lent` is when the mistake or an
+# undo gave it to a row. `moved` is like `taken`, but for a row that had another key before and may
+# have brought its children along.
 _HISTORY: Final = (
     "CREATE TABLE history (weight PRIMARY KEY, taken DEFAULT 0, freed DEFAULT 0, mark,"
     " lent DEFAULT 0, moved DEFAULT 0) WITHOUT ROWID"
@@ -35,7 +36,8 @@ _GIVEN: Final = {
         " lent = CASE WHEN freed THEN lent ELSE :turn END, freed = 0"
     ),
 }
-# A key that was only freed belongs to no other row. The foreign key check reports that case.
+# This statement ignores a parent key that was deleted but not reused, because the foreign key check
+# reports a missing parent.
 _NOTE: Final = (
     "INSERT OR IGNORE INTO noted SELECT ?1, MAX(taken, freed) >= ?3 FROM history"
     " WHERE weight = ?2 AND (taken OR lent) AND MAX(taken, freed, lent) >= ?3"
@@ -68,14 +70,16 @@ class ParentKeys:
         self._moves_rows = moves_rows
         self.key = key
         self.is_in_doubt = False
-        """Whether a step given to `note` refers to a parent key that has passed to another row."""
+        """Whether any child row to restore refers to a parent key that has since passed to another
+        parent row.
+        """
         self.needs_parents_undone = False
         """Whether a row gets its original parent back only if the parent table's rows are undone
         too.
         """
         self.unread = ""
-        """The reason why the parent table's changes could not be read, if a recorded step depends
-        on them.
+        """The reason why the parent table's changes could not be read from the binlog. It is empty
+        if they were read, or if no row to restore depends on them.
         """
         self._places = places
         self._moves = moves
@@ -87,7 +91,9 @@ class ParentKeys:
             self._keys.close()
 
     def note(self, turns: Sequence[Turn]) -> None:
-        """Record the parent keys that the mistake's steps refer to. Pass the steps oldest first."""
+        """Record the parent keys that the child rows referred to when the mistake changed them.
+        Pass the row changes oldest first.
+        """
         dropped = [
             (key, turn) for turn, steps in turns for key in set(map(self._dropped, steps)) if key
         ]
@@ -103,22 +109,27 @@ class ParentKeys:
             self.is_in_doubt |= self._history().executemany(statement, rows).rowcount > 0
 
     def has_lost_parent(self, step: Step) -> bool:
-        """Tell whether a row's former parent has lost its key, and update `needs_parents_undone`.
+        """Tell whether the former parent of a row to restore no longer has its key, and update
+        `needs_parents_undone`.
 
-        `step` is a net change whose individual steps were given to `note`.
+        `step` is the net change of a row whose individual changes were given to `note`.
         """
         if not self.is_in_doubt:
             return False
         held = "\t".join(key_of(step[1], self._places))
         if self._history().execute("SELECT 1 FROM held WHERE key = ?", (held,)).fetchone():
-            return True  # The row that now has this key may belong to another parent.
+            # A cascade has changed keys in the child table, so the row that now has this key may
+            # belong to another parent.
+            return True
         query, key = "SELECT is_lost FROM noted WHERE key = ?", "\t".join(self._dropped(step))
         found = self._history().execute(query, (key,)).fetchone()
         self.needs_parents_undone |= found is not None and not found[0]
         return bool(found and found[0])
 
     def _dropped(self, step: Step) -> Key:
-        """Return the parent key that a row stops referring to in this step, or an empty tuple."""
+        """Return the parent key that a child row stops referring to in this row change, or an empty
+        tuple if the reference stays the same.
+        """
         before, after = step
         key = key_of(before, self._places)
         return key if all(key) and key != key_of(after, self._places) else ()

@@ -11,20 +11,24 @@ from kingbus.procedures.mistakes.log.transactions import logged_table
 from kingbus.statements.statement import Table
 
 _HEAD: Final = Struct("III")
-"""The header of each stored event: its turn, the number of its table map, and its size."""
+"""The header that precedes each row event in the temporary file. It holds the number of
+transactions to undo so far, the number of the event's table map, and the event's size.
+"""
 _RUN_BYTES: Final = 16 << 10
 
 
 class RowEventRun(NamedTuple):
-    """Consecutive row events of one table. `turn` is the number of the mistake's transactions so
-    far.
+    """A group of consecutive row events of one table. `turn` is the number of transactions to undo
+    that have begun up to these events.
     """
 
     turn: int
     table_map: bytes
     events: list[bytes]
     point: int = 0
-    """The events' point in the timeline, which determines how their table map is interpreted."""
+    """The number of DDL statements that precede these events, which determines the table definition
+    that their table map refers to.
+    """
     is_undo: bool = False
 
     @property
@@ -34,7 +38,7 @@ class RowEventRun(NamedTuple):
 
 
 class SpooledTableMap(NamedTuple):
-    """A table map event at one timeline point.
+    """A stored table map event, with the number of DDL statements that precede it (`point`).
 
     `table` is the table's current name, or its logged name if the table no longer exists.
     """
@@ -47,7 +51,9 @@ class SpooledTableMap(NamedTuple):
 
 
 def group_by_table_map(runs: Iterable[RowEventRun]) -> Iterator[list[RowEventRun]]:
-    """Group adjacent runs with one table map, since small events are decoded faster together."""
+    """Combine adjacent groups of row events that have the same table map, because small events are
+    decoded faster together.
+    """
     group: list[RowEventRun] = []
     room = 0
     for run in runs:

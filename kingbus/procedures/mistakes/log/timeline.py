@@ -1,4 +1,6 @@
-"""Places transactions among the logged DDL, so that their tables can be followed to the present."""
+"""Locates transactions among the DDL statements of the binlog, so that their tables can be followed
+through renames and alterations to the present.
+"""
 
 from bisect import bisect_left
 from collections.abc import Iterable
@@ -20,15 +22,19 @@ class Timeline:
     def __init__(self, logged: Iterable[LoggedDdl] = (), *, ignores_case: bool = False) -> None:
         self.tables = TableHistory(ignores_case=ignores_case)
         self.ddl = list(logged)
-        """The DDL statements. The statement at index N follows point N."""
+        """The DDL statements in binlog order. A position N in this timeline means "just before the
+        statement at index N".
+        """
         self.start = 0
-        """The point of the mistake's first transaction."""
+        """The number of DDL statements that precede the first transaction to undo."""
         self.own_points: dict[str, int] = {}
-        """The points of the mistake's other transactions by GTID, listed only where the point
-        changes.
+        """For the other transactions to undo, the number of DDL statements that precede each, keyed
+        by GTID. A transaction is listed only if that number differs from its predecessor's.
         """
         self.ddl_points: dict[bytes, int] = {}
-        """The point after each DDL transaction, by its GTID event."""
+        """For each DDL transaction, the number of DDL statements up to and including it, keyed by
+        the bytes of its GTID event.
+        """
         self.unseen = ""
         """The reason why later DDL may be missing, or an empty string if none is missing."""
         self.ignores_case = ignores_case
@@ -38,23 +44,28 @@ class Timeline:
             self.ddl_points[ddl.gtid_event] = self.tables.now
 
     def point_of(self, found: Found, since: int = 0) -> int:
-        """Return the point of a transaction that is not DDL, and is not before `since`."""
+        """Return the number of DDL statements that precede a transaction, but at least `since`. The
+        transaction itself must not be DDL.
+        """
         return bisect_left(self.ddl, x=True, lo=since, key=lambda ddl: is_after(ddl.found, found))
 
     def course(self, logged: Table, point: int) -> SchemaHistory:
-        """Return the schema history, from `point` on, of the table that was then named `logged`."""
+        """Return the schema history of the table that was named `logged` after the first `point`
+        DDL statements, from then up to the present.
+        """
         if (logged, point) not in self._courses:
             self._courses[logged, point] = self.tables.follow(logged, point)
         return self._courses[logged, point]
 
     def former(self, table: Table, point: int) -> Table | None:
-        """Return the name that an existing table had at `point`, or None if it did not exist
-        then.
+        """Return the name that an existing table had after the first `point` DDL statements, or
+        None if the table did not exist then.
         """
         return self._name_at_point(table, self.tables.now, point)
 
     def present(self, logged: Table, point: int) -> Table | None:
-        """Return the current name of the table that was named `logged` at `point`.
+        """Return the current name of the table that was named `logged` after the first `point` DDL
+        statements.
 
         Return None for a dropped table, and for the shadow table of an online schema change.
         """

@@ -15,7 +15,8 @@ def logged_table(table_map: bytes) -> Table:
 
 
 class TransactionReader:
-    """Takes transactions as bytes, oldest first, and passes their rows and statements on.
+    """A base class that parses the bytes of binlog transactions, oldest first, and calls a method
+    for each row event and each SQL statement.
 
     A subclass overrides `_read_rows` and `_read_statement`, or `_read` to get every event. The
     methods raise MalformedEventError.
@@ -28,7 +29,7 @@ class TransactionReader:
         self._maps: dict[int, bytes] = {}
 
     def begin(self, gtid: str, *, has_checksums: bool) -> None:
-        """Begin the next transaction."""
+        """Prepare to read the events of the next transaction, which has this GTID."""
         self.gtid = self._cutter.name = gtid
         self._cutter.has_checksums = has_checksums
         self._maps.clear()
@@ -38,7 +39,9 @@ class TransactionReader:
         self._cutter.take(data)
 
     def end(self) -> None:
-        """End the transaction."""
+        """Finish the current transaction, and raise MalformedEventError if its bytes ended within
+        an event.
+        """
         self._cutter.end()
 
     def _read(self, event: bytes) -> None:
@@ -51,7 +54,9 @@ class TransactionReader:
             self._read_statement(statement_of(event))
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
-        """Take a row event. `table` is the name that the table had at that time."""
+        """Handle a row event; subclasses override this method. `table` is the name that the table
+        had when the event was logged.
+        """
 
     def _read_statement(self, statement: Statement) -> None:
-        """Take a statement other than BEGIN."""
+        """Handle a logged SQL statement other than BEGIN; subclasses override this method."""
