@@ -23,7 +23,9 @@ _ADDED: Final = -1
 _Order = tuple[int, ...]
 """A column order, given as the former index of each column."""
 _ComparedColumns = tuple[tuple[int, int | None], ...]
-"""The indexes of some columns, each with the number of its bytes that are compared."""
+"""The columns by which two row images are compared, each as its index and the number of bytes to
+compare (None for all).
+"""
 
 
 @dataclass(slots=True)
@@ -61,8 +63,8 @@ class _Generation:
     is_converted: bool = False
     """Whether a later CONVERT TO CHARACTER SET may have widened all text columns of the table."""
     views: dict[Form, dict[_ComparedColumns, set[int]]] = field(default_factory=dict)
-    """For each later column layout, the hashes of the parts of the rows that the layout still
-    has.
+    """For each column layout that the table had after later ALTER TABLE statements, the hashes of
+    the tracked rows over the columns that this layout still has.
     """
 
 

@@ -47,8 +47,8 @@ the table counts as changed.
 _BUFFERED_BYTES_MAX: Final = 32 << 20
 
 STATEMENT: Final = "statement"
-"""The kind of change in `Tracer.left_out_changes` for tables through which a statement may change
-other tables.
+"""The pseudo kind of change that is recorded for a table through which a skipped SQL statement may
+have changed other tables, by a trigger or a view.
 """
 ANY: Final = Table(ALL_TABLES, ALL_TABLES)
 ONE_OF_MANY: Final = "*"
@@ -60,8 +60,8 @@ GTIDs would otherwise be copied into `causes` for each later transaction.
 class Dependence(IntEnum):
     NONE = 0
     DOUBTFUL = 1
-    """The transaction is applied to different data than at the source, and may have a different
-    result.
+    """The transaction would be applied to different data than at the source, because the recovery
+    skips earlier transactions, and may have a different result.
     """
     DEPENDENT = 2
     """The transaction would reintroduce changes that the recovery skips, or needs those changes."""
@@ -87,7 +87,9 @@ class _TableDifference:
     the source's.
     """
     is_emptied: bool = False
-    """Whether the source has truncated the table, which restarts its AUTO_INCREMENT counter."""
+    """Whether the recovery skips a TRUNCATE of this table, which restarted the table's
+    AUTO_INCREMENT counter at the source.
+    """
     is_blurred: bool = False
     """Whether any row may differ, because the changed rows could not be tracked individually."""
     is_vacated: bool = False
@@ -95,9 +97,13 @@ class _TableDifference:
     it.
     """
     changed: ChangedRows
-    """The rows that the source has updated or inserted."""
+    """The rows that differ because skipped transactions have updated or inserted them at the
+    source.
+    """
     removed: ChangedRows
-    """The rows that the source has deleted."""
+    """The rows that skipped transactions have deleted at the source, and that the restored server
+    keeps.
+    """
 
 
 class Tracer:
@@ -112,8 +118,8 @@ class Tracer:
     def __init__(self, only: TablePatterns | None = None) -> None:
         self._only = only
         self.left_out_changes: dict[tuple[str, Table], None] = {}
-        """The kind and table of each left-out change. A renamed table is also listed under its
-        later names.
+        """The kind of change and the table of each change that the recovery skips. A renamed table
+        is also listed under its later names.
         """
         self._traces: dict[Table, _TableDifference] = {}
         self._by_name: dict[Table, list[_TableDifference]] = {}
@@ -134,9 +140,10 @@ class Tracer:
         return list(self._traces)
 
     def begin(self, *, left_out: str = "") -> Dependency:
-        """Begin a transaction, and return its `Dependency`, which `take` fills in.
+        """Start tracing the next transaction, and return the `Dependency` in which `take` records
+        how it depends on skipped transactions.
 
-        `left_out` is the transaction's GTID if it is left out, and otherwise empty.
+        `left_out` is the transaction's GTID if the recovery skips it, and otherwise empty.
         """
         self._left_out, self._finding, self._read = left_out, Dependency(), []
         self._maps.clear()
@@ -332,7 +339,9 @@ class Tracer:
         return True
 
     def _move(self, moves: dict[Table, Table], alteration: Alteration) -> None:
-        """Update the traced tables with their new names and columns after a migration."""
+        """Move the tracked differences to their tables' new names and columns, after a RENAME or
+        ALTER TABLE that keeps all rows.
+        """
         for kind, name in list(self.left_out_changes):
             self.left_out_changes[kind, moves.get(name, name)] = None
         traces = {new: self._traces[name] for name, new in moves.items()}
@@ -372,7 +381,9 @@ class Tracer:
             trace.is_blurred = True
 
     def _read_by(self, text: str, sql_mode: int = 0) -> list[_TableDifference]:
-        """Return the traces of the tables that a statement seems to read, in any schema."""
+        """Return the tracked differences of the tables that an SQL statement seems to read, in any
+        schema.
+        """
         names = {table.name.casefold() for table in self._traces if table.name != ALL_TABLES}
         names = read_among(names, text, sql_mode=sql_mode)
         return [trace for table, trace in self._traces.items() if table.name.casefold() in names]

@@ -52,7 +52,9 @@ class Survey:
     """
 
     unseen: set[str]
-    """The patterns whose tables appear in no CREATE, ALTER or RENAME statement."""
+    """The patterns of `--only` that match no table in any scanned CREATE, ALTER or RENAME
+    statement.
+    """
     refused: dict[str, Ruling] = field(default_factory=dict)
     definitions: dict[str, str] = field(default_factory=dict)
     """Maps each object whose changes are not applied, such as `view shop.totals`, to its last
@@ -67,12 +69,12 @@ class Survey:
     of the first such rename, and to whether the server may lack a table of that name at the start.
     """
     names_at_end: dict[str, str] = field(default_factory=dict)
-    """Maps each table name that is renamed before the end to the table's name at the end, if either
-    is listed.
+    """For each table that is renamed before the recovery's target, its name at the target, keyed by
+    its old name. A table is included only if the table filter lists one of the two names.
     """
     later_names: dict[str, str] = field(default_factory=dict)
-    """Maps each table name that is renamed after the end to the table's current name, if either is
-    listed.
+    """For each table that is renamed after the recovery's target, its current name, keyed by its
+    name at the target. A table is included only if the table filter lists one of the two names.
     """
     names_doubt: str = ""
     """The reason why the recorded table renames (`names_at_end` and `later_names`) may be
@@ -152,7 +154,8 @@ class _SurveyBuilder:
                 gtid = batch.transaction_before(packet + 1) or self._last
                 event, _, is_whole = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
                 if is_whole and gtid and gtid[0] and self._gtids.contains_gtid(*gtid):
-                    # Ignore a malformed event here, because the dump will stop at it.
+                    # Ignore a malformed event in this advance scan, because replication itself will
+                    # stop at that event.
                     with suppress(MalformedEventError):
                         self._statement(format_gtid(*gtid), event, file.start.server_version)
             self._last = batch.transaction_before(row.row.packets) or self._last
@@ -210,7 +213,8 @@ class _SurveyBuilder:
         does, is_conditional = (statement.verb, statement.object), "EXISTS" in statement.options
         if does == ("CREATE", "DATABASE") and statement.subject:
             self.found.new_schemas.add(statement.subject.db.lower())
-        # A conditional statement is logged whether the table exists or not.
+        # A statement with IF [NOT] EXISTS is logged whether the table exists or not, so only DROP
+        # TABLE IF EXISTS and a plain CREATE TABLE show that no existing table is needed.
         is_fresh = does == ("DROP" if is_conditional else "CREATE", "TABLE")
         if does == ("CREATE", "TABLE") and (
             not is_conditional or statement.tables[0].schema.lower() in self.found.new_schemas

@@ -197,8 +197,8 @@ def _never_logged(backup: GtidSet, state: State) -> GtidSet:
 
 
 def _after_end(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
-    """Return the backup's transactions after the end; for MariaDB, only those that its position
-    names.
+    """Return the backup's transactions that come after the recovery's target. For MariaDB, return
+    only the last GTID of each such domain.
     """
     if flavor_of(backup) != MARIADB:
         return backup.subtract(end)

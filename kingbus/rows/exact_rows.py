@@ -82,7 +82,9 @@ class ExactTable:
         self.unknown_definitions = mapping.unknown_definitions if mapping else []
         self.dropped = [at for at, place in enumerate(places) if place is None]
         self.has_lost_updates = False
-        """Whether an update that was decoded has changed a dropped column."""
+        """Whether any decoded UPDATE has changed a column that has since been dropped from the
+        table.
+        """
         self._mapping = mapping
         self._name = f"{table.schema}.{table.name}"
         self._defined = mapping.then if mapping else defined

@@ -14,7 +14,8 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.rows.table_maps import ByteReader
 from kingbus.rows.times import clock_text, datetime_text, decode_decimal
 
-_DEPTH_MAX: Final = 100  # This is the server's own limit on nesting.
+# Limit the nesting of JSON documents to the same depth as the MySQL server does.
+_DEPTH_MAX: Final = 100
 _SMALL_OBJECT, _LARGE_OBJECT, _SMALL_ARRAY, _LARGE_ARRAY, _LITERAL = range(5)
 _INTEGERS: Final = {
     5: (2, True),

@@ -21,7 +21,8 @@ from kingbus.binlog.table_map import (
 from kingbus.rows.layout import char_bytes
 
 VECTOR: Final = 242
-BLOB_COMPRESSED: Final = 140  # These two types are MariaDB's compressed columns.
+# This type code and the next belong to MariaDB's compressed BLOB and VARCHAR columns.
+BLOB_COMPRESSED: Final = 140
 VARCHAR_COMPRESSED: Final = 141
 
 _NUMERIC: Final = frozenset(

@@ -91,7 +91,9 @@ class Alteration:
 
     @property
     def hides_columns(self) -> bool:
-        """Whether the statement may change columns that it does not name."""
+        """Whether the DDL statement may change columns that it does not name, because it cannot be
+        parsed or converts the table's character set.
+        """
         return self.doubt in {UNREADABLE, _CONVERTS}
 
 

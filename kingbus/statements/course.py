@@ -140,7 +140,9 @@ class ShadowCopy:
     """
     swap: Step
     is_by_tool: bool
-    """Whether the log shows that a known tool made the copy. Such tools copy values unchanged."""
+    """Whether the binlog shows that a known online schema change tool, such as gh-ost, made the
+    copy. Such tools copy values unchanged.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,9 +169,13 @@ class SchemaHistory:
     copy, that this history lacks.
     """
     former: tuple[ColumnSpec, ...] | None = None
-    """All columns at the start, or None if the history lacks the table's CREATE TABLE."""
+    """The definitions of all of the table's columns at the start of this DDL history, or None if
+    the table's CREATE TABLE is not known.
+    """
     known: Mapping[str, ColumnSpec] = field(default_factory=dict)
-    """The columns at the start whose definitions the history shows, by lower-case name."""
+    """The known column definitions at the start of this DDL history, keyed by lower-case column
+    name. Columns that no logged DDL defines are missing.
+    """
 
     @property
     def shadows(self) -> tuple[Table, ...]:

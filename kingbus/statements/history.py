@@ -103,7 +103,8 @@ class TableHistory:
                 self._ambiguous.add(step.point)
             for table in statement.tables if not statement.renames else ():
                 self._change(self._key(table), step)
-            # Of several RENAME clauses in an ALTER TABLE, the last one counts.
+            # Follow every rename of a RENAME TABLE, but only the last RENAME clause of an ALTER
+            # TABLE, because only that clause takes effect.
             for old, new in statement.renames[-1 if statement.verb == "ALTER" else 0 :]:
                 pair = self._key(Table(old.db, old.table)), self._key(Table(new.db, new.table))
                 self._rename(*pair, step)
@@ -398,8 +399,8 @@ class TableHistory:
             return False
         if is_whole:
             return [each.name.lower() for each in own] == list(copied)
-        # Tools replay SHOW CREATE TABLE and then alter the copy, whereas people edit the definition
-        # directly.
+        # Accept the copy only if it was created from SHOW CREATE TABLE, or is filled by triggers,
+        # and was then altered. Tools work that way, whereas people edit the definition directly.
         early = [each for each in copy.steps if not self._is_in_service(copy, each.point + 1)]
         is_shown = "\n) ENGINE=" in created.statement.text or copy in life.mirrors
         return is_shown and any(each.statement.verb == "ALTER" for each in early)

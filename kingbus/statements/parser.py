@@ -137,8 +137,8 @@ class Parser:
     # -- tokens -----------------------------------------------------------------------------
 
     def _advance(self) -> str:
-        """Consume the next token and return its key. After `@`, also skip the variable or host
-        name.
+        """Consume the next token, and return its upper-case keyword or punctuation mark. After `@`,
+        also skip the variable or host name.
         """
         key = self._reader.advance()
         if key == "@" and self._reader.has_name:

@@ -116,13 +116,17 @@ class Query:
 
     @property
     def time_zone(self) -> bytes:
-        """The session's time zone; empty unless the statement has used it."""
+        """The session's time zone as the Query event records it. The value is empty unless the
+        statement has used the time zone.
+        """
         at = status_variable_offsets(self.status).get(_TIME_ZONE)
         return b"" if at is None else self.status[at + 1 : at + 1 + self.status[at]]
 
     @property
     def microseconds(self) -> int:
-        """The microseconds of NOW(); 0 unless the statement has used them."""
+        """The microseconds of the statement's NOW() as the Query event records them. The value is 0
+        unless the statement has used them.
+        """
         return self._number(_MICROSECONDS, 3) or self._number(_MICROSECONDS_MARIADB, 3)
 
     @property

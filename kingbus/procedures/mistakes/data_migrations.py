@@ -28,7 +28,9 @@ from kingbus.texts import plain, shell_word
 
 ACCEPT_DEPENDENT: Final = "--accept-dependent"
 _RECENT_SECONDS: Final = 24 * 3600
-"""A column that changed this long before the mistake may still be waiting for its backfill."""
+"""How many seconds before the unwanted transactions to search for DDL, because a column that was
+added or changed in that time may still be waiting for its backfill.
+"""
 _READ_AT_ONCE: Final = 200
 _COUNTED_MAX: Final = 1000
 
@@ -49,8 +51,8 @@ class DataMigration:
     columns: Sequence[str]
     text: str
     is_dependent: bool
-    """Whether the migration depends on the mistake, which stops the command instead of only
-    warning.
+    """Whether the later transaction is a backfill that the restored rows would also need. Such a
+    transaction stops the undo or recovery, whereas any other only causes a warning.
     """
 
     @property
@@ -178,7 +180,9 @@ class DataMigrations:
 
     @cached_property
     def _recent(self) -> Timeline:
-        """The timeline of the DDL in the 24 hours before the mistake."""
+        """The DDL statements that ran in the 24 hours before the unwanted transactions, whose
+        columns may still have needed a backfill.
+        """
         hits = self._history.recent_ddl(self._first, _RECENT_SECONDS)
         logged = self._history.logged_ddl(hits, ())
         return Timeline(logged, ignores_case=self._timeline.ignores_case)
@@ -245,8 +249,8 @@ class DataMigrations:
         A search consists of the transaction after which to look and the search conditions. A table
         is new if it had no rows before the mistake.
         """
-        # Each table costs a search, so a table from before the mistake counts only if it still
-        # exists and is in the same schema.
+        # Consider a table from earlier DDL only if it still exists and is in the same schema,
+        # because each table costs a binlog search.
         earlier = [
             ddl
             for point, ddl in enumerate(self._recent.ddl, 1)

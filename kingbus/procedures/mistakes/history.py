@@ -54,7 +54,9 @@ class History:
         return GtidSet.parse(status["executed_gtid_set"])
 
     def lacking(self, executed: GtidSet, *, is_mariadb: bool) -> GtidSet:
-        """Return the GTIDs of `executed` that the relay still lacks after a short wait."""
+        """Wait a few seconds for the relay to receive the GTIDs that a server has `executed`, and
+        return the GTIDs that the relay still lacks.
+        """
         # On MariaDB, wait only for each server's last sequence number. MariaDB reports no other
         # numbers, and earlier numbers may belong to other servers.
         if is_mariadb:
@@ -73,7 +75,11 @@ class History:
         return self.select(Selection(gtids=transactions(",".join(texts))), Summary(), GtidSet())
 
     def select(self, selection: Selection, summary: Summary, lacking: GtidSet) -> list[Found]:
-        """Find the selected transactions. `lacking` has the server's GTIDs that the relay lacks."""
+        """Find the transactions that match the operator's criteria.
+
+        `lacking` has the server's GTIDs that the relay has not received. If there are any, only a
+        selection by GTIDs is accepted.
+        """
         if lacking and selection.gtids is None:
             raise KingbusError(
                 f"the selection is not certain: the relay lacks {plain(str(lacking), 200)}",
@@ -138,7 +144,9 @@ class History:
             raise KingbusError(f"the node has not sent all of the transactions in {file}")
 
     def read_later(self, first: Found, into: LaterLog, bar: Update) -> None:
-        """Feed `into` with all transactions after `first` that may have changed its tables."""
+        """Stream from the relay all transactions after `first` that may have changed the tables
+        which `into` watches, and pass their events to `into`.
+        """
 
         def take(line: Mapping[str, Any]) -> None:
             if "data" in line:
@@ -270,7 +278,7 @@ class History:
 
 
 def patterns_for(tables: Iterable[Table]) -> str:
-    """Write the `table` condition of a search for these tables."""
+    """Format these tables as the comma-separated `table` parameter of a binlog search."""
     return ",".join(pattern_for(table.schema, table.name) for table in tables)
 
 

@@ -26,7 +26,9 @@ class TouchedRow(NamedTuple):
     former: Image
     left: Image
     copies: int
-    """The number of equal rows that the server must have."""
+    """The number of identical rows with these values that the server must have, which can exceed 1
+    in a table without a key.
+    """
 
 
 def lookup_column_indexes(shape: TableStructure) -> list[int]:
@@ -62,7 +64,9 @@ class Lookup:
         return plain(", ".join(image[at] for at in self._key or self._compared), 100)
 
     def differing(self, rows: Iterable[TouchedRow]) -> Iterator[TouchedRow]:
-        """Yield the rows that the server does not have in their state from before the mistake."""
+        """Yield the rows that the recovered server does not have with their values from before the
+        unwanted transactions.
+        """
         alike: dict[tuple[int, ...], list[TouchedRow]] = {}
         for row in rows:
             known = (at for at in self._compared if row.former[at]) if row.former else self._key

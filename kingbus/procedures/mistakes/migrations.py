@@ -31,7 +31,8 @@ def read_timeline(
     later = history.logged_ddl(hits, schemas)
     timeline = Timeline(later, ignores_case=ignores_case)
 
-    # The parent tables are not known yet, so every table in the same schemas is considered.
+    # Consider every altered table in the same schemas, because the parent tables of foreign keys
+    # are not known yet.
     changed = {table for ddl in later for table in ddl.statement.tables}
     courses = [timeline.course(each, 0) for each in changed if _schema_of(str(each)) in schemas]
     # Also examine the changed tables that were dropped since, because such a table may have been

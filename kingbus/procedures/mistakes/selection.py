@@ -54,8 +54,8 @@ class Selection:
     gtids: GtidSet | None = None
     conditions: Mapping[str, str] = field(default_factory=dict)
     is_received: bool = False
-    """Whether the node is known to have received all relevant transactions, even if it is
-    behind.
+    """Whether the relay node is known to have received all transactions that could match, so that
+    its warning about lagging behind the source can be ignored.
     """
 
 

@@ -174,10 +174,11 @@ def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup:
 
 
 def check_left_out(status: TargetStatus, earlier: GtidSet | None, requested: GtidSet) -> None:
-    """Raise TargetError if an interrupted run left out transactions that this run should apply.
+    """Raise TargetError if an interrupted recovery skipped transactions that the current recovery
+    should apply.
 
     The server counts them as executed, so nobody would notice that they are missing. `earlier` is
-    the set that the interrupted run left out, or None if the relay no longer knows it.
+    the set that the interrupted recovery skipped, or None if the relay no longer knows it.
     """
     undo = "or restore the backup again to have everything applied"
     if earlier is None:
@@ -232,8 +233,8 @@ def check_unwritten(status: TargetStatus) -> None:
     """
     if own := own_writes(status):
         dialect = Dialect.of(status.flavor, status.version)
-        # MariaDB stores its applied position separately, so resetting the binary log does not lose
-        # it.
+        # Suggest setting the GTID set again only for MySQL. MariaDB stores its applied position
+        # separately, so resetting the binary log does not lose it.
         rest = (
             []
             if dialect.is_mariadb

@@ -101,8 +101,8 @@ class LoggedRows(TransactionReader):
             super().take(data)
 
     def end(self) -> None:
-        """End a transaction without checking it, because the last transaction may be read only in
-        part.
+        """Finish a transaction without checking that its events are complete, because the sample
+        may contain only the beginning of the last transaction.
         """
 
     def __iter__(self) -> Iterator[LoggedRow]:
@@ -126,8 +126,9 @@ class LoggedRows(TransactionReader):
             super()._read(event)
 
     def _read_statement(self, statement: Statement) -> None:
-        # A change that is logged as a statement may affect any table. Rows before a ROLLBACK may be
-        # void, and the rows of an XA transaction take effect only at a later XA COMMIT.
+        # Discard the sampled rows if a statement makes them unreliable. A change that is logged as
+        # a statement may affect any table, rows before a ROLLBACK may be void, and the rows of an
+        # XA transaction take effect only at a later XA COMMIT.
         is_blind = statement.effect is Effect.WRITES or statement.has_unknown_tables
         if is_blind or statement.verb in {"XA", "ROLLBACK"}:
             self._discard_all_tables()

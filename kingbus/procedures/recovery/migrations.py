@@ -46,10 +46,12 @@ class Migrations:
     server is past the mistake.
     """
     doubts: Sequence[tuple[str, str]] = ()
-    """A GTID and a text for each column that is narrowed or converted after the mistake."""
+    """The columns that are narrowed or converted after the skipped transactions, each as the DDL's
+    GTID and a warning text.
+    """
     nulls: Sequence[tuple[str, str]] = ()
-    """A GTID and a text for each column that is made NOT NULL but would contain NULL without the
-    mistake.
+    """The columns that later DDL makes NOT NULL, but that still contain NULL if the unwanted
+    transactions are skipped. Each item is the DDL's GTID and a warning text.
     """
     of_data: Sequence[DataMigration] = ()
 
@@ -69,10 +71,11 @@ def read_migrations(
     left_out: GtidSet,
     wanted: Callable[[Table], bool],
 ) -> Migrations:
-    """Find the migrations that the plan applies to the tables of left-out transactions.
+    """Find the schema changes and backfills that a recovery applies to the tables of the
+    transactions that it skips.
 
-    The server must be at the start of the plan. Without a server, only data migrations are found.
-    Raises KingbusError.
+    The server must not have applied any part of the plan yet. Without a server, only backfills are
+    found. Raises KingbusError.
     """
     if not (changes := plan.get("left_out_tables", {})):
         return Migrations()

@@ -60,7 +60,9 @@ class MistakeCheck:
         transaction.
         """
         self.backfill_file: str | None = None
-        """The file with the keys of the rows that later data migrations have missed."""
+        """The path of the file that lists the keys of recovered rows which later backfills have
+        missed.
+        """
         self._precedes = precedes
         self.rows: Counter[Table] = Counter()
         """The number of rows looked up in each table."""
@@ -87,9 +89,10 @@ class MistakeCheck:
     def of_left_out(
         self, gtids: GtidSet, applied: GtidSet, migrations: Migrations
     ) -> Iterator[str]:
-        """Warn where the server's data still shows the transactions that were left out.
+        """Yield warnings where the recovered server's data still shows effects of the transactions
+        `gtids`, which the recovery skipped.
 
-        `applied` are all other transactions up to the end.
+        `applied` are all other transactions up to the recovery's target.
         """
         history, target, summary = self._history, self._target, Summary()
         found = history.select(Selection(gtids=gtids), summary, GtidSet())

@@ -66,14 +66,16 @@ class Planner:
         keys.
         """
         self.earlier: GtidSet | None = None
-        """The GTIDs that an interrupted run left out, or None if they are unknown."""
+        """The GTIDs that an earlier, interrupted recovery of this server skipped, or None if they
+        are unknown.
+        """
         self.is_left_out = True
         """Whether the unwanted transactions that the server already counts as executed were
         certainly skipped. It is False if they may have been applied.
         """
         self.left_out = options.left_out
-        """All transactions to leave out, including those that earlier runs left out on this
-        server.
+        """All transactions that the recovery skips, including those that earlier recoveries skipped
+        on this server.
         """
 
     def plan(self, fields: PlanRecovery) -> RecoveryPlanData:
@@ -148,7 +150,8 @@ def check_start(
     is_named: bool = False,
 ) -> None:
     """Raise TargetError if gaps in the server's GTID set make its starting point uncertain."""
-    # After an interrupted run, the gaps are transactions that were left out or are being applied.
+    # Check the gaps in the GTID set only in a first run. After an interrupted run, the gaps are
+    # transactions that were skipped or are being applied.
     if not checks.is_resumed(status):
         plan_after = partial(_plan_after, api, start, channel)
         check_holes(target, status, start, History(api, channel), plan_after, is_named=is_named)
@@ -179,12 +182,16 @@ def backup_fields(backup: BackupState) -> PlanRecovery:
 
 
 def uuid_of(status: TargetStatus) -> str:
-    """Return the identity under which the relay records this server."""
+    """Return the identifier, derived from server_uuid or server_id, under which the relay keeps its
+    records about this database server.
+    """
     return identity_of(status.server_uuid, status.server_id)
 
 
 def recorded_left_out(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
-    """Return the GTIDs that the relay has recorded as left out on this server."""
+    """Return the GTIDs that, according to the relay's records, earlier recoveries have skipped on
+    this database server.
+    """
     return GtidSet.parse(plan.get("left_out_at", {}).get(uuid_of(status), ""))
 
 

@@ -84,10 +84,12 @@ class Recovery:
         values.
         """
         self._tls = False
-        """Whether the nodes require TLS."""
+        """Whether the relay nodes require the restored server to replicate over TLS."""
         self._in_memory: Sequence[Table] = ()
         self._users: set[str] = set()
-        """The users created on the relay, which are deleted at the end."""
+        """The temporary replication users that this recovery has created on the relay, and deletes
+        when it finishes.
+        """
         self.recovered: list[str] = []
         self.behind: list[str] = []
         """With `only`, `recovered` lists the server's recovered tables, and `behind` its other
@@ -102,7 +104,9 @@ class Recovery:
         recovery's target.
         """
         self.cautions: list[str] = []
-        """Warnings that the tables in `wanted` may not be the tables that the operator means."""
+        """Warnings that the recovered tables may not be the tables that the operator means by
+        `--only`, for example because of renames.
+        """
         self.unapplied: Sequence[str] = ()
         """The views, stored programs and foreign keys whose DDL the table filter (`--only`) has
         skipped.
@@ -289,8 +293,8 @@ class Recovery:
                 body: BeginRecovery = {"before": next(each_gtid(passed)), "without": without}
                 yield self._stage(body, before, given_up_in(plan), passed=passed)
             else:
-                # The left-out transaction is the server's next, so there is nothing to replicate
-                # first.
+                # Create no relay user for this stage, because the transaction to skip is the
+                # server's next, so there is nothing to replicate first.
                 yield Stage(end=before, passed=passed)
         left_out = GtidSet() if is_mariadb else self._options.left_out
         body = {**self._options.end, "without": without}

@@ -84,7 +84,9 @@ def _last_of(history: History, gtids: GtidSet) -> tuple[list[Found], bool]:
 
 
 def _logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
-    """Create a reader that samples the rows of the `wanted` tables that can be compared."""
+    """Create a binlog reader that samples row images of the `wanted` tables, for comparison with
+    the restored server. Large tables without a unique key are omitted.
+    """
 
     def shape_of(table: Table) -> TableStructure | None:
         found = target.shape(table) if wanted(table) else None
@@ -105,10 +107,12 @@ def _is_decisive(target: Target, row: LoggedRow) -> bool:
 
 
 def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: GtidSet) -> GtidSet:
-    """Return the GTIDs in `holes` whose changes the server provably lacks.
+    """Return the transactions from the gaps (`holes`) in a restored server's GTID set that the
+    server has provably not applied.
 
-    Apart from `holes`, the server is at `upto`. The proof is a row that the transaction changed,
-    and that the server has in its earlier state, to which the row never returned.
+    Apart from the gaps, the server is at the GTID set `upto`. The proof is a row that the
+    transaction changed, and that the server has in its earlier state, to which the row never
+    returned.
     """
     found, has_gap = _last_of(history, upto)
     found = list(dropwhile(lambda hit: not holes.contains(one_transaction(hit["gtid"])), found))

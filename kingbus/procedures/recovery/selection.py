@@ -22,7 +22,7 @@ from kingbus.texts import and_more, plain, shell_word, sql_name
 
 RECOVER_ALL_HINT: Final = "restore a backup of all tables, and recover it without --only"
 _ABSENT: Final = frozenset((1049, 1146))
-"""The errors for an unknown schema and an unknown table."""
+"""MySQL's error codes for an unknown schema and an unknown table."""
 ADD_WITHOUT: Final = "add --without"
 """The words in a hint that tell the operator how to leave out a transaction."""
 
@@ -48,7 +48,9 @@ def survey_of(plan: RecoveryPlanData) -> OnlyData:
 def added_earlier(
     record: FilteredServerData | None, only: Sequence[str], start: GtidSet
 ) -> list[str]:
-    """Return the additional patterns that an earlier run has recovered together with `only`."""
+    """Return the table patterns that an earlier run of the recovery added to the operator's
+    `--only` list, so that a repeated run uses the same filter.
+    """
     if record is None or not only or not set(only) <= set(record["only"]):
         return []
     has_applied = lacking(GtidSet.parse(record["since"]), start)
@@ -121,7 +123,8 @@ def check_transactions(
         return
     first = next((transaction for transaction in ahead if transaction["is_lasting"]), ahead[0])
     may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= LEFT_OUT_MAX
-    # Suggest one reason's transactions at a time, so that none is left out for a reason not shown.
+    # Suggest skipping only the transactions that share the reason shown in the message, so that the
+    # operator skips none for an unknown reason.
     skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
     otherwise = RECOVER_ALL_HINT
     if parents := sorted(survey.get("parents", ())):
@@ -304,7 +307,9 @@ def _add_foreign_key_sql(key: ForeignKey) -> str:
 
 
 def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[str]:
-    """Yield warnings about how the listed tables and their schemas may differ from the source's."""
+    """Yield warnings about the DDL and transactions that a recovery with `--only` skips, and that
+    may make the recovered tables differ from the source's.
+    """
     if changed := [f"{what} ({gtid})" for what, gtid in survey["definitions"].items()]:
         rest = ". For all of them: kingbus recover plan --json" if len(changed) > NAMED_MAX else ""
         yield (

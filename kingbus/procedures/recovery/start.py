@@ -84,7 +84,8 @@ def check_holes(
 
 
 def check_sample(sample: Sample, status: TargetStatus, start: GtidSet, backup: GtidSet) -> None:
-    """Raise TargetError if the sampled rows belong to another position than `start`.
+    """Raise TargetError if the rows sampled from the restored server belong to another binlog
+    position than its GTID set `start`.
 
     `backup` is the GTID set of the named backup, or `start` if no backup was named.
     """

@@ -64,13 +64,17 @@ class Stage:
     tls: bool = False
     is_filtered: bool = False
     in_memory: Sequence[Table] = ()
-    """The server's MEMORY tables."""
+    """The restored server's MEMORY tables, which a physical backup leaves empty, so that replicated
+    changes to them may fail.
+    """
 
 
 def next_step(stage: Stage, replication: ReplicaStatus | None, executed: GtidSet) -> Step:
-    """Decide the next step. `executed` must have been read after `replication`.
+    """Decide whether the restored server must be attached to the relay, be started, be waited for,
+    or has reached its target.
 
-    Raises TargetError if the server cannot continue.
+    `executed` must have been read after `replication`. Raises TargetError if the server cannot
+    continue.
     """
     if extra := lacking(stage.end.union(stage.passed), executed):
         raise TargetError(

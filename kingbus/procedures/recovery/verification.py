@@ -58,11 +58,13 @@ class Verification:
         self.is_compared = False
         """Whether the server's rows were counted and compared with its dump."""
         self.at_start = self.at_end = self.of_mistake = Sample()
-        """The results of comparing rows with the log at the start, at the end, and for the
-        mistake.
+        """The results of comparing the server's rows with the binlog: before the recovery, after
+        the recovery, and for the rows that the unwanted transactions changed.
         """
         self.backfill_file: str | None = None
-        """The file with the keys of the rows that later data migrations have missed."""
+        """The path of the file that lists the keys of recovered rows which later backfills have
+        missed.
+        """
         self.warnings: list[str] = []
         """The warnings about how the server's data may differ from the source's data at the chosen
         end.
@@ -237,7 +239,8 @@ class Verification:
         if left_out or (following and plan["from"]):
             self._report("looking up the rows that the mistake touched")
         try:
-            # If transactions were left out, the server's rows differ from the source's on purpose.
+            # Compare rows with the transaction after the target only if nothing was skipped,
+            # because otherwise the server's rows differ from the source's on purpose.
             self.warnings += check.check_following(
                 transactions(following), compares_rows=not left_out
             )

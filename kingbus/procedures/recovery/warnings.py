@@ -150,7 +150,9 @@ def of_left_out(plan: RecoveryPlanData) -> Iterator[str]:
 
 
 def unknown_outcome_warning(left_out: GtidSet) -> str:
-    """Warn that the server already counted transactions as executed that it should leave out."""
+    """Return a warning that the server's GTID set already contained transactions that the recovery
+    should skip, so that it is unknown whether they were applied.
+    """
     shown = next(each_gtid(left_out)) if is_many(left_out) else named(left_out)
     return (
         f"the server had {named(left_out)} before, and nothing shows whether it was left out or "

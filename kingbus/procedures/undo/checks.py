@@ -102,8 +102,8 @@ class Checks:
             yield "the log shows no undo, so other changes gave rows their former values"
 
     def _skipped_check_warnings(self) -> Iterator[str]:
-        """Yield a warning for each check that the options or the user's privileges have
-        prevented.
+        """Yield a warning for each safety check that the undo could not make, either because
+        `--values-only` disables it or because the database user lacks a privilege.
         """
         if hazards.VALUES_ONLY in self._options.accepted:
             yield (
@@ -181,7 +181,8 @@ class Checks:
         return next(filter(None, doubts), "")
 
     def _check_rows_unchanged(self) -> None:
-        """Refuse the undo unless all rows are exactly as the server's last transactions left them.
+        """Refuse to undo the server's most recent transactions unless all rows are exactly as those
+        transactions left them.
 
         No later transaction exists, so a row that seems to be undone already has either been lost
         or is a duplicate of another row.

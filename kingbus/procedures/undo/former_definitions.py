@@ -108,8 +108,9 @@ def _has_older_id(session: Session, table: Table, timeline: Timeline, point: int
         " WHERE table_schema = %s AND UNIX_TIMESTAMP(create_time) <= %s",
         (table.schema, start),
     )
-    # Creation times have whole seconds, and TRUNCATE assigns a new table ID without changing the
-    # creation time.
+    # Collect the DDL statements that may have touched the other table since, because creation times
+    # have only whole seconds, and TRUNCATE assigns a new table ID without changing the creation
+    # time.
     since = [it.statement for at, it in enumerate(timeline.ddl) if at >= point or it.ended > start]
     return any(
         not any(each.may_name(Table(table.schema, name)) for each in since)

@@ -36,7 +36,9 @@ REWRITTEN: Final = Hazard(
 
 
 def unread_table_hazards(unread: Mapping[Table, str]) -> Iterator[Hazard]:
-    """Yield a hazard for each table whose later changes could not be read from the log."""
+    """Yield a reason to refuse the undo for each table whose later changes could not be read from
+    the binlog. `unread` maps each such table to the cause.
+    """
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
         yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")

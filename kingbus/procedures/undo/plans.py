@@ -41,7 +41,7 @@ class Plan:
     own_size: int = 0
     size: int = 0
     is_first: bool = False
-    """Whether the log shows that these transactions have not been undone before."""
+    """Whether the binlog proves that no earlier undo has reverted the selected transactions."""
     is_last: bool = False
     """Whether the transactions to undo are the last that the server has executed."""
     of_ddl: list[hazards.Hazard] = field(default_factory=list)

@@ -134,7 +134,9 @@ class Preparation:
     def _find_migrations(
         self, history: History, decoders: Decoders, found: Mapping[str, Found], others: GtidSet
     ) -> None:
-        """Find the data migrations that ran while rows were missing or wrong."""
+        """Find the backfills and table copies that ran after the transactions to undo, and so while
+        rows were missing or wrong. Add them to the undo's plan.
+        """
         timeline, session = decoders.timeline, self._session
         columns = {work.shape.table: work.shape.columns for work in self._plan.tables}
 
@@ -212,10 +214,11 @@ class Preparation:
     def _check_former_keys(
         self, mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue
     ) -> None:
-        """Record hazards for cascades through foreign keys that have changed since the mistake.
+        """Record a reason to refuse the undo if a DELETE may have cascaded through foreign keys
+        that have since been dropped or replaced.
 
-        A DELETE cascaded through the foreign keys that existed at the time, which may differ from
-        the current foreign keys.
+        Rows that a cascade deleted are not in the binlog, and the current foreign keys do not show
+        such a cascade.
         """
         timeline = mistake.timeline
         uses = {table: use for table, use in mistake.uses.items() if DELETE in use.cascading}
@@ -349,8 +352,8 @@ def _altered_parents(
 def _columns(
     catalogue: Catalogue, shapes: Iterable[TableStructure], later: LaterLog
 ) -> dict[Table, Sequence[Definition]]:
-    """Return the columns of the mistake's tables, and of parent tables whose rows have changed
-    since.
+    """Return the column definitions of the tables to undo, and of their parent tables whose rows
+    later transactions have changed.
     """
     columns = {shape.table: shape.columns for shape in shapes}
     for table in filter(later.has_rows_of, later.tables.keys() - columns.keys()):

@@ -27,9 +27,11 @@ _CHECK: Final = re.compile(r"(?m)^  CONSTRAINT `(.*?)` CHECK (.*?),?$")
 
 
 class Preview:
-    """The constraint checks of a dry run, which write only to temporary tables.
+    """Predicts in a dry run whether an undo would violate a constraint. The checks write only to
+    temporary tables.
 
-    The tables must have been compared first. An instance is valid until their plans change.
+    The rows to undo must have been compared with the real tables first. A new object is needed
+    whenever the set of skipped rows changes.
     """
 
     def __init__(self, session: Session, tables: Sequence[TableWork], generation: int) -> None:
@@ -43,11 +45,13 @@ class Preview:
         self._broken = ""
 
     def skip_foreign_key_conflicts(self) -> bool:
-        """Skip the rows that have gained child rows or lost their parent row since the mistake.
+        """Exclude from the undo the rows that have since gained child rows or lost their parent
+        row, because undoing them would violate a foreign key.
 
-        These rows count as changed. Return whether any were found.
+        The report counts these rows as changed. Return whether any were found.
         """
-        # Parent rows are handled first, because keeping a parent prevents orphans.
+        # Skip the parent rows that are still referenced first, because keeping a parent row may
+        # prevent orphaned child rows.
         for mark, find in (
             (SkipReason.NEEDED, self._rows_with_children),
             (SkipReason.ORPHANED, self._rows_without_parent),

@@ -45,12 +45,16 @@ class UndoReport:
     cascades: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     exact: bool = False
-    """Whether, as far as the log shows, the undo leaves the rows exactly as without the mistake."""
+    """Whether, as far as the binlog shows, the undo leaves the rows exactly as if the selected
+    transactions had never run.
+    """
     notes: list[str] = field(default_factory=list)
     unchecked: list[str] = field(default_factory=list)
     """Descriptions of the checks that a dry run could not make."""
     rows_to_lock: int | None = None
-    """The number of rows in the mistake's tables that the real run will lock. A dry run sets it."""
+    """The number of rows that the undo will lock when it is really applied. Only a dry run sets
+    this number.
+    """
     refused: str | None = None
     instead: str | None = None
     skipped_file: str | None = None
@@ -58,7 +62,9 @@ class UndoReport:
     before the mistake.
     """
     backfill_file: str | None = None
-    """The file with the keys of the rows that later data migrations or bulk updates have missed."""
+    """The path of the file that lists the keys of restored rows which later backfills or bulk
+    updates have missed.
+    """
 
     @property
     def planned(self) -> int:
@@ -66,16 +72,18 @@ class UndoReport:
 
     @property
     def differing(self) -> int:
-        """The number of rows that are no longer as the mistake left them.
+        """The number of rows that have changed again since the transactions to undo.
 
-        Rows that already have their former values count too, since that may be chance, unless the
-        whole mistake is already undone.
+        Rows that already have their former values count too, since that may be chance, unless all
+        rows are already undone.
         """
         return sum(each.changed + (each.undone if self.planned else 0) for each in self.tables)
 
     def later_work(self) -> Iterator[str]:
-        """Yield report lines about later writes that do not block the undo but may rely on the
-        mistake.
+        """Yield report lines about the rows that applications have updated or inserted since the
+        transactions to undo.
+
+        These writes do not block the undo, but may be based on the wrong data.
         """
         written = [(each.table, each.written_since, each.written_keys) for each in self.tables]
         inserted = [(each.table, each.inserted_since, each.inserted_keys) for each in self.tables]

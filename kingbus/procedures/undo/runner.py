@@ -202,7 +202,8 @@ class Undo:
         """
         if self._plan.is_last or not self._is_changed or self._checks.rollback_risk():
             return False
-        # Parent rows are handled first, because keeping a parent prevents orphans.
+        # Skip the parent rows that are still referenced first, because keeping a parent row may
+        # prevent orphaned child rows.
         for mark in (SkipReason.NEEDED, SkipReason.ORPHANED):
             tied = {work: work.find_foreign_key_conflicts(mark) for work in self._plan.tables}
             if any(tied.values()):
@@ -302,7 +303,8 @@ class Undo:
                 )
 
     def _insert_directly(self, bar: Update) -> bool:
-        """Try to undo a plain DELETE with INSERT statements alone, and return whether that worked.
+        """Try the fast path, which undoes a plain DELETE by inserting the deleted rows without
+        comparing them first, and return whether that worked.
 
         If it did not, the caller runs the full comparison, which reports the obstacle.
         """

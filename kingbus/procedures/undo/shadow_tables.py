@@ -26,15 +26,18 @@ at least this many characters.
 
 
 class ShadowTables:
-    """Finds the shadow tables of online schema changes that concern a mistake.
+    """Finds the shadow tables of online schema changes (such as gh-ost's copy) that an undo must
+    not change directly.
 
-    These are the shadows of the mistake's tables, and the mistake's tables that are shadows
+    These are the copies of the tables to undo, and those tables to undo that are such copies
     themselves. The methods raise RefusedError if an undo would be unsafe.
     """
 
     def __init__(self, mistake: Mistake, catalogue: Catalogue, ask: Ask) -> None:
         self.shadows: set[Table] = set()
-        """All shadow tables that were found. `leave_out` fills this set."""
+        """The shadow tables of online schema changes that were found for the tables to undo.
+        `leave_out` fills this set.
+        """
         self._mistake = mistake
         self._uses = mistake.uses
         self._timeline = mistake.timeline
@@ -147,8 +150,8 @@ class ShadowTables:
         return not self._gtids(one).isdisjoint(self._gtids(other))
 
     def _kinds_only_in_copy(self, copy: Table, table: Table) -> set[str]:
-        """Return the kinds of changes made to `copy` by transactions that did not change
-        `table`.
+        """Return the kinds of changes (insert, update, delete) that were made to the table `copy`
+        by transactions that did not also change `table`.
         """
         if self._gtids(copy) <= self._gtids(table):
             return set()

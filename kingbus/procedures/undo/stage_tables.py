@@ -88,7 +88,7 @@ class StageTables:
         )
         if not copied:
             return create
-        # The LEFT JOIN makes the copied columns nullable.
+        # Copy the column types through a LEFT JOIN, which makes the copied columns nullable.
         rows = f"(SELECT 1) one LEFT JOIN {self._model} t"
         return f"{create} SELECT 0 AS n, {', '.join(copied)} FROM {rows} ON FALSE LIMIT 0"
 

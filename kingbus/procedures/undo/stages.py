@@ -26,10 +26,11 @@ from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 _KEPT, _PUT_BACK, _CLOCK = "012"
-"""The codes in a row's mask, which say for each column whether the undo keeps or restores it.
+"""These codes say for each column of an updated row whether the undo keeps its value or restores
+the former value.
 
-A clock column, such as one with ON UPDATE CURRENT_TIMESTAMP, is restored only if it has not changed
-since the mistake.
+The third code is for a timestamp column such as one with ON UPDATE CURRENT_TIMESTAMP, which is
+restored only if it has not changed since the transactions to undo.
 """
 _ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
 _LOCK_FIRST_ROW: Final = "LIMIT 1 LOCK IN SHARE MODE"
@@ -45,7 +46,9 @@ Literals and comparisons need UTC instead.
 """
 UTC_ZONE: Final = "SET time_zone = '+00:00'"
 _PART: Final = "p.n >= 0"
-"""A placeholder condition, which `in_parts` replaces with ranges of rows."""
+"""An always-true SQL condition that marks where `in_parts` inserts a range of row numbers, in order
+to split a long statement into short statements.
+"""
 _PART_ROWS: Final = 2000
 _BINARY: Final = ("binary", "blob", "bit", "geom", "point", "line", "polygon", "vector")
 
@@ -176,7 +179,8 @@ class Staging:
             yield from self._compare_by_key(lock)
             return
         for alias in "lw":
-            # One row represents all equal rows; otherwise the join would square their number.
+            # Store one checksum for each group of identical rows, because joining identical rows to
+            # each other would square their number.
             yield (
                 f"{self.insert('d')} SELECT p.n, {self._digest(alias)}"
                 f" FROM {self._from('p' + alias)} WHERE p.model = p.n"
@@ -261,8 +265,10 @@ class Staging:
             )
 
     def store_key_digests(self) -> tuple[str, ...]:
-        """Return SQL that stores a digest of each planned row's current key, which `mark_taken`
-        needs.
+        """Return SQL that stores a checksum of the current key of each row to undo.
+
+        The search for unique key conflicts (`mark_taken`) uses the checksums to recognize rows that
+        the undo itself changes.
         """
         return (
             f"DELETE FROM {self._names['d']}",
@@ -306,8 +312,8 @@ class Staging:
         return f"SELECT kind, COUNT(*) FROM {self._from('p')} GROUP BY kind"
 
     def splits_tied_rows_query(self) -> str:
-        """Build a query that tells whether some, but not all, rows that exchanged keys are
-        skipped.
+        """Build a query that tells whether the undo would skip some, but not all, of the rows that
+        took each other's keys. Undoing only some of them would lose or duplicate rows.
         """
         return f"SELECT COUNT(*) NOT IN (0, {self._tied}) FROM {self._from('p')} WHERE tied"
 
@@ -393,8 +399,8 @@ class Staging:
         return self._insert_wanted().replace(self._names["t"], table, 1)
 
     def mark_written_meanwhile(self) -> Iterator[str]:
-        """Yield SQL that marks the updated rows that other sessions have written since the
-        comparison.
+        """Yield SQL that marks as skipped the rows to update that other sessions have written since
+        a dry run compared them.
         """
         if self._masked:
             kept = " AND ".join(
@@ -412,8 +418,8 @@ class Staging:
         return f"SELECT p.n, p.kind, {self._row_label_sql('l')} FROM {rows}"
 
     def referring_rows(self, key: ForeignKey, condition: str) -> str:
-        """Build a query for the restored rows that match `condition` and in which the undo sets
-        this key.
+        """Build a query for the rows to restore that match `condition`, and in which the undo sets
+        the columns of this foreign key to values other than NULL.
         """
         places = [self._logged.places[name] for name in key.columns]
         given = " AND ".join(f"{self._column('w', at)} IS NOT NULL" for at in places)
@@ -425,7 +431,8 @@ class Staging:
     # -- changing ---------------------------------------------------------------------------
 
     def delete_rows(self, kind: str) -> str:
-        """Build a DELETE for the planned rows of this kind.
+        """Build a DELETE that removes from the real table the rows for which the undo has planned
+        this kind of statement.
 
         Like every DELETE with a table alias, it requires a default schema.
         """
@@ -498,8 +505,9 @@ class Staging:
         return f"SELECT p.n, COALESCE({times}0) FROM {rows} WHERE {self._is_wrong(())}"
 
     def count_rows(self) -> str:
-        """Build a query that counts the table's rows in the snapshot, which only the undo
-        changes.
+        """Build a query that counts the table's rows in the undo transaction's snapshot.
+
+        Other sessions do not affect that count, so it reveals rows that triggers add.
         """
         return f"SELECT COUNT(*) FROM {self._names['t']}"
 
@@ -529,7 +537,8 @@ class Staging:
         )
 
     def wrong_copies(self) -> Iterator[str]:
-        """Yield a query that finds a row whose former values changed when they were copied.
+        """Yield a query that finds a row whose former values were altered when the undo copied them
+        between temporary tables.
 
         An assignment can alter a value even within one type, as MariaDB does with -0.
         """
@@ -543,8 +552,8 @@ class Staging:
         return f"SELECT {self._row_label_sql('w')} {self._from_parentless(key)} {_LOCK_FIRST_ROW}"
 
     def all_without_parent(self, key: ForeignKey) -> str:
-        """Build a query for the numbers of all rows that lack their parent. The table must have a
-        key.
+        """Build a query for the row numbers of all restored rows that have no parent row for this
+        foreign key. The table must have a unique key.
         """
         return f"SELECT p.n {self._from_parentless(key)} LOCK IN SHARE MODE"
 
@@ -562,7 +571,9 @@ class Staging:
         return f"SELECT {self._row_label_sql('l')} {self._from_orphans(key)} {_LOCK_FIRST_ROW}"
 
     def all_with_orphans(self, key: ForeignKey) -> str:
-        """Build a query for the numbers of all deleted rows that still have child rows."""
+        """Build a query for the row numbers of all rows that the undo has deleted although child
+        rows still refer to them.
+        """
         rows = self._from_orphans(key)
         return f"SELECT DISTINCT p.n {rows} AND p.kind = '{DELETE}' LOCK IN SHARE MODE"
 
@@ -712,8 +723,10 @@ class Staging:
 
 
 def count_orphans(key: ForeignKey) -> str:
-    """Build a query that counts orphaned child rows in the snapshot, which only the undo
-    changes.
+    """Build a query that counts the child rows without a parent row for this foreign key.
+
+    The undo runs the query before and after its changes, in one snapshot, to detect orphans that
+    triggers create.
     """
     own = [f"c.{quoted(name)}" for name in key.columns]
     return f"SELECT COUNT(*) FROM {in_sql(key.child)} c {_orphan_clauses(key, own, 'TRUE')}"

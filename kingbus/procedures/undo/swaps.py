@@ -1,6 +1,6 @@
-"""Checks the table copies that replaced a mistake's table in later online schema changes.
+"""Checks the table copies with which later online schema changes replaced a table to undo.
 
-Such a copy counts as a data migration, because the log has its rows but not the statement that
+Such a copy is treated like a backfill, because the binlog has its rows but not the statement that
 selected them.
 """
 
@@ -107,8 +107,8 @@ class _CopiedValues(TransactionReader):
 
 
 def _skipped_columns(session: Session, logged: LoggedTable, copied: _CopiedValues) -> Iterator[str]:
-    """Yield the columns that the copy filled with their default, but in which the undo restores
-    values.
+    """Yield the columns that a table copy seems to have left out, because all sampled rows of the
+    copy have the default value there, although the undo restores other values.
     """
     defaults = {
         at: value

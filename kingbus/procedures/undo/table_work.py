@@ -55,10 +55,12 @@ class TableWork:
         self.logged = logged
         self.shape = logged.shape
         self.planned: dict[str, int] = {}
-        """The number of planned rows for each kind of statement (INSERT, UPDATE or DELETE)."""
+        """The number of rows that the undo will change with each kind of statement (INSERT, UPDATE
+        or DELETE).
+        """
         self.fired: set[str] = set()
-        """The kinds of statements that the undo runs, and whose triggers fire, including
-        corrections.
+        """The kinds of statements (INSERT, UPDATE or DELETE) that the undo runs on this table, and
+        whose triggers therefore fire. Statements that correct a trigger's changes count too.
         """
         self.has_replaced_rows = False
         """Whether a key value has passed from one row to another. `load` sets this flag."""
@@ -67,7 +69,9 @@ class TableWork:
         filled only if a key value has passed from one row of this table to another.
         """
         self.is_unscanned = False
-        """Whether a dry run has given up comparing a table without a key."""
+        """Whether a dry run has given up comparing the rows of a table without a key, because the
+        table scan took too long.
+        """
         self._permit = permit
         self._is_compared = False
         self._marked: dict[int, int] = {}
@@ -77,7 +81,8 @@ class TableWork:
 
     @property
     def is_plain_delete(self) -> bool:
-        """Whether INSERT statements alone can undo the mistake.
+        """Whether the transactions to undo only deleted rows from this table, and INSERT statements
+        alone can restore them.
 
         The table's key then provides the locking, and rejects any row that already exists.
         """
@@ -146,7 +151,9 @@ class TableWork:
         return self._new_report(insert=count)
 
     def load(self, advance: Callable[[int], None]) -> None:
-        """Load the mistake's rows into the temporary tables, without locking any real row."""
+        """Load the row images to undo from the binlog into temporary tables on the server, without
+        locking any row of the real table.
+        """
 
         def rows() -> Iterator[tuple[str, str]]:
             for number, change in enumerate(self.logged.changes(advance)):
@@ -243,9 +250,10 @@ class TableWork:
         self._session.run(*(f"{self.stage.insert('m')} {query}" for query in queries))
 
     def check(self, *, is_proven_undone: bool) -> None:
-        """Raise RefusedError if this table cannot be undone correctly with any option.
+        """Raise RefusedError if no option could make the undo of this table correct, for example
+        because rows without a key are ambiguous.
 
-        `is_proven_undone` means that other tables prove the mistake to be undone already.
+        `is_proven_undone` means that other tables prove the transactions to be undone already.
         """
         table = self.shape.table
         if not self.shape.key and self._marked:
@@ -327,7 +335,10 @@ class TableWork:
             yield from self._session.ask(part)
 
     def keep(self, numbers: Collection[int], mark: SkipReason) -> None:
-        """Mark these rows to be skipped. Call this method between two transactions."""
+        """Mark the rows with these numbers so that the undo skips them for the reason `mark`.
+
+        Call this method between two transactions, so that a rollback does not remove the marks.
+        """
         rows = (("m", f"{number},{mark}") for number in numbers)
         self._session.load({"m": self.stage.insert("m")}, rows)
 

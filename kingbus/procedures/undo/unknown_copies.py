@@ -19,7 +19,9 @@ from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import INSERT, Table
 
 _SHARED_MIN: Final = 0.8
-"""The share of the narrower table's columns that two tables must have in common to be similar."""
+"""The fraction of the narrower table's columns that two tables must have in common before one is
+suspected to be a copy of the other.
+"""
 
 
 def find_originals(
@@ -37,7 +39,9 @@ def find_originals(
     for table in filled:
         for point, name in mistake.uses[table].names.items():
             if not name.meets(table) and timeline.tables.name_at(table, point, point):
-                raise _refusal(name, table)  # The copy has been swapped in since the mistake.
+                # Refuse the undo, because the copy has since been renamed to replace the original
+                # table.
+                raise _refusal(name, table)
     columns: dict[Table, set[str]] = defaultdict(set)
     for schema, each, column in ask(
         "SELECT table_schema, table_name, column_name FROM information_schema.columns"
@@ -101,9 +105,10 @@ def _separately_filled_tables(mistake: Mistake) -> Iterator[Table]:
 
 
 def _count_shared(work: TableWork, shape: TableStructure, other: TableWork | None) -> int:
-    """Count the rows to be deleted that also exist in the table `shape`.
+    """Count how many of the rows that the undo deletes from one table also exist in a similar
+    table, whose definition is `shape`.
 
-    Only a sample is counted, unless that table is undone too.
+    Only a sample is counted, unless the undo changes the similar table too.
     """
     places = work.logged.places
     if not shape.key or not places.keys() >= set(shape.key):

@@ -53,12 +53,12 @@ class _Cell:
 
     @property
     def looks_wrong(self) -> bool:
-        """Whether the servers have never shown the same value, and replication lag cannot be the
-        cause.
+        """Whether the two servers have never shown the same value in this column of this row, and
+        replication lag cannot be the cause.
 
-        Lag is ruled out if one server's value stays the same, or if the values often differ at a
-        common position. The second case covers the totals of a bucket with one wrong row and other
-        busy rows.
+        Lag is ruled out if one server's value stays the same, or if the values often differ at the
+        same GTID position. The second case covers the checksum of a group with one wrong row and
+        other busy rows.
         """
         is_constant = min(map(len, self.seen)) == 1
         return not self.has_matched and (is_constant or self.mismatches >= SAMPLES_FOR_DIFFERENCE)

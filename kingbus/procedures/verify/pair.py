@@ -190,7 +190,8 @@ class Pair:
             is_source = [server is self.source for server in self.servers]
             found = self.run(["" if is_source[at] else it for at, it in enumerate(queries)])
             try:
-                # If the session is still alive, it has held the lock the whole time.
+                # Check that the locking session is still alive, which proves that it has held the
+                # row lock the whole time.
                 holder.ask("DO 0")
             except ServerError:
                 return None

@@ -39,7 +39,9 @@ _FIRST_CHUNK_ROWS: Final = 1000
 _CHUNK_ROWS_MAX: Final = 200_000
 _CHUNK_SECONDS: Final = 0.15
 _BLOCKING_CHUNK_SECONDS: Final = 0.04
-"""The target duration of a chunk for engines other than InnoDB, in which a read blocks writes."""
+"""The target duration in seconds of one checksum query for engines other than InnoDB. It is short
+because a read blocks writes in those engines.
+"""
 _LISTED_ROWS_MAX: Final = 20_000
 _VALUES_AT_ONCE: Final = 2000
 _LOCKED_ROWS_MAX: Final = 2000
@@ -62,7 +64,9 @@ class Verdict:
 
 
 class _UndecidedError(KingbusError):
-    """The table can be called neither equal nor different."""
+    """The error for a table whose comparison can prove neither that it is equal on both servers nor
+    that it differs.
+    """
 
 
 class TableComparison:
@@ -171,7 +175,8 @@ class TableComparison:
                     "a JSON document exceeds max_allowed_packet; raise that limit"
                 )
             seconds = max(self._pair.run_seconds, goal / 4)
-            # With statement logging, a busy source needs a second matching sample; see `Evidence`.
+            # Require a second matching read if the source is busy and logs statements, because a
+            # wrong value may then match once by chance; see `Evidence`.
             needs_second = not (is_quiet or self._pair.logs_rows)
             is_equal = totals[0] == totals[1] and (
                 not needs_second or self._pair.sample(read)[0] == totals

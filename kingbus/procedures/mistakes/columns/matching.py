@@ -192,7 +192,9 @@ class _Mapper:
         if logged.is_named:
             return logged.name.lower() == column.old.lower()
         if column.specs or not column.new:
-            return True  # A redefined or dropped column may have had any type.
+            # Accept any logged type for a column that was redefined or dropped since, because its
+            # former type is unknown.
+            return True
         now = self._unchanged(column, logged)
         if self._is_converted(now):
             return logged.type in LOGGED_AS[now.type]
@@ -274,9 +276,11 @@ class _Mapper:
     def _lost_values(
         self, column: ColumnHistory, then: Definition, logged: Column
     ) -> Iterator[tuple[Step, str, str]]:
-        """Yield the DDL steps that may have altered only certain values of a column.
+        """Yield the DDL statements that may have altered only certain values of a column, such as
+        the negative values of a column that became unsigned.
 
-        Each step comes with a pattern that matches the literals of those values, and with a reason.
+        Each statement comes with a pattern that matches the literals of those values, and with a
+        reason.
         """
         known = self._course.known.get(column.old.lower())
         for step, spec in column.specs:
@@ -296,7 +300,8 @@ class _Mapper:
         shows.
         """
         now, known = self._current_definition(column), self._course.known.get(column.old.lower())
-        # Only the first redefinition matters, because later signs and members are compared with it.
+        # Examine only the column's first redefinition, because the signs and ENUM members of later
+        # definitions are compared with that definition.
         steps = [column.specs[0][0]]
         lacking: list[Unknown] = []
         if now.type in LISTS:

@@ -71,8 +71,8 @@ class Change(NamedTuple):
     former: Image
     left: Image
     is_broken: bool = False
-    """Whether another transaction changed the same values between two of the mistake's
-    transactions.
+    """Whether another transaction changed the same values of this row between two of the
+    transactions to undo, so that the row cannot be restored safely.
     """
     is_replaced: bool = False
     """Whether another row has taken this row's primary key, in which case the undo must compare all
@@ -90,8 +90,8 @@ class Change(NamedTuple):
     be undone completely or not at all.
     """
     is_written: bool = False
-    """Whether later transactions updated the row's other columns, perhaps based on the wrong
-    values.
+    """Whether later transactions updated columns of this row that the undo does not restore,
+    perhaps based on the wrong values.
     """
 
 
@@ -129,7 +129,9 @@ def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
 
 
 def compared(change: Change, clocks: Collection[int]) -> set[int]:
-    """Return the indexes of the columns that must still have the values that the mistake left."""
+    """Return the indexes of the columns that must be unchanged since the transactions to undo, for
+    the undo of this row to be safe.
+    """
     if change.is_replaced or not change.former:
         return set(range(len(change.left)))
     changed = {at for at, left in enumerate(change.left) if left != change.former[at]}
@@ -205,7 +207,8 @@ class KeyedRows:
             )
             change = followed(so_far, step, self._clocks)
         if self._has_later or (new and new != old):
-            # Another transaction must have removed any row that was tracked under this key.
+            # Mark any other row that is tracked under this key as conflicting, because another
+            # transaction must have removed that row.
             for key in {old, new}:
                 rows.execute(
                     "UPDATE r SET new = NULL, now = NULLIF(now, new), broken = 1"

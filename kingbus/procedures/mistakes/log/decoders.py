@@ -26,8 +26,8 @@ class Decoders:
         is_mariadb: bool,
     ) -> None:
         self.only: dict[Table, tuple[str, ...]] = {}
-        """For some tables, the only columns to decode. Other columns are absent, like columns added
-        later.
+        """For tables with columns that later DDL has made uncertain, the only columns to decode.
+        All other columns are missing from the row images.
         """
         self.timeline = timeline or Timeline()
         self._columns = columns
@@ -43,7 +43,8 @@ class Decoders:
         InexactError and MalformedEventError.
         """
         only = only or self.only.get(table, ())
-        # The key omits the event header, which differs even between equal table maps.
+        # Leave the event header out of the cache key, because the header differs even between equal
+        # table maps.
         key = table, table_map[BODY_AT:], point, only
         if key not in self._known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)

@@ -59,9 +59,11 @@ class LaterLog:
                 self.tables[key.parent] = min(use.turn, self.tables.get(key.parent, use.turn))
         self.cutter = EventCutter(self._read, "the later log")
         self.is_whole = False
-        """Whether everything that the server has logged since the mistake was read."""
+        """Whether all transactions that the server has logged since the transactions to undo were
+        read from the relay.
+        """
         self.unread: dict[Table, str] = {}
-        """For each table with changes that could not be read, the reason."""
+        """For each table whose later changes could not be read from the binlog, the reason."""
         self._mistake = mistake
         self._spool = mistake.spool
         self._begun = self._spool.size
@@ -124,8 +126,9 @@ class LaterLog:
 
     def _advance_timeline(self, gtid_event: bytes) -> None:
         self._point = self._timeline.ddl_points.get(gtid_event, self._point)
-        # A search orders the transactions of different servers by their clocks, which may disagree
-        # with the log's order.
+        # Refuse the undo if the binlog's order of transactions and DDL differs from the order that
+        # the earlier search found. A search orders the transactions of different servers by their
+        # clocks, which may be wrong.
         if self._is_mistake and self._point != self._mistake.points[self._turn]:
             raise RefusedError(
                 "the order of these transactions and the DDL among them is not certain",

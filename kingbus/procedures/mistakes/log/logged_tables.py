@@ -45,9 +45,10 @@ _CLOCK_NAME: Final = re.compile(
 
 
 class LoggedTable:
-    """Decodes the changes of one table.
+    """Decodes the row events that the transactions to undo, and later transactions, have logged for
+    one table.
 
-    Raises RefusedError, InexactError and MalformedEventError.
+    The methods raise RefusedError, InexactError and MalformedEventError.
     """
 
     def __init__(
@@ -59,8 +60,8 @@ class LoggedTable:
         ask: Ask,
         limit: int,
     ) -> None:
-        """Prepare to decode the table's rows. `limit` is the maximum number of new rows in a
-        report.
+        """Prepare to decode the table's row events. `limit` is the maximum number of rows inserted
+        by later transactions that the report lists.
         """
         self.shape = shape
         self.use = mistake.uses[shape.table]
@@ -97,8 +98,8 @@ class LoggedTable:
         self._filled = {
             at: self._logged_default(at) for at in self.added if at in self.key or not self.key
         }
-        """The values of added columns that are used to find rows, and that every image therefore
-        needs.
+        """The default values of the identifying columns that were added after the row events were
+        logged. Old row images are filled with these values, so that their rows can be found.
         """
         self.added = [at for at in self.added if at not in self._filled]
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
@@ -114,8 +115,8 @@ class LoggedTable:
         self.clocks -= set(self.key)
         self.rows = KeyedRows(self.key, self.clocks)
         self.updated: dict[str, bool] = {}
-        """Maps each updated column that a foreign key refers to, to whether it was set to NULL.
-        Valid after `changes`.
+        """The updated columns that a foreign key refers to, each with whether an update set it to
+        NULL. The method `changes` fills this dictionary.
         """
         self._referenced = {name for key in shape.children for name in key.referenced}
         self.parents: list[ParentKeys] = []

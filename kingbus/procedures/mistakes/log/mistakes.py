@@ -34,7 +34,7 @@ class TableChanges:
     cascading: set[str] = field(default_factory=set)
     """The kinds of changes that may have cascaded through foreign keys without being logged."""
     turn: int = 0
-    """The number of the mistake's first transaction that changed the table."""
+    """The number, counted from 1, of the first transaction to undo that changed this table."""
     names: dict[int, Table] = field(default_factory=dict)
     """The names that the table had when the transactions to undo changed it, keyed by the number of
     DDL statements before the change.
@@ -70,8 +70,8 @@ class Mistake(TransactionReader):
         """
         self.spool = Spool(file, self.timeline)
         self.has_xa = False
-        """Whether the mistake has an XA statement. An XA COMMIT changes rows without logging them
-        itself.
+        """Whether the transactions to undo contain an XA statement. An XA COMMIT makes row changes
+        take effect without logging them itself.
         """
         self._savepoints: dict[str, int] = {}
         self._turn = 0
