@@ -13,7 +13,7 @@ from typing import Final
 from kingbus.state.accounts import ANY_HOST
 
 HOST_CHARS_MAX: Final = 255
-"""The maximum length of a host part, as in MySQL."""
+"""The maximum length of the host in a 'user'@'host' account name, as in MySQL."""
 
 _LOOPBACK: Final = "localhost"
 _PIECE: Final = re.compile(r"\\(?P<kept>.)|(?P<wild>[%_])|(?P<plain>.)", re.DOTALL)
@@ -24,8 +24,8 @@ _Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class HostError(ValueError):
-    """A host part is invalid or can match no client. The message says why, and what to write
-    instead.
+    """The host in a 'user'@'host' account name is invalid, or can match no client. The message says
+    why, and what to write instead.
     """
 
 
@@ -55,7 +55,9 @@ class Host:
 
 @lru_cache(maxsize=4096)
 def host_of(text: str) -> Host:
-    """Parse a host part. Raises HostError."""
+    """Parse the host part of a 'user'@'host' account name. Raises HostError if the text can match
+    no IP address.
+    """
     text = text.lower() or ANY_HOST
     if text == ANY_HOST:
         return Host(text, (5, 0, text))
@@ -99,7 +101,8 @@ def _network(text: str) -> Host:
     if not mask.isdecimal() and mask != str(network.netmask):
         raise HostError(f"'{text[:80]}' has no netmask; write 10.1.0.0/255.255.0.0")
     if text.partition("/")[0] != str(network.network_address):
-        # MySQL accepts a network address with host bits set, but then nobody can log in.
+        # Refuse a network address with host bits set. MySQL accepts such an address, but then
+        # nobody can log in.
         raise HostError(f"'{text[:80]}' is not a network; write {network.network_address}/{mask}")
     return Host(text, (1 if mask.isdecimal() else 2, -network.prefixlen, text), network)
 
@@ -123,7 +126,8 @@ def _pattern(text: str) -> Host:
             parts[-1] += re.escape(sign)
     whole = parts[0]
     if len(parts) > 1:
-        # Atomic groups prevent backtracking. The first match of each part is as good as any later
+        # Build the regular expression from atomic groups, which prevent slow backtracking. This is
+        # correct because the first match of the text between two % signs is as good as any later
         # match.
         between = "".join(f"(?>.*?{part})" for part in parts[1:-1])
         whole += f"{between}.*{parts[-1]}"

@@ -12,19 +12,23 @@ from kingbus.accounts.users import ADMIN, MONITOR, OPERATE, REPLICATION
 
 
 class Role(IntEnum):
-    """What a caller may do."""
+    """The access level of a caller of the admin API or the SQL prompt. Each level includes the
+    lower ones.
+    """
 
     NONE = 0
     READ = 1
-    """May see the cluster and its state, but no rows of the source."""
+    """The `read` role may see the cluster and its state, but no rows of the source."""
     REPLICATION = 2
-    """May also read the binary logs."""
+    """The `replication` role may read the binary logs, in addition to all that `read` allows."""
     OPERATE = 3
-    """May also control sources, listeners, purges, backups and recoveries, and transfer
-    leadership.
+    """The `operate` role may control sources, listeners, purges, backups and recoveries, and
+    transfer leadership, in addition to all that `replication` allows.
     """
     ADMIN = 4
-    """May also change members, channels and users."""
+    """The `admin` role may change cluster members, replication channels and users, in addition to
+    all that `operate` allows.
+    """
 
     def __str__(self) -> str:
         return self.name.lower()
@@ -36,7 +40,9 @@ _RIGHTS: Final = {
     Role.REPLICATION: REPLICATION,
     Role.READ: MONITOR,
 }
-"""The right that gives each role, highest first."""
+"""For each admin API role, the account right that grants it, ordered from the highest role to the
+lowest.
+"""
 
 
 def role_of(rights: Collection[str]) -> Role:
@@ -72,8 +78,8 @@ class Caller:
 
 
 ANYONE: Final = Caller(role=Role.ADMIN, by="(no token is set)")
-"""The caller if the API has no tokens."""
+"""The caller that is assumed for every request if the admin API has no tokens configured."""
 STRANGER: Final = Caller(role=Role.NONE, by="(anybody)")
-"""The caller of a route that is open to everybody."""
+"""The caller that is assumed for a route which needs no credentials, such as a health check."""
 ADMIN_TOKEN: Final = Caller(role=Role.ADMIN, by="(token)")
 READ_TOKEN: Final = Caller(role=Role.REPLICATION, by="(read token)")

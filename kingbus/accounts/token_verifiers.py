@@ -19,7 +19,9 @@ _ITERATIONS: Final = 100_000
 
 
 def verifier_of(token: bytes, *, salt: bytes, only_reads: bool) -> TokenVerifier:
-    """Compute the verifier for a token. This blocks for some tens of milliseconds."""
+    """Compute the salted hash with which other nodes can check an admin API token without knowing
+    it. This blocks for some tens of milliseconds.
+    """
     return TokenVerifier(salt=salt, digest=_digest(token, salt), only_reads=only_reads)
 
 
@@ -28,17 +30,22 @@ def _digest(token: bytes, salt: bytes) -> bytes:
 
 
 class TokenCheck:
-    """Checks tokens in a thread, and caches the correct ones."""
+    """Checks admin API tokens against their salted hashes. The slow hashing runs in a thread, and
+    correct tokens are cached.
+    """
 
     def __init__(self) -> None:
         self._confirmed: dict[bytes, bytes] = {}
-        """A fast hash of each correct token, by the digest of its verifier."""
-        # The lock keeps unauthenticated clients from occupying more than one core.
+        """A cache of the admin API tokens that were found correct: the SHA-256 of each token, keyed
+        by its slow PBKDF2 digest.
+        """
+        # The lock allows only one slow hash at a time, so that unauthenticated clients cannot
+        # occupy more than one core.
         self._hashing = trio.Lock()
 
     async def holder(self, token: bytes, verifiers: Sequence[TokenVerifier]) -> Caller | None:
-        """Return the caller that this token stands for, or None if no verifier matches the
-        token.
+        """Authenticate an admin API token against the stored hashes. Return the admin or read-only
+        caller that it stands for, or None if no hash matches.
         """
         fast = hashlib.sha256(token).digest()
         if not self._matching(fast, verifiers):

@@ -1,4 +1,5 @@
-"""The users of a binlog server: their form in the log, their rights, and the check of logins.
+"""The accounts that may log in to the relay: how they are stored, which rights they have, and how
+logins are checked.
 
 As MySQL does for `caching_sha2_password`, digests for fast logins are cached in memory until the
 password changes. Failed logins are delayed.
@@ -30,10 +31,14 @@ the cluster.
 """
 
 OPERATE = "operate"
-"""The right to control the receiver, purge files, and see and end all connections."""
+"""The right to start and stop replication from the source, to purge binlog files, and to see and
+kill all connections.
+"""
 
 MONITOR = "monitor"
-"""The right to see binary logs, replicas and the receiver, but not to start dumps."""
+"""The right to see the binary log list, the replicas and the replication status, but not to start a
+binlog dump.
+"""
 
 PROCESS = "process"
 """The right to see all connections."""
@@ -92,7 +97,7 @@ def rights_of(privileges: Iterable[str]) -> frozenset[str]:
 
 
 DYNAMIC: Final = frozenset({"BINLOG_ADMIN", "CONNECTION_ADMIN", "REPLICATION_SLAVE_ADMIN"})
-"""Privileges that MySQL shows in a GRANT of their own."""
+"""MySQL's dynamic privileges, which SHOW GRANTS lists in a separate GRANT statement."""
 
 
 def privileges_of(rights: Collection[str]) -> list[str]:
@@ -120,13 +125,16 @@ still gets the error.
 """
 
 REPETITION_SECONDS: Final = 60.0
-"""How long a tool's refused login is refused again without a check. The time is limited because the
-account may be created meanwhile, and because a container gives its next process the same id."""
+"""For how long a client process whose password was wrong, such as pt-online-schema-change, is
+refused again without a password check. The time is limited because the account may be created
+meanwhile, and because a container gives its next process the same id.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceAccount:
-    """The account on the source that runs a user's statements.
+    """The account on the source under which the relay runs the statements that it forwards for a
+    user (`--queries-as`).
 
     The object still compares equal after its password is re-encrypted with another cluster key.
     """
@@ -138,7 +146,9 @@ class SourceAccount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerUser:
-    """A user that may log in."""
+    """An account that may log in to the relay, with its password verifier, rights and
+    restrictions.
+    """
 
     name: str
     verifier: auth.Verifier
@@ -146,12 +156,16 @@ class ServerUser:
     host: Host = ANYWHERE
     require: Requirement = NONE
     channel: int = 0
-    """The only channel that the user may read and change, at any port; 0 for the port's channel."""
+    """The number of the only replication channel that the user may read and change, at any port.
+    With 0, the user gets the channel of the port that it connects to.
+    """
     end: LogEnd | None = None
-    """For a recovery: the end of the channel's log that the user sees."""
+    """For the temporary user of a point-in-time recovery: the position at which the binary log
+    appears to end.
+    """
     emptied: bytes = field(default=b"", repr=False)
-    """For a recovery: the encoded GTID set of the transactions that the user receives as empty
-    transactions.
+    """For the temporary user of a point-in-time recovery: the encoded GTID set of the transactions
+    that are replaced by empty transactions.
     """
     fast_digest: bytes | None = field(default=None, repr=False)
     """The digest for fast logins with `caching_sha2_password`, or None if a full login is needed
@@ -168,7 +182,7 @@ class ServerUser:
 
     @property
     def key(self) -> str:
-        """The account's key in the log."""
+        """The key, made of user name and host, under which the cluster stores this account."""
         return account_key(self.name, self.host.text)
 
     def accepts_as(self, other: "ServerUser") -> bool:
@@ -234,8 +248,8 @@ def stored_user(user: command_pb2.User) -> ServerUser:
 
 @lru_cache(maxsize=USERS_REMEMBERED_MAX)
 def _stored_user(data: bytes) -> ServerUser:
-    """Parse a serialized user. The result is cached, because all users are converted after each
-    change.
+    """Parse a serialized protobuf `User`. The result is cached, because all users are parsed again
+    whenever one of them changes.
     """
     user = command_pb2.User.FromString(data)
     verifier = auth.Verifier.stored(sha2=user.sha2_verifier, native=user.native_verifier)
@@ -260,12 +274,13 @@ def _source_account(stored: command_pb2.SourceAccount) -> SourceAccount:
 
 
 def fast_digest_of(user: command_pb2.User) -> bytes | None:
-    """Return the stored digest for fast logins, or None if there is none for the current
-    password.
+    """Return the user's stored digest for the fast path of `caching_sha2_password`, or None if
+    there is none for the current password.
     """
     if len(user.sha2_digest) != auth.SHA256_SIZE:
         return None
-    # An older member may have changed the password without updating the digest.
+    # Use the digest only if it belongs to the current password, because a node with an older
+    # kingbus version may have changed the password without updating the digest.
     return user.sha2_digest if user.sha2_digest_of == user.sha2_verifier else None
 
 
@@ -290,12 +305,13 @@ class Users:
 
     def __init__(self) -> None:
         self._users: dict[str, ServerUser] = {}
-        self._named: dict[str, list[ServerUser]] = {}  # Each list has the most specific host first.
+        # Index the accounts by user name. Each list has the most specific host first.
+        self._named: dict[str, list[ServerUser]] = {}
         self.need_certificates = False
         """Whether any user needs a certificate to log in."""
         self._fast_digests: dict[str, bytes] = {}
-        # A dummy verifier for unknown users, so that checking their password takes as long as for
-        # real users.
+        # Create a dummy verifier for unknown users, so that checking their password takes as long
+        # as for real users and does not reveal which users exist.
         self._nobody = auth.Verifier(
             salt=secrets.token_bytes(SALT_SIZE),
             digest=secrets.token_bytes(auth.SHA256_SIZE),
@@ -368,7 +384,9 @@ class Users:
         return any(each is not None and each.check_password(password) for each in verifiers)
 
     def remember(self, login: ServerUser, password: bytes) -> None:
-        """Remember a correct password, so that the next login is fast."""
+        """Cache the digest of a password that has passed full authentication, so that the user's
+        next login can take the fast path of `caching_sha2_password`.
+        """
         user = self.since(login)
         if user is not None and user.accepts_as(login):
             self._fast_digests[user.key] = auth.sha2_fast_digest(password)
@@ -393,7 +411,9 @@ class FailedLogins:
         self._refused_at: OrderedDict[bytes, float] = OrderedDict()
 
     def note_refused_tool(self, host: str, user: str, process: str, *, now: float) -> None:
-        """Remember that a tool's process was refused after a check of its password."""
+        """Remember that a client process, such as pt-online-schema-change, sent a wrong password,
+        so that its repeated attempts can be refused without a delay.
+        """
         key = _tool_key(host, user, process)
         self._refused_at.pop(key, None)
         self._refused_at[key] = now
@@ -412,7 +432,9 @@ class FailedLogins:
         return _penalty(self._failures.get(address_group(host), 0))
 
     def failed(self, host: str) -> float:
-        """Count a failure; returns the seconds to wait before answering."""
+        """Count a failed login from this address, and return the seconds to wait before the client
+        gets its error.
+        """
         place = address_group(host)
         failures = self._failures.pop(place, 0) + 1
         self._failures[place] = failures
@@ -421,12 +443,16 @@ class FailedLogins:
         return _penalty(failures)
 
     def succeeded(self, host: str) -> float:
-        """Reset the count after a successful login; returns the seconds to wait nevertheless."""
+        """Reset an address's count of failed logins after a successful login. Return the seconds to
+        wait anyway, so that the timing does not reveal a correct guess.
+        """
         return _penalty(self._failures.pop(address_group(host), 0))
 
 
 def _tool_key(host: str, user: str, process: str) -> bytes:
-    """Make a key of a fixed size, since the client chooses how long its names are."""
+    """Hash a login's address, user name and client process into a cache key. The key has a fixed
+    size, because the client chooses how long these names are.
+    """
     return hashlib.blake2s(ascii((host, user, process)).encode()).digest()
 
 

@@ -98,12 +98,14 @@ def open_connection(
             user=user,
             password=password.reveal().encode(),
             charset="utf8mb4",
-            autocommit=None,  # `set_up_session` sets autocommit.
+            # Leave autocommit alone here, because `set_up_session` sets it after the login.
+            autocommit=None,
             connect_timeout=connect_seconds,
             read_timeout=read_seconds,
             write_timeout=write_seconds,
             program_name="kingbus",
-            ssl_disabled=True,  # `set_tls` enables TLS afterwards.
+            # Disable PyMySQL's own TLS setup, because `set_tls` configures TLS afterwards.
+            ssl_disabled=True,
             defer_connect=True,
         )
         set_tls(cast("Parts", connection), tls, context)
@@ -209,7 +211,9 @@ class Client:
             self.ask(statement, seconds=seconds)
 
     def dialect(self) -> Dialect:
-        """Ask for the server's flavor and version, once for each login."""
+        """Return the SQL dialect for the server's flavor and version. The server is asked once for
+        each login.
+        """
         if self._dialect is None or self._connection is None:
             version = self.rows("SELECT VERSION()", seconds=self._login_seconds)[0][0]
             self._dialect = Dialect.of_server(str(version))
@@ -223,9 +227,9 @@ class Client:
         return [self._with_worker_error(ReplicaStatus.of(row), seconds) for row in rows]
 
     def grants(self) -> Grants:
-        """Ask for the user's privileges."""
+        """Read the logged-in user's privileges with SHOW GRANTS."""
         try:
-            # Cut off the password hash that MariaDB appends.
+            # Remove the password hash that MariaDB appends to the lines of SHOW GRANTS.
             lines = tuple(str(row[0]).split(" IDENTIFIED ")[0] for row in self.rows("SHOW GRANTS"))
         except ServerRefusedError as error:
             if error.code != _WITHOUT_GRANT_TABLES:
@@ -241,7 +245,9 @@ class Client:
         tables: Collection[Table] = (),
         is_logged: bool = False,
     ) -> None:
-        """Raise `error` if the user lacks a privilege; see `Grants.check`."""
+        """Raise `error` if the logged-in user lacks one of the needed privileges. The error's hint
+        has the GRANT statements that fix it.
+        """
         guard = self.rows("SHOW GLOBAL VARIABLES LIKE 'super_read_only'")
         self.grants().check(
             needs,
@@ -264,7 +270,8 @@ class Client:
         connection = self._log_in()
         parts = cast("Parts", connection)
         with contextlib.closing(connection), _translate_errors(self.address):
-            # Without this, a server with checksums refuses the dump.
+            # Declare that this client understands binlog checksums, because a server with checksums
+            # otherwise refuses the dump.
             connection.query("SET @master_binlog_checksum='NONE', @source_binlog_checksum='NONE'")
             if is_mariadb:
                 state = f"@slave_connect_state = '{Position.of(skipped)}'"
@@ -310,7 +317,8 @@ class Client:
         try:
             failed = self.rows(_OF_WORKERS, (channel.name,), seconds=seconds)
         except ServerRefusedError:
-            # The status still has the coordinator's error, which says where to look.
+            # Keep the coordinator's error if the workers' table cannot be read; that error at least
+            # says where to look.
             return channel
         return replace(channel, apply_error=ThreadError(*failed[0])) if failed else channel
 
@@ -345,7 +353,8 @@ def _translate_errors(address: str) -> Iterator[None]:
         raise ServerLostError(f"{address}: {error.message}") from error
     except KingbusError:
         raise
-    # PyMySQL can raise almost any exception for data that is not the MySQL protocol.
+    # Catch every other exception, because PyMySQL can raise almost anything for data that is not
+    # the MySQL protocol.
     except Exception as error:
         raise ServerLostError(
             f"{address} does not answer as a MySQL server does ({error})"

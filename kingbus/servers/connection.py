@@ -1,4 +1,5 @@
-"""The receiver's connection to a source: connect, log in, start the dump, and read it.
+"""The connection with which the relay replicates from a source: it connects, logs in, starts the
+binlog dump, and reads it.
 
 Up to the dump command, PyMySQL's blocking code runs in a thread. After that command the socket is
 non-blocking and is read on the event loop. This module must not depend on what the dump's bytes
@@ -104,7 +105,9 @@ class SourceConnection:
         self.address = address
         self.is_spare = False
         self.registered: tuple[str, int] | None = None
-        """Host and port that `register` reported to the source."""
+        """The host and port that were reported to the source with COM_REGISTER_SLAVE, or None
+        before the registration.
+        """
 
     @classmethod
     async def open(
@@ -150,7 +153,8 @@ class SourceConnection:
             "read_timeout": seconds,
             "write_timeout": seconds,
             "program_name": "kingbus",
-            "ssl_disabled": True,  # `set_tls` enables TLS afterwards.
+            # Disable PyMySQL's own TLS setup, because `set_tls` configures TLS afterwards.
+            "ssl_disabled": True,
             "is_trusted": is_trusted,
             "tls_mode": tls.mode,
             "defer_connect": True,
@@ -176,7 +180,8 @@ class SourceConnection:
                 self._set_up_session()
 
         try:
-            # Keep a duplicate for cancelling, because TLS takes the descriptor away from `opened`.
+            # Duplicate the socket so that a cancellation can shut it down, because the TLS
+            # handshake takes the descriptor away from `opened`.
             with opened.dup() as twin:
                 await _in_thread(twin, lambda: with_mapped_errors(address, log_in))
         except BaseException:
@@ -199,9 +204,10 @@ class SourceConnection:
     # -- asking -----------------------------------------------------------------------------
 
     async def ask(self, *, replica_uuid: str, heartbeat_seconds: float) -> SourceInfo:
-        """Send what a replica sends before it registers: queries and settings.
+        """Query the source's identity, settings and GTID sets, and set the session variables for a
+        binlog dump, as a real replica does before it registers.
 
-        Raises SourceUnreachableError, SourceRefusedError.
+        Raises SourceUnreachableError and SourceRefusedError.
         """
         return await self._run(
             lambda: self._questions.info(
@@ -240,23 +246,27 @@ class SourceConnection:
         return await self._run(lambda: ask(self._questions))
 
     async def is_over_limit(self) -> bool:
-        """Return whether this connection may be the extra connection that is reserved for
-        administrators.
+        """Return whether the source has more connections than `max_connections`, so that this one
+        may be the extra connection that is reserved for administrators.
         """
         return await self._run(self._questions.is_over_limit)
 
     async def extra_port(self) -> int:
-        """Ask for the port that bypasses the server's thread pool; 0 if there is none to use."""
+        """Return MariaDB's `extra_port`, which bypasses the server's thread pool, or 0 if there is
+        none that the relay can use.
+        """
         return await self._run(self._questions.extra_port)
 
     async def lockout(self) -> Problem | None:
-        """Return a problem if this account may not use the connection that is reserved for
+        """Return a health problem if the relay's account could not log in once the source has
+        reached `max_connections`, because it may not use the connection that is reserved for
         administrators.
         """
         return await self._run(self._questions.lockout)
 
     async def make_spare(self) -> SpareAccount:
-        """Turn this into a spare connection, on which `ask` sends nothing that a waiting commit can
+        """Prepare this connection to be kept open as a spare, for a time when the source accepts no
+        new logins. From then on `ask` sends no statement that a commit waiting for semi-sync can
         block.
 
         Call `ask` once before this method.
@@ -265,8 +275,8 @@ class SourceConnection:
         return await self._run(self._questions.make_spare)
 
     async def ping(self) -> bool:
-        """Read `read_only` like `is_read_only`, but wait as long as the source keeps an idle spare
-        connection.
+        """Check that an idle spare connection still works by reading `read_only`, and return that
+        value. The timeout is as long as the source keeps the idle connection open.
         """
         parts = self._parts
         usual, parts._read_timeout = parts._read_timeout, SPARE_IDLE_SECONDS  # noqa: SLF001
@@ -286,8 +296,8 @@ class SourceConnection:
         return await self._run(lambda: self._questions.replication(files))
 
     async def survey(self) -> Survey:
-        """Read the further settings that an operator should know about before this source is
-        stored.
+        """Read the source's binlog, durability and semi-sync settings and its replicas, for the
+        report of `kingbus source check`.
         """
         return await self._run(lambda: ask_survey(self._questions))
 
@@ -303,8 +313,8 @@ class SourceConnection:
         return await self._run(lambda: self._questions.reaches_position(file, position))
 
     async def begins_empty(self) -> bool:
-        """Return whether a dump by GTID set would skip the source's first files because they are
-        empty.
+        """Return whether the source's oldest binlog files have no transactions, so that a dump by
+        GTID set would skip them.
         """
         return await self._run(self._questions.begins_empty)
 
@@ -318,8 +328,8 @@ class SourceConnection:
         return await self._run(self._questions.request_semi_sync)
 
     async def end_former_dump(self, server_id: int) -> None:
-        """End this replica's previous dump on MariaDB. Call this before starting a semi-sync
-        dump.
+        """Kill the relay's previous binlog dump on MariaDB, which could otherwise block all logins.
+        Call this before starting a semi-sync dump.
         """
         await self._run(lambda: self._questions.end_former_dump(server_id))
 
@@ -372,8 +382,8 @@ class SourceConnection:
     # -- the dump ---------------------------------------------------------------------------
 
     async def start_dump(self, command: int, body: bytes) -> None:
-        """Send a dump command and make the socket non-blocking. Afterwards use only the methods
-        below.
+        """Send a binlog dump command to the source and make the socket non-blocking. Afterwards the
+        connection can only read the dump, send acknowledgements, and close.
         """
 
         def send() -> None:
@@ -422,8 +432,8 @@ class SourceConnection:
         )
 
     async def readable(self, read: Callable[[], bool]) -> bool:
-        """Wait for data through `idle_reads.wait_readable`. The caller must limit the wait
-        itself.
+        """Wait until the binlog dump has data, by way of `idle_reads.wait_readable`, to which
+        `read` is passed. There is no timeout, so the caller must limit the wait.
         """
         assert self._socket is not None, "the dump was started"
         return await idle_reads.wait_readable(self._socket.fileno(), read)

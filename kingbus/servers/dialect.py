@@ -11,7 +11,9 @@ from kingbus.texts import sql_string
 HOST: Final = "<host>"
 USER: Final = "<user>"
 PASSWORD: Final = "<password>"
-"""Placeholders for values that are unknown here."""
+"""The placeholder for a password in a statement that is printed for the operator to complete.
+`HOST` and `USER` are used in the same way.
+"""
 
 _CHANGE_SOURCE: Final = (8, 0, 23)
 _START_REPLICA: Final = (8, 0, 22)
@@ -84,7 +86,8 @@ class Dialect:
         tls: bool | Mapping[str, str] = False,
         moves: bool = False,
     ) -> str:
-        """Build the statement that makes the server a replica with auto-positioning.
+        """Build the CHANGE REPLICATION SOURCE statement that makes the server replicate from this
+        host with GTID auto-positioning.
 
         With `moves`, the replica connects to the next source in its list after losing a source.
         `tls` may be the settings of a channel, as in `ReplicaStatus.tls`.
@@ -102,7 +105,9 @@ class Dialect:
         tls: bool | Mapping[str, str] = False,
         moves: bool = False,
     ) -> dict[str, str]:
-        """Return the options of `attach`, in the form that `change_source` takes."""
+        """Return the CHANGE REPLICATION SOURCE options for replicating from this host with GTID
+        auto-positioning, in the form that `change_source` takes.
+        """
         options = {
             "HOST": quoted(host),
             "PORT": str(port),
@@ -162,7 +167,8 @@ class Dialect:
         word = self.source_word
         verb = "CHANGE REPLICATION SOURCE" if word == "SOURCE" else "CHANGE MASTER"
         return [
-            # MySQL keeps the relay log only while one of the threads runs.
+            # On MySQL stop only the SQL thread, because CHANGE REPLICATION SOURCE deletes the relay
+            # log if both replication threads are stopped.
             self.on_channel(self.stop, name, "" if self.is_mariadb else "SQL_THREAD"),
             self.on_channel(verb, name, f"TO {word}_DELAY = 0"),
             self.on_channel(self.start, name),
@@ -250,7 +256,9 @@ def tls_options(tls: Mapping[str, str]) -> dict[str, str]:
     return {
         name: value if value in {"0", "1"} else quoted(value)
         for name, value in tls.items()
-        if name.isidentifier()  # The name becomes part of an SQL statement.
+        # Drop any option whose name is not a plain identifier, because the name becomes part of an
+        # SQL statement.
+        if name.isidentifier()
     }
 
 

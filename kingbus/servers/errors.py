@@ -66,11 +66,13 @@ class SourceRefusedError(ServerRefusedError):
     """The source answered with an error that an operator must deal with."""
 
     problem = "source-error"
-    """The code of the corresponding problem in `health.table`."""
+    """The code under which the cluster's status reports this error as a health problem; see
+    `health.table`.
+    """
 
 
 class SourceLoginError(SourceRefusedError):
-    """The source refuses user or password."""
+    """The source has refused the relay's user name or password."""
 
     problem = "source-password"
 
@@ -82,7 +84,7 @@ class SourceAccountError(SourceRefusedError):
 
 
 class SourcePrivilegeError(SourceRefusedError):
-    """The user may not replicate."""
+    """The relay's account on the source lacks the privilege REPLICATION SLAVE."""
 
     problem = "source-privilege"
 

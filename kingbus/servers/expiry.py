@@ -32,8 +32,8 @@ def is_azure(version: str, variables: Mapping[str, str]) -> bool:
 
 
 def rds_hours(rows: Iterable[Sequence[Any]]) -> str | None:
-    """Extract the retention in hours from the result of RDS_QUESTION as text, or return None if it
-    is absent.
+    """Extract Amazon RDS's `binlog retention hours` as text from the result of
+    `RDS_RETENTION_QUERY`, or return None if the setting is absent.
     """
     return next((str(row[1]) for row in rows if len(row) > 1 and row[0] == _RDS_RETENTION), None)
 
@@ -41,9 +41,9 @@ def rds_hours(rows: Iterable[Sequence[Any]]) -> str | None:
 def keeps_seconds(version: str, variables: Mapping[str, str], hours: str | None) -> int:
     """Return for how many seconds the server keeps closed binlog files.
 
-    The result is AT_ONCE if the server keeps nothing, and 0 if it keeps files until somebody purges
-    them or if that is unknown. `hours` is the result of `rds_hours`. RDS ignores MySQL's expiry
-    variables, and on Azure their value 0 means that nothing is kept.
+    The result is `PURGED_AT_ONCE` if the server keeps nothing, and 0 if it keeps files until
+    somebody purges them or if that is unknown. `hours` is the result of `rds_hours`. RDS ignores
+    MySQL's expiry variables, and on Azure their value 0 means that nothing is kept.
     """
     if hours is not None:
         if hours.isdecimal() and int(hours):

@@ -1,4 +1,6 @@
-"""The observed state of a database server, as plain values that `look` has read."""
+"""The observed state of a database server, such as its GTID sets, read-only settings and
+replication channels, as plain values. The module `look` reads them.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -44,12 +46,12 @@ class Facts:
     persisted_semi_sync: frozenset[str] = frozenset()
     """The semi-sync variables that are persisted on the server, among those that kingbus sets."""
     configures_semi_sync: bool = False
-    """Whether the server's configuration is known to enable semi-sync, so that only a persisted OFF
-    survives a restart.
+    """Whether the server's configuration file or command line is known to enable semi-sync.
+    Switching semi-sync off then survives a restart only with SET PERSIST.
     """
     links: tuple[ReplicaStatus, ...] = ()
-    """The server's replication channels. Empty if the user lacks `SEE_REPLICATION`, which all steps
-    need.
+    """The status of the server's replication channels. The tuple is empty if the user lacks the
+    privilege to read the replica status, which every procedure requires.
     """
     has_one_channel: bool = False
     """Whether the server is a MySQL 5.7 that keeps its replication state in files, and so has only
@@ -57,8 +59,8 @@ class Facts:
     """
     is_in_group: bool = False
     unlogged: str = ""
-    """The name of the setting that is off if the server does not log the transactions that it
-    applies.
+    """The name of the setting, `log_replica_updates` or `log_slave_updates`, if it is OFF so that
+    the server does not log the transactions that it applies. Otherwise empty.
     """
     grants: Grants = field(default_factory=Grants)
     persisted_guard: str = ""
@@ -93,7 +95,9 @@ class Facts:
     been set since the server started.
     """
     is_full: bool = False
-    """Whether this check may have used the extra connection that is reserved for administrators."""
+    """Whether the server had reached `max_connections`, so that the session that read this state
+    may have used the extra connection for administrators.
+    """
 
     @property
     def is_writable(self) -> bool:

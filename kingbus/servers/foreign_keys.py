@@ -18,7 +18,9 @@ RULES: Final = (
     "SELECT constraint_schema, table_name, constraint_name, update_rule, delete_rule"
     " FROM information_schema.referential_constraints WHERE TRUE"
 )
-"""Both queries end in a WHERE clause, so a caller may append further conditions with AND."""
+"""The query for the ON UPDATE and ON DELETE rules of all foreign keys. Like `KEYS`, it ends in a
+WHERE clause, so a caller may append further conditions with AND.
+"""
 HIDDEN: Final = "(hidden from this user)"
 
 

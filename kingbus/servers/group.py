@@ -14,8 +14,8 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 
 MEMBERS: Final = "replication_group"
 FOUND_BY: Final = "replication_group_found_by"
-"""The key for the first candidate's address when the group was found. The group's members may know
-that server by another address.
+"""The key under which the relay stores the source address that was configured when it discovered
+the replication group. The group's members may know that server by another address.
 """
 OUTSIDE: Final = "it takes writes outside of its replication group"
 PRIMARY: Final = "primary"
@@ -48,7 +48,9 @@ class Group:
     """The queried member's role, primary or secondary, or "" while no primary is known."""
     primaries: tuple[str, ...] = ()
     secondaries: tuple[str, ...] = ()
-    """`primaries` and `secondaries` list only members that are ONLINE."""
+    """The addresses of the group's secondaries. Like `primaries`, this lists only members that are
+    ONLINE.
+    """
 
 
 def group_of(
@@ -105,7 +107,9 @@ def reason_to_leave(group: Group | None, members: Sequence[str], *, is_present: 
     """
     if group is None:
         return ""
-    others = len(members) - is_present  # The last remaining member may be used on its own.
+    # Count the group's other members, because the relay may stay with the last remaining member
+    # even if it runs outside the group.
+    others = len(members) - is_present
     if others > 0:
         if group.is_outside:
             return OUTSIDE

@@ -19,7 +19,9 @@ def encoded(value: object) -> Any:
 
 
 def decoded(kind: Any, value: object) -> Any:
-    """Build a value of the annotated type `kind`. Raises ValueError if it has another form."""
+    """Convert a JSON value back to the annotated type `kind`, such as a dataclass or a GTID set.
+    Raises ValueError if the value does not fit the type.
+    """
     origin, parts = get_origin(kind), get_args(kind)
     if origin is UnionType:
         return None if value is None else decoded(parts[0], value)

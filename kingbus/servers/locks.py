@@ -17,7 +17,9 @@ _WAITS: Final = frozenset(
     for kind in ("table metadata", "table level", "global read", "commit", "backup")
 )
 _STOP_NOTHING: Final = "SQL_THREAD FOR CHANNEL 'kingbus_no_such_channel'"
-"""A STOP that only tests the backup lock, which MySQL checks before it looks for the channel."""
+"""The end of a STOP REPLICA statement that stops nothing, and only tests whether a session holds
+the backup lock. MySQL checks that lock before it looks for the channel.
+"""
 _LOCK_NOTHING: Final = "1 FROM mysql.help_topic LIMIT 0 FOR UPDATE"
 """A SELECT that only tests the global read lock.
 
@@ -26,7 +28,9 @@ On MariaDB this table is not transactional, so BACKUP STAGE BLOCK_COMMIT blocks 
 
 
 def blocking_lock(server: Client, dialect: Dialect) -> str:
-    """Name a lock that another session holds; "" if there is none, or the user may not probe."""
+    """Return the name of a backup lock or global read lock that another session holds on the
+    server. Return an empty string if there is none, or if the user may not test for it.
+    """
     if dialect.is_mariadb:
         probe = f"SET STATEMENT lock_wait_timeout = 1 FOR SELECT {_LOCK_NOTHING}"
         is_locked = _error_of(server, probe) == _LOCK_WAIT_TIMEOUT

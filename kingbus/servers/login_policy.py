@@ -27,8 +27,8 @@ class CertificateRefusedError(ServerRefusedError):
 
 
 class UnapprovedAddressError(ServerRefusedError):
-    """A guard did not connect to an address that is not approved, so it is unknown whether a server
-    runs there.
+    """A guard (the automatic failover process) did not connect to an address, because no
+    administrator has approved it. It is therefore unknown whether a server runs there.
     """
 
 

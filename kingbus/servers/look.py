@@ -25,7 +25,9 @@ _LOADS: Final = (
     "SELECT 1 FROM performance_schema.user_variables_by_thread AS own {}"
     " WHERE own.variable_name = 'OLD_UNIQUE_CHECKS' LIMIT 1"
 )
-"""Finds sessions that load a dump, by a variable that mysqldump sets in its first lines."""
+"""The query that finds sessions which are loading a dump, by a user variable that mysqldump sets in
+its first lines.
+"""
 _UNFINISHED: Final = (
     "JOIN performance_schema.variables_by_thread AS now ON now.thread_id = own.thread_id"
     " AND now.variable_name = 'unique_checks' AND now.variable_value = 'OFF'"
@@ -57,17 +59,20 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     if server.known_grants is None and not is_brief:
         server.known_grants = server.grants()
     grants = server.known_grants or Grants()
-    # Some versions have both names for this variable. Only MariaDB is fenced with it.
+    # Keep only `tx_read_only` on MariaDB and only `transaction_read_only` on MySQL, because some
+    # versions have both names. kingbus uses this variable only on MariaDB to make a server
+    # read-only.
     values.pop("transaction_read_only" if dialect.is_mariadb else "tx_read_only", None)
-    # A missing privilege is not an error here, so that `steps` can name all missing privileges at
-    # once.
+    # Skip the replica status if the privilege for it is missing, instead of failing, so that the
+    # caller can later name all missing privileges at once.
     sees_links = grants.meet(SEE_REPLICATION, dialect)
     semi_sync, persisted = server.semi_sync(), _persisted(server) if dialect.can_persist else {}
     if values["read_only"] == "OFF":
-        # `super_read_only` already shows as ON while setting it is still waiting for commits.
+        # Ignore `super_read_only` while `read_only` is OFF, because it already shows as ON while
+        # the SET statement is still waiting for commits.
         values.pop("super_read_only", None)
-    # Reading the binary log's status needs the log's lock, which commits hold while they wait for
-    # semi-sync.
+    # Note whether commits are waiting for semi-sync. They hold the binary log's lock, so reading
+    # the log's status would block.
     is_stuck = semi_sync is not None and semi_sync.waiting
     sees_filters = grants.meet(SEE_FILTERS, dialect)
     if server.known_filters is None and sees_filters and not is_stuck:
@@ -116,7 +121,8 @@ def _is_loading(server: Server) -> bool:
     """Return whether a session is loading a dump. MariaDB does not show whether the load has
     finished.
     """
-    # This query is much cheaper than the joins below.
+    # First look for mysqldump's variable alone, because that query is much cheaper than the joins
+    # below.
     if not server.first_allowed(_LOADS.format("")):
         return False
     return bool(server.first_allowed(_LOADS.format(_UNFINISHED), _LOADS.format(_ACTIVE)))

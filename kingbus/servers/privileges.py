@@ -120,7 +120,9 @@ EXPLAIN_WORKERS: Final[Needs] = (
         on=Table("performance_schema", "replication_applier_status_by_worker"),
     ),
 )
-"""This need is not checked, because without it the replica status still has the error's number."""
+"""The privilege to read the errors of parallel replication workers. It is optional and never
+checked, because without it the replica status still has the error's number.
+"""
 CONTROL_REPLICATION: Final[Needs] = (
     PrivilegeNeed(
         purpose="set up and remove replication",
@@ -132,7 +134,7 @@ CONTROL_REPLICATION: Final[Needs] = (
 SET_VARIABLES: Final = PrivilegeNeed(
     purpose="set read-only and semi-sync",
     mysql=("SYSTEM_VARIABLES_ADMIN",),
-    # SUPER is needed to set `tx_read_only`.
+    # MariaDB also needs SUPER, in order to set `tx_read_only`.
     mariadb=("READ_ONLY ADMIN", "REPLICATION MASTER ADMIN", "SUPER"),
 )
 PROMOTE: Final[Needs] = (*SEE_REPLICATION, *CONTROL_REPLICATION, SET_VARIABLES, *SEE_FILTERS)
@@ -140,7 +142,7 @@ PROMOTE: Final[Needs] = (*SEE_REPLICATION, *CONTROL_REPLICATION, SET_VARIABLES, 
 _INSTALLING: Final = "install the semi-sync plugin"
 INSTALL_PLUGIN: Final[Needs] = (
     PrivilegeNeed(purpose=_INSTALLING, mysql=("INSERT",), on=Table("mysql", "plugin")),
-    # This is needed because `read_only` is on.
+    # Installing the plugin needs CONNECTION_ADMIN too, because `read_only` is on at that time.
     PrivilegeNeed(purpose=_INSTALLING, mysql=("CONNECTION_ADMIN",)),
 )
 """The privileges that are needed on a candidate without the semi-sync plugin. MariaDB has it built
@@ -167,8 +169,8 @@ class Grants:
         granted, revoked = self._places("GRANT", privilege), self._places("REVOKE", privilege)
         if place != EVERYWHERE:
             is_revoked = Table(place.schema, "") in revoked
-        # Revokes on system schemas are ignored, because managed servers withhold those from
-        # everybody.
+        # For a privilege on `*.*`, ignore partial revokes on system schemas, because managed
+        # servers withhold those from everybody.
         else:
             schemas = {on.schema for on in revoked} - _SYSTEM_SCHEMAS
             is_revoked = privilege in _OF_SCHEMAS and bool(schemas)
@@ -196,7 +198,9 @@ class Grants:
         is_logged: bool = False,
         is_super_read_only: bool = False,
     ) -> None:
-        """Raise `error` if a privilege is lacking, with the statements that grant all of them."""
+        """Raise `error` if the user lacks a needed privilege. The error's hint has the statements
+        that grant all missing privileges.
+        """
         lacked = list(self._missing_privileges(needs, dialect, tables))
         if not lacked:
             return
@@ -233,7 +237,9 @@ class Grants:
             return []
         user, _, host = self.account.rpartition("@")
         statements = [f"GRANT {what} TO {quoted(user)}@{quoted(host)}" for what in granted]
-        if is_super_read_only:  # `read_only` stays on while `super_read_only` is off.
+        # Switch `super_read_only` off around the GRANT statements, which it would refuse.
+        # `read_only` stays on meanwhile.
+        if is_super_read_only:
             setting = "SET GLOBAL super_read_only = {}".format
             statements = [setting("OFF"), *statements, setting("ON")]
         if not is_logged:

@@ -1,5 +1,5 @@
-"""The SQL with which a receiver queries and configures a source before the dump, on a blocking
-connection.
+"""The SQL with which the relay queries and configures a source before the binlog dump, on a
+blocking connection.
 
 The statements and their order are those of a MySQL 9.7 replica, or for MariaDB those of a MariaDB
 replica.
@@ -53,17 +53,21 @@ from kingbus.state.identity import galera_uuid, identity_of
 from kingbus.texts import sql_string
 
 SPARE_IDLE_SECONDS: Final = 900
-"""After this long without a ping, the source drops a spare connection, in case its node has
-vanished.
+"""The `wait_timeout` of the spare connection that each node keeps open to the source. The source
+closes the connection after this long without a ping, in case the node has vanished.
 """
 _BRIEFLY: Final = "/*+ MAX_EXECUTION_TIME(100) */ "
 _TIMED_OUT: Final = frozenset((3024, 3547))
-"""The errors of a statement that timed out; 3547 if it waited for the lock on the accounts."""
+"""The error numbers of a statement that has timed out. The number is 3547 if the statement waited
+for the lock on the grant tables.
+"""
 
 _FORMER_DUMP_SECONDS: Final = 2
 _NO_KILL_OR_LOCK: Final = frozenset({1064, 1094, 1095, 1235, 1305})
 _MARIADB_CAPABILITY: Final = 4
-"""The replica capability with which MariaDB sends its own events as they are in its files."""
+"""The value of `@mariadb_slave_capability` with which MariaDB sends its own event types unchanged,
+as they are in its binlog files.
+"""
 _MARIADB_PREFIX: Final = "5.5.5-"
 """The prefix of the version in greetings of MariaDB 10, for replicas that expect one digit."""
 
@@ -97,7 +101,9 @@ _SEMI_SYNC: Final = ("rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabl
 
 
 class SourceQueries(ServerQueries):
-    """The receiver's queries to a source, as blocking calls on a connection that is logged in."""
+    """The queries with which the relay examines a source before and during replication, as blocking
+    calls on a connection that is logged in.
+    """
 
     def __init__(self, connection: "Connection[Any]", address: str) -> None:
         self._connection = connection
@@ -111,8 +117,8 @@ class SourceQueries(ServerQueries):
     @property
     def version(self) -> str:
         """The server's version. The greeting may be a proxy's, with a version of its own."""
-        # `cached_property` is not used, because in Python 3.11 all instances share its lock. A
-        # frozen server would then block the connections to all other servers.
+        # Cache the version by hand, because in Python 3.11 all instances share the lock of a
+        # `cached_property`. A frozen server would then block the connections to all other servers.
         self._version = self._version or self._value("SELECT VERSION()")
         return self._version.removeprefix(_MARIADB_PREFIX)
 
@@ -121,12 +127,14 @@ class SourceQueries(ServerQueries):
         return flavor_of(self.version)
 
     def info(self, *, replica_uuid: str, heartbeat_seconds: float) -> SourceInfo:
-        """Send what a replica sends before it registers: queries and settings."""
+        """Query the source's identity, settings and GTID sets, and set the session variables for a
+        binlog dump, as a real replica does before it registers.
+        """
         period = int(heartbeat_seconds * 1_000_000_000)
         clock = int(self._value("SELECT UNIX_TIMESTAMP()"))
         server_id = int(self._value("SELECT @@GLOBAL.SERVER_ID"))
-        # Set both names of each pair, because older servers know only the first. Any name is valid
-        # for a user variable.
+        # Set each user variable under its `master` and its `source` name, because older servers
+        # know only the first. Setting an unknown user variable is harmless.
         self.rows(f"SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}")
         self.rows(
             "SET @master_binlog_checksum = @@global.binlog_checksum, "
@@ -136,7 +144,7 @@ class SourceQueries(ServerQueries):
         is_mariadb = self._flavor == MARIADB
         if is_mariadb:
             self.rows(f"SET @mariadb_slave_capability = {_MARIADB_CAPABILITY}")
-            # MariaDB always writes GTIDs.
+            # Report GTID mode as ON, because MariaDB has no such setting and always writes GTIDs.
             gtid_mode, server_uuid = "ON", identity_of("", server_id)
         else:
             gtid_mode = self._value("SELECT @@GLOBAL.GTID_MODE", unknown="OFF")
@@ -179,9 +187,10 @@ class SourceQueries(ServerQueries):
         return self._with_mariadb(info) if is_mariadb else info
 
     def make_spare(self) -> SpareAccount:
-        """Prepare the connection as a spare, after a first call of `info`.
+        """Prepare this connection to be kept open as a spare, for a time when the source accepts no
+        new logins. Call `info` once before.
 
-        From now on, `info` sends nothing that a waiting commit can block.
+        From now on, `info` sends no statement that a commit waiting for semi-sync can block.
         """
         self._is_spare = True
         self.rows(f"SET SESSION wait_timeout = {SPARE_IDLE_SECONDS}")
@@ -204,7 +213,9 @@ class SourceQueries(ServerQueries):
         if roles == "NONE":
             return True
         self.rows("SET ROLE NONE")
-        try:  # This statement needs the same privilege as a dump.
+        # Test whether the account can still replicate without its roles, with a statement that
+        # needs the same privilege as a binlog dump.
+        try:
             self.rows("SHOW REPLICAS" if version.is_mysql_from(8, 0, 22) else "SHOW SLAVE HOSTS")
         except ServerError as error:
             if error.code != _NO_PRIVILEGE:
@@ -239,7 +250,7 @@ class SourceQueries(ServerQueries):
         """Read `port` and `extra_port` if the server is a MariaDB with a thread pool."""
         if not Dialect.of_server(self.version).is_mariadb:
             return None
-        # A relay or a proxy may refuse this query.
+        # Tolerate a refusal of this query, because the source may be another relay or a proxy.
         query = "SELECT @@thread_handling AS kind, @@port AS port, @@extra_port AS extra"
         for row in self.first_allowed(query) or ():
             if row["kind"] == "pool-of-threads":
@@ -247,13 +258,14 @@ class SourceQueries(ServerQueries):
         return None
 
     def lockout(self) -> Problem | None:
-        """Return a problem if this account may not use the reserved connection, and None if it may
-        or if unknown.
+        """Return a health problem if the relay's account could not log in once the source has
+        reached `max_connections` or has filled its thread pool. Return None if it could, or if that
+        is unknown.
         """
         rows = self.first_allowed("SHOW GRANTS")
         if not rows:
             return None
-        # Cut off the password hash that MariaDB appends.
+        # Remove the password hash that MariaDB appends to the lines of SHOW GRANTS.
         lines = [str(line).split(" IDENTIFIED ")[0] for row in rows for line in row.values()]
         grants = Grants(lines=lines, account=self._value("SELECT CURRENT_USER()"))
         found = lockout(self._address, grants, Dialect.of_server(self.version))
@@ -307,8 +319,9 @@ class SourceQueries(ServerQueries):
             found = self.variables(names)
             self._shown |= found
             return found
-        # SELECT fails for a variable that does not exist, and a plugin's variables may appear or
-        # disappear.
+        # Select only the variables that SHOW VARIABLES has listed before, because SELECT fails for
+        # an unknown variable. The semi-sync variables are read separately, because their plugin may
+        # be installed or removed at any time.
         known = [name for name in names if name in self._shown and name not in _SEMI_SYNC]
         row = self.rows("SELECT " + ", ".join(f"@@GLOBAL.{name}" for name in known))[0]
         found = {
@@ -366,8 +379,8 @@ class SourceQueries(ServerQueries):
         own = self._value("SELECT IFNULL(@@GLOBAL.LOG_BIN_BASENAME, '')", unknown="")
         for base in {*(each.rpartition(".")[0] for each in files), own.rpartition("/")[2]} - {""}:
             first = self._connection.escape(f"{base}.000001")
-            # Servers with the older function may round a fractional timeout down to 0, which means
-            # forever.
+            # Give MASTER_POS_WAIT a whole second, because older servers may round a fractional
+            # timeout down to 0, which means forever.
             for call in (f"SOURCE_POS_WAIT({first}, 4, 0.05)", f"MASTER_POS_WAIT({first}, 4, 1)"):
                 try:
                     if self.rows(f"SELECT {call}")[0][0] is not None:
@@ -446,7 +459,8 @@ class SourceQueries(ServerQueries):
         except ServerError as error:
             if error.code not in _NOT_READABLE_CODES:
                 raise
-            # MySQL 5.7 has no such column.
+            # Read the primary from a status variable instead, because MySQL 5.7 has no MEMBER_ROLE
+            # column.
             rows = self.rows("SHOW GLOBAL STATUS LIKE 'group_replication_primary_member'")
         return {str(row[-1]).lower() for row in rows} - {"", "undefined"}
 
@@ -488,7 +502,9 @@ class SourceQueries(ServerQueries):
         state = self._value("SELECT @@GLOBAL.GTID_BINLOG_STATE")
         executed, position = GtidSet.parse(state), position_in_state(state)
         if fallen_of(executed, position):
-            # A relay of an earlier version lists the servers in another order.
+            # Read the GTID position directly if the order in `gtid_binlog_state` looks wrong,
+            # because a source that is an earlier kingbus version lists the servers in another
+            # order.
             position = Position.parse(self._value("SELECT @@GLOBAL.GTID_BINLOG_POS"))
             executed.update(GtidSet.parse(str(position)))
         return executed, GtidSet.parse(str(Position.parse(text))), position
@@ -537,7 +553,8 @@ class SourceQueries(ServerQueries):
         try:
             rows = self.rows("SHOW BINARY LOG STATUS")
         except ServerError as error:
-            if not error.is_unsupported:  # Before MySQL 8.2 the statement has another name.
+            # Fall back to SHOW MASTER STATUS, which is this statement's name before MySQL 8.2.
+            if not error.is_unsupported:
                 raise
             rows = self.rows("SHOW MASTER STATUS")
         if not rows:
@@ -562,8 +579,8 @@ class SourceQueries(ServerQueries):
         return not _reaches(file, 0, oldest, 0)
 
     def _first_file(self, file: str = "") -> str:
-        """Return the name of `file` if it exists, by default of the oldest file, or "" if absent or
-        unknown.
+        """Return the name of the binlog file `file` if the source has it, or by default the name of
+        its oldest file. Return an empty string if the file is absent or the user may not see it.
         """
         where = f"IN {self._connection.escape(file)} " if file else ""
         try:
@@ -603,8 +620,8 @@ class SourceQueries(ServerQueries):
         """Request semi-sync, and return "source" or "master" after the plugin's name, or "" without
         a plugin.
         """
-        # The new and the old plugin use different names for both variables, and each reads only its
-        # own.
+        # Try the variable names of both the new and the old semi-sync plugin, because each plugin
+        # knows only its own.
         for name in ("source", "master"):
             if self._value(f"SELECT @@GLOBAL.RPL_SEMI_SYNC_{name.upper()}_ENABLED", unknown=""):
                 self.rows("SET @rpl_semi_sync_replica = 1, @rpl_semi_sync_slave = 1")

@@ -8,8 +8,8 @@ from kingbus.servers.errors import ServerRefusedError, SourceBusyError
 from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, semi_sync_of
 
 VARIABLE_CHARS_MAX: Final = 1024
-"""The length limit for a variable's value, because a source's variables are in every stored relay
-state.
+"""The length limit for the value of a server variable, because a source's variables are part of
+every stored copy of the cluster's state.
 """
 LOGS_APPLIED: Final = ("log_replica_updates", "log_slave_updates")
 """The option that makes a replica log what it applies, by its current name and by its old name."""
@@ -61,7 +61,8 @@ class ServerQueries(ABC):
         for _ in range(_CLOCK_TRIES):
             now = self.rows("SELECT UNIX_TIMESTAMP()")
             uptime = self.named("STATUS LIKE 'Uptime'").get("uptime")
-            # The clock has not ticked, so `uptime` was read in the second `now`.
+            # Accept the uptime only if the server's clock still shows the same second, so that the
+            # computed start time is exact.
             if self.rows("SELECT UNIX_TIMESTAMP()") == now:
                 break
         return int(now[0][0]) - int(uptime) if uptime else 0

@@ -75,7 +75,9 @@ class ReplicaStatus:
     has_backlog: bool = False
     read_until: tuple[str, int] = ("", 0)
     executed_until: tuple[str, int] = ("", 0)
-    """`read_until` and `executed_until` are file and position in the source's binary log."""
+    """The file and position in the source's binary log up to which the replica has applied events.
+    `read_until` is the same for received events.
+    """
     applied_until: tuple[str, int] = ("", 0)
     """The applier's file and position in the relay log."""
     receive_error: ThreadError = NO_ERROR
@@ -92,7 +94,9 @@ class ReplicaStatus:
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "ReplicaStatus":
-        """Read a row with the column names of any version."""
+        """Parse a row of SHOW REPLICA STATUS or SHOW SLAVE STATUS, with the column names of any
+        version.
+        """
         named = {
             name.replace("Master", "Source").replace("Slave", "Replica"): str(value)
             for name, value in row.items()
@@ -160,7 +164,9 @@ class ReplicaStatus:
 
     @property
     def is_dump_refused(self) -> bool:
-        """Whether the source has said that it cannot send what was requested."""
+        """Whether the source has refused to send the binary log from the requested position (error
+        1236), for example because it was purged.
+        """
         return self.receive_error.number in _FATAL_DUMP_ERRORS
 
 
@@ -169,7 +175,8 @@ def _tls(row: Mapping[str, str]) -> dict[str, str]:
         return {}
     found = {option: row[column] for option, column in _TLS_COLUMNS.items() if row.get(column)}
     for wrong, real in (("SSL_CRL", "SSL_CA"), ("SSL_CRLPATH", "SSL_CAPATH")):
-        # Older servers wrongly show the CA in the CRL columns.
+        # Drop a CRL setting that equals the CA setting, because older servers wrongly show the CA
+        # in the CRL columns.
         if found.get(wrong) == found.get(real):
             found.pop(wrong, None)
     return {option: {"Yes": "1", "No": "0"}.get(value, value) for option, value in found.items()}

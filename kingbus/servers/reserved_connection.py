@@ -24,14 +24,18 @@ _CONNECTION_ADMIN: Final = PrivilegeNeed(
 
 
 def least_privilege(dialect: Dialect) -> str:
-    """Name the least privilege that admits an account to this server's reserved connection."""
+    """Return the weakest privilege that lets an account log in when this server has reached
+    `max_connections`.
+    """
     if not dialect.is_mariadb and dialect.version >= (8, 0, 14):
         return "SERVICE_CONNECTION_ADMIN"
     return _CONNECTION_ADMIN.names(dialect)[0]
 
 
 def is_admitted(grants: Grants, dialect: Dialect) -> bool:
-    """Return whether an account with these privileges may use the reserved connection."""
+    """Return whether an account with these privileges may use the one extra connection that the
+    server allows beyond `max_connections`.
+    """
     if dialect.is_mariadb:
         # Ignore the privileges of roles, which cannot be relied on here. Their lines name a grantee
         # without a host.
@@ -40,17 +44,18 @@ def is_admitted(grants: Grants, dialect: Dialect) -> bool:
 
 
 def protects_replicas(dialect: Dialect) -> bool:
-    """Return whether the statements from `granting` are harmless on a replica that lacks the
-    account.
+    """Return whether the privilege for the extra connection beyond `max_connections` can be granted
+    without stopping a replica that lacks the account.
 
-    They are not on MySQL 5.7, which does not log a CREATE USER IF NOT EXISTS for an account that
-    exists.
+    That is not possible on MySQL 5.7, which does not log a CREATE USER IF NOT EXISTS for an account
+    that exists.
     """
     return dialect.version >= ((10, 4, 2) if dialect.is_mariadb else (8,))
 
 
 def granting(account: str, dialect: Dialect) -> list[str]:
-    """List the statements that give the privilege to an account, which is written `user@host`.
+    """List the statements that let an account, written `user@host`, log in when the server has
+    reached `max_connections`.
 
     The statements are logged, so that a promoted replica has the privilege too. A GRANT would stop
     a replica that lacks the account, so such a replica first gets a locked account of that name.
@@ -58,13 +63,16 @@ def granting(account: str, dialect: Dialect) -> list[str]:
     user, _, host = account.rpartition("@")
     name = f"{sql_string(user)}@{sql_string(host)}"
     grant = f"GRANT {least_privilege(dialect)} ON *.* TO {name}"
-    # A replica that validates passwords would refuse an empty one, even for a locked account.
+    # Give the locked account a dummy password, because a replica that validates passwords would
+    # refuse an empty one.
     creating = [f"CREATE USER IF NOT EXISTS {name} IDENTIFIED BY '{_UNUSED_PASSWORD}' ACCOUNT LOCK"]
     return [*creating, grant] if protects_replicas(dialect) else [grant]
 
 
 def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
-    """Report that the relay's account lacks the privilege; None if the account has it."""
+    """Return a health problem if the relay's account could not log in once the source has reached
+    `max_connections`, and otherwise None.
+    """
     if is_admitted(grants, dialect):
         return None
     statements = "; ".join(granting(grants.account, dialect))

@@ -24,8 +24,8 @@ noticed it.
 """
 MARKER_VALUE: Final = "32"
 OFF_BY_HAND: Final = 2
-"""An unused bit in the `marker` variable. On MySQL 5.7 it shows guards that an operator has
-switched semi-sync off.
+"""An unused bit in the semi-sync `trace_level` variable. On MySQL 5.7, kingbus sets it to tell the
+automatic failover process that an operator has switched semi-sync off on purpose.
 """
 SWITCH_ON: Final = "kingbus source semi-sync on --as USER"
 ACKNOWLEDGE: Final = "kingbus source set --semi-sync"
@@ -42,7 +42,9 @@ SAFE_SETTINGS: Final = {
     "timeout": str(TIMEOUT_MILLISECONDS_MAX),
     "wait_no_replica": "ON",
 }
-"""The semi-sync settings that the command `SWITCH_ON` applies."""
+"""The semi-sync settings with which the source never confirms a commit without an acknowledgement.
+`kingbus source semi-sync on` applies them.
+"""
 
 _SETTINGS: Final = {
     "enabled": ("enabled",),
@@ -101,7 +103,9 @@ class SemiSync:
 
     @property
     def timeout_seconds(self) -> float:
-        """How long a commit waits; 0 if unknown."""
+        """The semi-sync timeout in seconds, after which the source stops waiting for an
+        acknowledgement; 0 if unknown.
+        """
         return _number(self.settings.get("timeout", "")) / 1000
 
     def variable(self, setting: str) -> str:
@@ -115,7 +119,7 @@ class SemiSync:
 
     @property
     def marker(self) -> str:
-        """The name of a variable that kingbus uses as a marker.
+        """The name of the semi-sync `trace_level` variable, which kingbus uses as a marker.
 
         It is persisted with its default value to record that the server's configuration enables
         semi-sync, because MySQL forgets where a value came from as soon as the value is set.
@@ -129,7 +133,9 @@ class SemiSync:
 
 
 def plugin_for(dialect: Dialect) -> SemiSync:
-    """Name the plugin that a server without semi-sync would get."""
+    """Return an empty `SemiSync` with the variable and plugin names (`source` or `master`) that
+    this server version uses, for a server on which the plugin is not installed yet.
+    """
     return SemiSync(word="source" if dialect.has_source_variables else "master", settings={})
 
 
@@ -242,7 +248,8 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
             "after another server has replaced it",
             remedy=str(TIMEOUT_MILLISECONDS_MAX),
         )
-    # The secondaries of a group would stop applying if they waited.
+    # Accept `wait_no_replica=OFF` in a replication group, because its secondaries would stop
+    # applying transactions if they waited for a semi-sync replica.
     if settings.get("wait_no_replica") == "OFF" and not is_in_group:
         yield UnsafeSetting(
             setting="wait_no_replica",

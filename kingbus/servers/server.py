@@ -92,17 +92,21 @@ class Server(Client, ServerQueries):
             if self.rows(f"SELECT IS_USED_LOCK({name}) = CONNECTION_ID()")[0][0]:
                 return True
             self.ask(f"SET SESSION wait_timeout = {LOCK_SECONDS}")
-            self.ask("SET SESSION TRANSACTION READ WRITE")  # The server's default may be READ ONLY.
+            # Make the session writable before taking the lock, because the server's default may be
+            # READ ONLY.
+            self.ask("SET SESSION TRANSACTION READ WRITE")
             return bool(self.rows(f"SELECT GET_LOCK({name}, {seconds})")[0][0])
         except ServerRefusedError as error:
             if error.code != _NOT_IN_GALERA:
                 raise
-            # Galera has no named locks, but such a server is refused later in any case.
+            # Pretend to hold the lock on Galera, which has no named locks; the command refuses such
+            # a server later in any case.
             return True
 
     def close(self) -> None:
         super().close()
-        # A restart of the server may change the grants and the filters.
+        # Forget the cached grants and binlog filters, because the server may restart before the
+        # next login.
         self.known_grants = self.known_filters = None
 
     def is_full(self) -> bool:

@@ -19,8 +19,9 @@ equals the default of a replica's `replica_net_timeout`.
 
 GTID: Final = "gtid"
 POSITION: Final = "position"
-"""The two modes in which a relay finds where to resume: by GTID set, or by file and position. See
-`mode_change` for changing the mode of a relay that already has files.
+"""The replication mode in which the relay resumes by binlog file and position; in the other mode,
+`GTID`, it resumes by GTID set. See `mode_change` for changing the mode of a relay that already has
+files.
 """
 
 EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
@@ -46,14 +47,19 @@ class SourceSettings:
 
     gtid_mode: str
     variables: Mapping[str, str]
-    """Variables that the relay shows with the source's values."""
+    """The source's server variables that the relay shows to its own clients with the source's
+    values.
+    """
     unlogged: str = ""
-    """The name of an option that is OFF, if the source is a replica that does not log what it
-    applies."""
+    """The name of the setting, `log_replica_updates` or `log_slave_updates`, if the source is
+    itself a replica and does not log what it applies. Otherwise empty.
+    """
     group: Group | None = None
     """The source's replication group, if the user may see it."""
     keeps_seconds: int = 0
-    """How long the source keeps closed binlog files; see `expiry.keeps_seconds`."""
+    """For how many seconds the source keeps closed binlog files: 0 for forever or unknown, and -1
+    for not at all.
+    """
     has_semi_sync: bool = False
     semi_sync: bool = True
     """Whether semi-sync is enabled. This is also true if the source has no semi-sync plugin."""
@@ -91,7 +97,9 @@ class SourceInfo:
     keeps_seconds: int = 0
     has_semi_sync: bool = False
     semi_sync: bool = True
-    """The fields from `variables` to `semi_sync` mean the same as in `SourceSettings`."""
+    """Whether semi-sync is enabled on the source. This is also true if the source has no semi-sync
+    plugin. The fields from `variables` to here are copied from `SourceSettings`.
+    """
     position: Position = field(default_factory=lambda: Position({}))
     """MariaDB's last GTID of each domain in `gtid_executed`, which need not be the highest."""
     is_galera: bool = False
@@ -123,21 +131,27 @@ class SourceInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourcePoll:
-    """The result of the poll that the receiver sends to the source every second."""
+    """The result of the relay's once-a-second poll of the source: whether it is read-only, its
+    semi-sync state, and the transactions being committed.
+    """
 
     read_only: bool
     semi_sync: SemiSync | None = None
     """The state of semi-sync, or None if the source has no semi-sync plugin."""
     logging: GtidSet = field(default_factory=GtidSet)
-    """Transactions that have their GTID, and may not be in the binary log yet."""
+    """The transactions that the source has assigned a GTID to, but may not have written to its
+    binary log yet.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpareAccount:
-    """The properties of the account that a spare connection to the source uses."""
+    """The properties of the relay's account that decide whether each node can keep a spare
+    connection open to the source.
+    """
 
     name: str
-    """User and host, quoted for SQL."""
+    """The account as `'user'@'host'`, quoted for SQL."""
     connections_max: int
     """The account's `max_user_connections`, or 0 if it has no limit of its own."""
     needs_role: bool
@@ -168,8 +182,8 @@ def replica_word(info: SourceInfo) -> str:
 
 
 def kept_seconds(variables: Mapping[str, str]) -> int:
-    """Return for how many seconds a server keeps closed binlog files, according to its
-    EXPIRY_VARIABLES.
+    """Return for how many seconds a server keeps closed binlog files, according to its expiry
+    variables such as `binlog_expire_logs_seconds`.
 
     The result is 0 if the server keeps the files until somebody purges them.
     """
@@ -177,7 +191,7 @@ def kept_seconds(variables: Mapping[str, str]) -> int:
         return 0
     for name, unit in (("binlog_expire_logs_seconds", 1), ("expire_logs_days", 86400)):
         value = variables.get(name, "")
-        # MariaDB has fractions of days.
+        # Accept a decimal point, because MariaDB allows fractions of days.
         if value.replace(".", "", 1).isdecimal() and float(value):
             return int(float(value) * unit)
     return 0

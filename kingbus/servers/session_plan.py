@@ -1,4 +1,6 @@
-"""Checks a source's configuration, and plans where a session starts."""
+"""Checks a source's configuration, and plans where the relay starts to replicate after it connects
+to the source.
+"""
 
 import math
 import re
@@ -28,8 +30,8 @@ def config_problem(config: SourceConfig) -> str:
     if config.flavor not in {"", MYSQL, MARIADB}:
         return f"unknown flavor {config.flavor!r} of a source; it is mysql or mariadb"
     if config.semi_sync and config.compression:
-        # Semi-sync and compression both restart the packet numbers, and no real source and replica
-        # were observed to combine them.
+        # Refuse semi-sync with compression, because both restart the packet numbers, and no real
+        # source and replica were observed to combine them.
         return "semi-sync over a compressed connection is not available yet"
     if config.semi_sync and config.follow not in {"", PRIMARY}:
         return f"semi-sync needs the primary of a group, and follow is {config.follow}"
@@ -77,16 +79,16 @@ def stored_timeout(seconds: float | None) -> int:
 
 
 def changes_mode(state: RelayState, config: SourceConfig) -> bool:
-    """Return whether the relay has files, and received the newest in a mode other than the
-    configured one.
+    """Return whether the configuration switches between GTID mode and position mode for a relay
+    that already has binlog files.
     """
     begun = state.source.mode if state.source is not None else ""
     return not state.is_empty and (config.mode or GTID) != (begun or GTID)
 
 
 def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
-    """Return why this log cannot continue in the configured mode, or "" if it can. See
-    `mode_change`.
+    """Return why the relay's existing binlog files cannot be continued in the configured
+    replication mode (GTID or position), or an empty string if they can. See `mode_change`.
     """
     if not changes_mode(state, config):
         return ""
@@ -159,7 +161,10 @@ async def start_file(config: SourceConfig, source: BinlogFileQueries) -> str | N
 
 
 def fatal_in_position_mode(error: SourceError) -> SourceError | MissingTransactionsError:
-    """In position mode, turn a missing or replaced file into a fatal error."""
+    """Turn the error for a binlog file that the source has lost or replaced into a fatal error,
+    because without GTIDs the relay cannot find another place to resume. Other errors are returned
+    unchanged.
+    """
     if not isinstance(error, (UnknownFileError, DifferentFileError)):
         return error
     return MissingTransactionsError(
@@ -193,7 +198,9 @@ def reported_address(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionPlan:
-    """The epoch and the start set of a new ReceiverSession."""
+    """How the relay begins a new replication session: the epoch, which numbers each unbroken series
+    of binlog files from one source, and the GTID set to start from.
+    """
 
     epoch: int
     start_set: GtidSet
@@ -203,10 +210,11 @@ class SessionPlan:
 def plan_session(
     state: RelayState, config: SourceConfig, info: SourceInfo, *, new_epoch: bool
 ) -> SessionPlan:
-    """Plan the session with a server that `decision` has accepted.
+    """Plan a replication session with a server that has been accepted as the source.
 
-    A new epoch starts if the server uuid has changed, if the source shows a different file, and
-    after an accepted gap.
+    A new epoch, which is an unbroken series of binlog files from one source, starts if the server's
+    UUID has changed, if the source shows a different file under a known name, and after an accepted
+    gap.
     """
     goes_on = is_present(info, state.source) and not new_epoch and not state.accepted_gap
     return SessionPlan(

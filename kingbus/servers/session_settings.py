@@ -17,9 +17,11 @@ from kingbus.mysql.constants import ServerStatus
 from kingbus.servers.wire.driver import Parts
 
 _END_TRANSACTION: Final = "ROLLBACK AND NO CHAIN NO RELEASE"
-"""Ends a transaction that `init_connect` has opened, whatever `completion_type` is.
+"""The statement that rolls back a transaction which `init_connect` has opened, whatever
+`completion_type` is.
 
-A commit could write to a replica, or wait for the acknowledgement of the receiver that logs in.
+A commit could write to a replica, or wait for a semi-sync acknowledgement from the relay that is
+just logging in.
 """
 
 
@@ -31,10 +33,11 @@ _VARIABLES: Final = (
     # Always set autocommit, because the server's greeting may say that it is on although it is off.
     "autocommit = 1",
     "completion_type = 0",
-    # Use 0, because '' is NULL in MariaDB's mode EMPTY_STRING_IS_NULL.
+    # Clear `sql_mode` with 0, because '' is NULL in MariaDB's mode EMPTY_STRING_IS_NULL.
     "sql_mode = 0",
     "sql_select_limit = 18446744073709551615",
-    "sql_big_selects = 1",  # This disables `max_join_size`.
+    # Allow big selects, so that the server's `max_join_size` does not apply.
+    "sql_big_selects = 1",
     "sql_safe_updates = 0",
     "sql_auto_is_null = 0",
     "sql_quote_show_create = 1",
@@ -49,7 +52,8 @@ _VARIABLES: Final = (
     _at_least("net_write_timeout", 60),
 )
 _OF_SOME_VERSIONS: Final = (
-    # MariaDB skips the comments with the versions of MySQL 5.7 and later.
+    # These versioned comments apply each setting only where it exists. MariaDB skips the comments
+    # that name MySQL 5.7 or later.
     "/*!50708 , max_execution_time = 0 */",
     "/*!80030 , show_gipk_in_create_table_and_information_schema = 1 */",
     "/*M!100101 , max_statement_time = 0, default_master_connection = SPACE(0) */",
@@ -58,14 +62,17 @@ _OF_SOME_VERSIONS: Final = (
 )
 _SET_VARIABLES: Final = f"SET SESSION {', '.join(_VARIABLES)} {' '.join(_OF_SOME_VERSIONS)}"
 _SET_TRANSACTIONS: Final = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ WRITE"
-"""This makes the session writable. A fence makes new sessions read-only, but kingbus must still
-administer the fenced server.
+"""The statement that sets the isolation level and makes the session writable. A server that kingbus
+has made read-only may start new sessions as READ ONLY, but kingbus must still administer it.
 """
 
 
 def set_up_session(connection: Parts) -> None:
-    """Give a session that has just logged in our settings. Blocks, and raises PyMySQL's errors."""
-    # The answer to this statement is the first that shows whether a transaction is open.
+    """Apply kingbus's own session settings to a connection that has just logged in, so that the
+    server's defaults cannot change query results. This call blocks, and raises PyMySQL's errors.
+    """
+    # Send a statement before checking for an open transaction, because only a statement's answer
+    # shows whether `init_connect` has opened one.
     connection.query(_SET_TRANSACTIONS)
     if connection.server_status & ServerStatus.IN_TRANS:
         connection.query(_END_TRANSACTION)

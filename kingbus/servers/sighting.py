@@ -71,8 +71,8 @@ def lax_flushing_in(variables: Mapping[str, str]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowLossSigns:
-    """The part of a server's `Facts` that shows whether rows may be missing. The relay's account
-    can read it.
+    """The settings and the start time of a database server that show whether it may lack rows
+    although its GTID set is complete. The relay's own account can read them.
     """
 
     address: str
@@ -123,10 +123,12 @@ def read_signs(reader: ServerQueries, address: str) -> RowLossSigns:
 
 
 def with_binlog(reader: ServerQueries, sighting: Sighting, *, since: str | None) -> Sighting:
-    """Add the newest binlog file's name to a sighting, and optionally how the server was shut down.
+    """Add the newest binlog file's name to an observation of a server, and optionally how the
+    server was shut down, so that a crash can be detected.
 
-    `since` is the file that the server was writing at the previous sighting, "" if that is unknown,
-    or None if the shutdown does not matter. Anything that the account may not see is left out.
+    `since` is the file that the server was writing at the previous observation, "" if that is
+    unknown, or None if the shutdown does not matter. Anything that the account may not see is left
+    out.
     """
     files = reader.first_allowed("SHOW BINARY LOGS")
     if not files:
@@ -146,14 +148,14 @@ def _shutdown(
     variables = reader.variables(("binlog_checksum", "server_uuid"))
     checksum = 0 if variables.get("binlog_checksum") == "NONE" else _CHECKSUM_BYTES
     if not checksum and "server_uuid" not in variables:
-        # Without checksums MariaDB would read each file from its start, and block commits
-        # meanwhile.
+        # Do not examine a MariaDB without binlog checksums, because it would read each file from
+        # its start and block commits meanwhile.
         return None
     names = [str(each["Log_name"]) for each in files]
     if _event_type(reader, names[-1], 4) is None:
         return None
-    # Each start begins a new file. So if `since` is still the newest file, a rewind has restarted
-    # the numbering.
+    # Examine all files if `since` is still the newest file. Each server start begins a new file, so
+    # a rewind must have restarted the numbering.
     first = names.index(since) if since in names[:-1] else 0
     has_stopped = False
     for index in reversed(range(max(first, len(names) - 1 - _FILES_MAX), len(names) - 1)):
@@ -163,7 +165,8 @@ def _shutdown(
         if _event_type(reader, names[index], rotation) == "Rotate":
             continue
         if _event_type(reader, names[index], end - _HEADER_BYTES) != "Stop":
-            # Without `since`, an earlier crash may be years old.
+            # Ignore a crash before the last orderly shutdown if there is no earlier observation
+            # (`since`), because that crash may be years old.
             return "last-orderly" if has_stopped and not since else "crash"
         has_stopped = True
     if not has_stopped:

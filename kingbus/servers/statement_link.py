@@ -1,4 +1,6 @@
-"""A connection to the source that carries one client's statements, after the login."""
+"""A connection to the source over which the relay forwards one client's SQL statements, after the
+login.
+"""
 
 import socket
 import ssl
@@ -49,7 +51,9 @@ class StatementLink:
         self._is_sending = False
         self._listens_since: float | None = None
         self.is_asking = False
-        """Whether the source owes an answer that the relay reads itself."""
+        """Whether the relay is waiting for the source's answer to a command that it parses itself,
+        instead of passing the answer on to the client.
+        """
         self.address = connection.address
         self.seconds = seconds
         self.opened_at = self._sent_at = trio.current_time()
@@ -59,7 +63,9 @@ class StatementLink:
 
     @property
     def silent_seconds(self) -> float:
-        """How long `receive` has waited since the last command."""
+        """For how many seconds the relay has been waiting for data from the source since the last
+        command, or 0 if it is not waiting.
+        """
         if self._listens_since is None:
             return 0.0
         return trio.current_time() - max(self._listens_since, self._sent_at)
@@ -86,7 +92,9 @@ class StatementLink:
         raise self._lost("it accepts no data")
 
     async def receive(self) -> bytes:
-        """Wait for data, and return up to about BLOCK_BYTES. The caller must limit the wait."""
+        """Wait for data from the source, and return up to about `BLOCK_BYTES`. There is no timeout,
+        so the caller must limit the wait.
+        """
         self._listens_since = trio.current_time()
         try:
             await trio.lowlevel.wait_readable(self._socket)

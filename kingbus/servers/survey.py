@@ -29,7 +29,9 @@ _FILTERS: Final = ("binlog_do_db", "binlog_ignore_db")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
-    """Further properties of a source, for an operator's check before it is stored."""
+    """The settings, replicas and binlog filters of a source, which `kingbus source check` examines
+    before the source is configured.
+    """
 
     variables: Mapping[str, str]
     encryption: str
@@ -37,8 +39,9 @@ class Survey:
     replicas: Mapping[int, str] | None = field(default_factory=dict)
     """The addresses of the source's replicas by server id, or None if the user may not see them."""
     filters: Mapping[str, str] | None = field(default_factory=dict)
-    """Databases that the binary log is limited to, or leaves out, by the option's name; None if the
-    user may not see them."""
+    """The source's `binlog_do_db` and `binlog_ignore_db` filters, keyed by the option's name, or
+    None if the user may not see them.
+    """
     is_rds: bool = False
     rds_retention: str | None = None
     """RDS's `binlog retention hours`, as text; None if the user may not read it."""

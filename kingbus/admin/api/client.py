@@ -101,7 +101,7 @@ class AdminClient(RouteMethods):
         default the system's certificate authorities are trusted.
         """
         self._tls = tls or ClientTls()
-        # Credentials are removed, because error messages show this URL.
+        # Remove any credentials from the URL, because error messages show it.
         self.url = re.sub(r"(?<=://).*@", "", url).rstrip("/")
         self._hint = hint
         self._token_hint = token_hint
@@ -113,7 +113,9 @@ class AdminClient(RouteMethods):
                 headers={b"authorization": bearer} if bearer else {},
                 timeout=httpx.Timeout(REPLY_SECONDS_MAX, connect=CONNECT_SECONDS_MAX),
                 verify=self._tls.context() if self.url.startswith("https:") else False,
-                trust_env=False,  # a proxy from the environment must not be used here
+                # Ignore proxy settings in the environment, so that requests go directly to the
+                # node.
+                trust_env=False,
             )
         except httpx.InvalidURL:
             message = f"{quoted(url)} is not an admin URL: write http://HOST:PORT"
@@ -126,7 +128,9 @@ class AdminClient(RouteMethods):
         self._client.close()
 
     def move_to(self, url: str) -> None:
-        """Talk to another node from now on, with the same credentials and the same authority."""
+        """Send all further requests to another node, with the same credentials and the same trusted
+        certificate authority.
+        """
         self.url = url
         self._client.base_url = url
 
@@ -192,7 +196,8 @@ class AdminClient(RouteMethods):
     def _translate_errors(self, method: str) -> Iterator[None]:
         try:
             yield
-        except httpx.LocalProtocolError:  # The text of this exception would reveal the token.
+        # Replace this exception with a plain message, because its own text would reveal the token.
+        except httpx.LocalProtocolError:
             raise AdminApiError("the token has unprintable characters") from None
         except UnicodeError:
             raise AdminApiError(f"admin API {self.url}: {IMPOSSIBLE_HOST}") from None

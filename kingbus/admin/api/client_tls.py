@@ -45,7 +45,8 @@ class ClientTls:
         from kingbus.security.certificate_files import load_pem, set_chain_rules
 
         context = ssl.create_default_context(cadata=self.authorities or None)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python sets no minimum.
+        # Require TLS 1.2 explicitly, because Debian's Python sets no minimum version.
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
         set_chain_rules(context)
         if self.authorities and self.also_system:
             context.load_default_certs()
@@ -69,7 +70,8 @@ def explained(error: BaseException, tls: ClientTls) -> tuple[str, str] | None:
     reason = cause.reason
     if reason in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"}:
         return "it does not speak TLS", "write http:// instead of https://"
-    if "PROTOCOL" in reason:  # UNSUPPORTED_PROTOCOL, TLSV1_ALERT_PROTOCOL_VERSION
+    # This matches OpenSSL's reasons UNSUPPORTED_PROTOCOL and TLSV1_ALERT_PROTOCOL_VERSION.
+    if "PROTOCOL" in reason:
         return "it supports only TLS 1.1 or older", ""
     if "CERTIFICATE_REQUIRED" in reason or (reason.endswith("HANDSHAKE_FAILURE") and not tls.key):
         return "it requires a client certificate", "--cert and --key, or KINGBUS_CERT, KINGBUS_KEY"

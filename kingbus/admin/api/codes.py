@@ -14,7 +14,7 @@ def code_in(body: Mapping[str, Any]) -> str:
     """Return the code in an error reply. For an older member that sends none, infer it from the
     text.
     """
-    # This module is slow to import and seldom needed.
+    # Import this module here and not at the top, because it is slow to import and seldom needed.
     from kingbus.health.released_texts import code_of_refusal
 
     return str(body.get("code") or code_of_refusal(str(body.get("message", ""))))

@@ -20,7 +20,8 @@ CandidateVerdict: TypeAlias = Literal[
 class Data(BaseModel):
     """The base class for the content of a reply's `data` field."""
 
-    model_config = ConfigDict(defer_build=True)  # Deferring makes a node start faster.
+    # Build each Pydantic model on first use, so that a node starts faster.
+    model_config = ConfigDict(defer_build=True)
 
 
 class MemberData(Data):
@@ -70,7 +71,9 @@ class UserData(Data):
     tables: list[str] = []
     """The only tables whose changes the user receives. An empty list means all tables."""
     queries_as: str = ""
-    """The account on the source that runs this user's queries."""
+    """The account on the source under which this user's forwarded queries run, or empty if its
+    queries are not forwarded.
+    """
 
 
 class NewUserData(UserData):
@@ -90,7 +93,9 @@ class SourceLoginData(Data):
     channel: str
     queries_as: str
     result: str
-    """`ok`, `refused`, or `unchecked` if the source could not be asked."""
+    """The result of the test login: `ok`, `refused`, or `unchecked` if the source could not be
+    asked.
+    """
     reason: str
 
 
@@ -121,7 +126,9 @@ class JournalData(Data):
     state: str
     text: str
     code: str | None = None
-    """The code of the problem that begins with this entry, or that ends if the state is `over`."""
+    """The code of the health problem that this journal entry reports. The problem begins with this
+    entry, or has ended if `state` is `over`.
+    """
 
 
 class BackupData(Data):
@@ -204,8 +211,8 @@ class RetiredData(Data):
     server_uuid: str
     semi_sync: dict[str, str] | None
     awaits_rejoin: bool = False
-    """Whether the server failed while all its confirmed commits were in the relay, and has not
-    rejoined as a replica yet.
+    """Whether this former source failed while the relay had all of its confirmed commits, and has
+    not rejoined as a replica yet.
     """
     lost_at: str | None = None
 
@@ -276,31 +283,41 @@ class InstanceData(Data):
     is_wiped: bool
     held: str
     awaits_opening: bool = False
-    """A promotion has made this source read-only, so a guard may make it writable again."""
+    """Whether a promotion has made this source read-only, so that a guard (the automatic failover
+    process) may make it writable again.
+    """
     priority: int = 50
-    """The failover priority. Among the ready candidates, a guard promotes the server with the
-    highest.
+    """The failover priority. Among the servers that are ready, automatic failover promotes the one
+    with the highest priority.
     """
     is_approved: bool = True
-    """Whether an administrator has approved this address, which allows guards to log in there."""
+    """Whether an administrator has approved this address, which allows guards (the automatic
+    failover processes) to log in there.
+    """
     awaits_rejoin: bool
     lost_at: int
     lacks: str
-    """The same text as `suspect`, or an empty string."""
+    """Why the server's rows may differ from the source's. This repeats `suspect`, but is an empty
+    string instead of null.
+    """
     suspect: str | None = None
-    """Why the server's rows may differ from the source's. Guards neither promote a suspect server
-    nor make it writable.
+    """Why the server's rows may differ from the source's, or null. Automatic failover neither
+    promotes such a server nor makes it writable.
     """
     is_unexamined: bool = False
     """Whether the server has restarted without durable flushing, and has not yet been checked for a
     crash.
     """
     suspect_number: int = 0
-    """A counter that increases whenever the server is marked as suspect."""
+    """A counter that increases whenever the server is marked as suspect, which means that its rows
+    may differ from the source's.
+    """
     verified_at: str | None = None
     """When `instance verify` last found all of the server's tables equal."""
     lax_flushing: str = ""
-    """The server's non-durable flush settings, with which a crash would make the server suspect."""
+    """The server's non-durable flush settings, such as `sync_binlog=0`, with which a crash could
+    make its rows differ from the source's.
+    """
     promotable: bool = False
     verdict: str = "unchecked"
     code: str = ""
@@ -310,11 +327,14 @@ class InstanceData(Data):
     seconds_behind: int | None = None
     missing_transactions: int = 0
     is_replicating: bool | None = None
-    """Whether a guard sees a replication channel running there; null if no guard reports it."""
+    """Whether a guard (the automatic failover process) sees replication running on this server;
+    null if no guard reports on the server.
+    """
 
 
 class SightingData(Data):
-    """The reply to a report about a server. `suspect` says why the server is suspect, or is empty.
+    """The leader's reply to a client's report about a database server. `suspect` says why the
+    server's rows may differ from the source's, or is empty.
 
     If `wants_binlog` is true, send the report again with `binlog`. Unless `shutdown_since` is null,
     also send `shutdown`, which says how the server has shut down since that binlog file.
@@ -323,7 +343,9 @@ class SightingData(Data):
     suspect: str
     suspect_number: int
     is_stored: bool
-    """False while a member is too old to store sightings."""
+    """Whether the cluster has stored the report. This is false while a node runs a kingbus version
+    that cannot store such reports.
+    """
     wants_binlog: bool
     shutdown_since: str | None
 
@@ -362,11 +384,15 @@ class GuardViewData(Data):
     leader.
     """
     approved: list[str] | None = None
-    """The addresses at which guards may log in; absent from a leader of 0.4.0."""
+    """The server addresses at which guards (the automatic failover processes) may log in. A leader
+    that runs kingbus 0.4.0 does not send this field.
+    """
 
 
 class SyncerStatusData(Data):
-    """The status of the receiver, as the leader sees it. The status never contains a password."""
+    """The status of the receiver, which replicates from the source on the cluster's leader. The
+    status never contains a password.
+    """
 
     status: str
     error: str
@@ -395,11 +421,13 @@ class SyncerStatusData(Data):
     is_encrypted: bool | None = None
     """Whether the connection to the source uses TLS, or null if there is no connection."""
     error_code: str | None = None
-    """The code of the problem that `error` describes."""
+    """The machine-readable code of the replication problem that `error` describes."""
     last_received: str | None = None
-    """When the newest event was received."""
+    """When the relay received the newest binlog event from the source."""
     clock_difference_seconds: int | None = None
-    """How far the source's clock was ahead of the leader's when the session began."""
+    """How many seconds the source's clock was ahead of the leader's clock when the relay
+    connected.
+    """
     source_keeps_seconds: int | None = None
     """How long the source keeps closed binlog files: 0 if not at all, and null if forever or
     unknown.
@@ -407,10 +435,12 @@ class SyncerStatusData(Data):
     follows: str | None = None
     """Which member of a replication group the receiver reads from: primary, secondary or any."""
     code: str | None = None
-    """The code of the receiver's last decision about the source."""
+    """The machine-readable code of the relay's last decision about which server to replicate
+    from.
+    """
     hint: str = ""
-    """The operator's options after the last decision about the source. `error` ends with the same
-    text.
+    """What the operator can do about the relay's last decision on which server to replicate from.
+    `error` ends with the same text.
     """
     chosen_because: str | None = None
     """Why this server became the source: named, failover, promoted, moved or peer."""
@@ -419,8 +449,9 @@ class SyncerStatusData(Data):
     given_up_gtid_set: str = ""
     problems: list[ProblemData] = []
     commits_are_safe: bool | None = None
-    """Whether a commit that the source confirms now is in the relay; null without semi-sync, and
-    while that is unknown."""
+    """Whether every commit that the source confirms now is already stored in the relay. This is
+    null without semi-sync, and while it is unknown.
+    """
     safety_is_stored: bool = False
     """Whether the log records that every confirmed commit is in the relay. A failover relies on
     this record.
@@ -430,12 +461,14 @@ class SyncerStatusData(Data):
     known_loss: str = ""
     """Why the source may have confirmed commits that the relay lacks, if that is known."""
     keeps_promotions: bool = False
-    """Whether all members are new enough to record a promotion."""
+    """Whether every node runs a kingbus version that can record the promotion of a replica to
+    source.
+    """
     keeps_instances: bool = False
     differing: list[str] = []
-    """The uuids of the servers whose history differs from the relay's."""
+    """The UUIDs of the servers that have other transactions than the relay under the same GTIDs."""
     promotion: PromotionData | None = None
-    """The most recent promotion."""
+    """The most recent promotion of a replica to source, if any."""
     failover: FailoverReadinessData | None = None
 
 
@@ -518,7 +551,9 @@ class AttachedReplicaData(ReplicaData):
 
 
 class ClusterReplicaData(ReplicaData):
-    """A replica that is attached to `node`; for `seconds_until_cut_off` see `SeenReplicaData`."""
+    """A replica that is connected to the cluster member `node`. `seconds_until_cut_off` estimates
+    when a binlog file that the replica still needs will be purged.
+    """
 
     node: str
     channel: str
@@ -600,16 +635,18 @@ class MemberStatusData(Data):
     copying: CopyData | None = None
     listener: str | None
     stopped_listener: str | None = None
-    """The address of the member's listener, if that listener has been stopped."""
+    """The address of the member's port for replicas, if an operator has stopped that listener."""
     listener_user: str | None = None
     has_ended: bool = False
     """Whether the member's process has exited, in which case `problem` is the reason that it
     reported.
     """
     awaits_promotion: bool = False
-    """Whether the member is a learner that becomes a voter as soon as it has caught up."""
+    """Whether the member is a Raft learner that becomes a voter as soon as it has caught up."""
     warnings: list[str]
-    """The texts of `problems`, plus the warnings of an older member that sends no problem codes."""
+    """The member's warnings as plain text: the texts of `problems`, plus the warnings of an older
+    kingbus version that sends no problem codes.
+    """
     problems: list[ProblemData] = []
     replicas_left_out: int
     measures: MeasuresData | None = None
@@ -660,7 +697,7 @@ class NewestData(Data):
     end: int | None
     gtid: str | None
     is_current: bool
-    """Whether a leader has confirmed that this node had applied the whole log."""
+    """Whether the leader has confirmed that this node was up to date when it answered."""
 
 
 class ReplicaSourcesData(Data):
@@ -670,7 +707,9 @@ class ReplicaSourcesData(Data):
     flavor: str
     version: str
     by_position: bool
-    """Whether replicas can only attach by file and position."""
+    """Whether replicas must connect by binlog file and position, because the source has no
+    GTIDs.
+    """
     primary_ids: list[int]
     """For MariaDB: the server ids of all sources so far, and of the servers where their
     transactions originated.
@@ -700,7 +739,9 @@ class FileData(Data):
     closed: bool
     gaps: list[tuple[int, int]]
     missing_before: str | None
-    """An accepted gap between the previous file and this one."""
+    """The GTID set of the transactions that are missing between the previous file and this one, if
+    an operator has accepted that gap.
+    """
     archived: bool | None
 
 
@@ -831,8 +872,8 @@ class AtRestData(Data):
 
 
 class LogEndData(Data):
-    """The point in the log right after a transaction: its time, the executed GTID set, and its file
-    position.
+    """The point in the binary log at which a recovery stops, right after a transaction: its time,
+    the executed GTID set, and its file and position.
     """
 
     time: str | None
@@ -842,8 +883,8 @@ class LogEndData(Data):
 
 
 class RecoveryData(Data):
-    """A recovery. A server that connects to one of the `addresses` as `user` sees the log only up
-    to `end`.
+    """A point-in-time recovery. A restored server that replicates from one of the `addresses` as
+    `user` sees the binary log only up to `end`.
     """
 
     name: str
@@ -858,7 +899,7 @@ class RecoveryData(Data):
 
 
 class NewRecoveryData(RecoveryData):
-    """A newly created recovery. This reply is the only one that shows the password.
+    """A newly created point-in-time recovery. This reply is the only one that shows the password.
 
     For `certain` and `received_until` see `recovery.ends`.
     """
@@ -920,7 +961,7 @@ class NodeStatusData(Data):
     version: str
     cluster_id: str
     warnings: list[str]
-    """The texts of `problems`."""
+    """The node's warnings as plain text, one for each item of `problems`."""
     problems: list[ProblemData] = []
     catch_up: CatchUpData | None = None
     copying: CopyData | None = None
@@ -931,7 +972,9 @@ class NodeStatusData(Data):
 
 
 class HashData(Data):
-    """A hash of a range of log entries. `next_index` is the index after the last hashed entry."""
+    """A hash of a range of Raft log entries, for comparing the logs of the members. `next_index` is
+    the index after the last hashed entry.
+    """
 
     from_index: int
     next_index: int

@@ -43,12 +43,14 @@ from kingbus.texts import UUID, matching
 USER_CHARACTERS_MAX = 32
 PASSWORD_CHARACTERS_MAX = 256
 CHANNEL_CHARACTERS_MAX = 32
-# The most candidate addresses for one source. A longer list is probably a mistake.
+# This limits the candidate addresses of one source, because a longer list is probably a mistake.
 ADDRESSES_MAX = 16
-# The most scheduled events of one source. Every choice of source in the log includes them.
+# This limits the recorded scheduled events (CREATE EVENT) of one source, because every record of a
+# source change in the Raft log includes them.
 EVENTS_MAX = 2000
-REPLICAS_MAX = 100  # The most replicas that one request compares as candidates.
-GTID_SET_CHARACTERS_MAX = 512 << 10  # A request body has at most 1 MiB.
+REPLICAS_MAX = 100  # This limits how many replicas one request compares as failover candidates.
+# This limit keeps a GTID set well within a request body, which has at most 1 MiB.
+GTID_SET_CHARACTERS_MAX = 512 << 10
 TOKEN_SECONDS = 3600
 TOKEN_SECONDS_MAX = 365 * 86400
 CERTIFICATE_SECONDS = 365 * 86400
@@ -532,7 +534,7 @@ class ChangedUser(Body):
 
     @property
     def key(self) -> str:
-        """The account's key in the log."""
+        """The key, made of user name and host, under which the cluster stores this account."""
         return account_key(self.name, self.host)
 
 
@@ -554,16 +556,22 @@ class ChangeUsers(Body):
     users: Annotated[list[ChangedUser], Field(min_length=1)]
     rights: list[str] = []
     only_rights: list[str] | None = None
-    """With `create` and `password`: all the rights that the users have afterwards."""
+    """The complete list of rights that the users have after the change. This applies to the actions
+    `create` and `password`.
+    """
     lenient: StrictBool = False
     require: Require | None = None
     within: Annotated[StrictInt, Field(ge=0)] = 0
-    """The only channel whose users may be changed; 0 for all."""
+    """The number of the only replication channel whose users may be changed, or 0 for all
+    channels.
+    """
     tables: list[str] | None = None
-    """With `create` and `password`: the users' tables afterwards; empty for all."""
+    """The only tables that the users may see after the change, or an empty list for all tables.
+    This applies to the actions `create` and `password`.
+    """
     queries: str | None = None
-    """With `create` and `password`: the users' `SourceAccount` afterwards, in base64; empty for
-    none.
+    """The account on the source that runs the users' queries after the change, as a `SourceAccount`
+    in base64, or empty for none. This applies to the actions `create` and `password`.
     """
     has_wildcards: StrictBool = False
     """Set if `tables` has wildcards or exclusions, so that a leader of 0.4.0 refuses the request.
@@ -661,7 +669,7 @@ class AdvancePromotion(OfChannel):
 
 
 class ExpectGuard(OfChannel):
-    """A request to record whether a guard is expected to run.
+    """A request to record whether a guard (the automatic failover process) is expected to run.
 
     `schedule` describes the scheduled events of the server at `source`.
     """
@@ -672,8 +680,8 @@ class ExpectGuard(OfChannel):
 
 
 class UnsafeCommits(OfChannel):
-    """A report that the server at `source` may confirm commits that the relay lacks, with the
-    reason.
+    """A report that the source at this address may confirm commits which the relay lacks, with the
+    reason. Automatic failover is then suspended.
     """
 
     source: Annotated[str, Field(min_length=1, max_length=300)]
@@ -681,8 +689,8 @@ class UnsafeCommits(OfChannel):
 
 
 class GuardReport(OfChannel):
-    """A guard's report: the `candidate` that the guard would promote in place of `source`, or the
-    `obstacle` that prevents a failover.
+    """The periodic report of a guard (the automatic failover process): the `candidate` that it
+    would promote in place of `source`, or the `obstacle` that prevents a failover.
     """
 
     name: Annotated[str, Field(min_length=1, max_length=300)]
@@ -691,15 +699,15 @@ class GuardReport(OfChannel):
     obstacle: Annotated[str, Field(max_length=4000)] = ""
     is_leaving: bool = False
     facts: Annotated[dict[str, dict[str, Any] | None], Field(max_length=256)] = {}
-    """The state that the guard has just read at each address, or null for a server that did not
-    answer.
+    """The state that the guard (the automatic failover process) has just read from each database
+    server, by address, or null for a server that did not answer.
     """
 
 
 class ListInstances(OfChannel):
-    """An internal request between members to list the instances.
+    """An internal request between members to list the recorded database servers.
 
-    With `compare`, the leader first logs in to every instance.
+    With `compare`, the leader first logs in to every server.
     """
 
     compare: bool = True
@@ -712,12 +720,14 @@ class NameInstance(OfChannel):
 
 
 class ApproveInstance(NameInstance):
-    """A request to allow guards to log in at an address. The server need not be recorded yet."""
+    """A request to allow guards (the automatic failover processes) to log in at an address. The
+    server need not be recorded yet.
+    """
 
 
 class ChangeApprovals(OfChannel):
-    """An internal request between members, with the arguments of `change_approvals` in
-    `state/approvals.py`.
+    """An internal request between members to add or drop the server addresses at which guards (the
+    automatic failover processes) may log in.
     """
 
     add: Annotated[list[str], Field(max_length=ADDRESSES_MAX + 1)] = []
@@ -726,7 +736,7 @@ class ChangeApprovals(OfChannel):
 
 
 def _tls_option(name: str) -> str:
-    # The option's name becomes part of an SQL statement.
+    # Check the option's name strictly, because it becomes part of an SQL statement.
     if not re.fullmatch(r"(SSL|TLS)[A-Z_]{0,40}", name):
         raise ValueError("must be the name of a TLS option, such as SSL_CA")
     return name
@@ -793,8 +803,8 @@ class RecordVerification(OfChannel):
 
 
 class Maintenance(OfChannel):
-    """A request that guards change no server for `seconds`, at most 30 days. The value 0 ends the
-    maintenance.
+    """A request to suspend automatic failover and repairs for `seconds`, at most 30 days. The value
+    0 ends the maintenance.
     """
 
     seconds: Annotated[int, Field(ge=0, le=30 * 86400)]
@@ -859,9 +869,13 @@ class LeftOut(OfChannel):
     server_uuid: Annotated[str, Field(pattern=r"^[0-9A-Za-z-]{1,64}$")]
     gtid_set: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)]
     only: Tables | None = None
-    """The only tables that the server restores. Such a server cannot become the source."""
+    """The only tables that the server restores, or null for all tables. A server with only some
+    tables cannot become the source.
+    """
     since: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
-    """With `only`: the GTID set that the server had before it began to skip the other tables."""
+    """The GTID set that the server had before it began to skip the tables that `only` does not
+    list.
+    """
 
 
 class NameServer(OfChannel):
@@ -992,11 +1006,13 @@ class BeginRecovery(OfChannel):
     without: list[Annotated[str, AfterValidator(_gtids)]] = Field(
         default_factory=list, max_length=LEFT_OUT_MAX
     )
-    """The transactions that the server omits by itself, although its log has them."""
+    """The GTID sets of the transactions that the restored server skips by itself, although the
+    relay's binary log has them.
+    """
     empties: StrictBool = False
     """For MariaDB: send the server empty transactions in place of the transactions in `without`."""
     only: Tables | None = None
-    """The server is sent only the changes of these tables."""
+    """The only tables whose changes the restored server receives, or null for all tables."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -33,7 +33,8 @@ def sentence(details: Any) -> str:
                 reason = "must be a JSON object"
             case _:
                 reason = invalid_value(detail)
-        # An error that concerns several fields already names those fields in its text.
+        # Leave out the field name for an error that concerns several fields, because its text
+        # already names them.
         together = detail["type"] == "value_error" and not location
         parts.append(reason if together else f"{field} {reason}")
     return "; ".join(parts)

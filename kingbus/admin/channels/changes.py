@@ -60,7 +60,8 @@ class ChannelOperations:
         self._served = channels
         self._purger = purger
         self._users = users
-        # The lock keeps two requests from both deciding on the same, soon outdated, state.
+        # The lock serializes channel changes, so that two requests cannot both decide on the same
+        # state.
         self._lock = trio.Lock()
 
     def names(self) -> list[str]:
@@ -103,9 +104,9 @@ class ChannelOperations:
         return self._channels()
 
     def _channels(self) -> list[dict[str, Any]]:
-        """List the channels in the reply format that members of earlier versions expect.
+        """List the replication channels in the reply format that nodes of earlier versions expect.
 
-        GTID sets are omitted, because they may be too long for a call between members.
+        GTID sets are omitted, because they may be too long for a call between nodes.
         """
         return [each.model_dump() for each in views.channels(self._relays.state, {})]
 
@@ -118,7 +119,9 @@ class ChannelOperations:
         "port. Without a name, the user reads the channel of the port in use.",
     )
     async def bind(self, request: schema.BindUser) -> str:
-        """Bind all accounts with this name to a channel, or to none."""
+        """Restrict all accounts with this user name to one replication channel, or lift the
+        restriction if no channel is named.
+        """
         async with self._lock, self._users.lock:
             state = self._relays.state
             stored = [user for user in state.users.values() if user.name == request.user]
@@ -172,7 +175,7 @@ class ChannelOperations:
     async def _check_no_replicas(self, name: str, number: int) -> None:
         attached = await self._purger.replicas.replicas_now(
             number
-        )  # This call takes seconds if a member hangs.
+        )  # Listing the replicas of all nodes takes seconds if one node hangs.
         deadline = trio.current_time() + DETACHING_SECONDS
         while attached:
             if trio.current_time() >= deadline:

@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 
 
 class Channel(Protocol):
-    """A source, the part of its log that this node holds, and the replicas that read it."""
+    """One replication channel: a source, this node's copy of its binary log, and the replicas that
+    read that copy.
+    """
 
     @property
     def relay(self) -> ChannelLog: ...

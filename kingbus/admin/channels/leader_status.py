@@ -1,4 +1,6 @@
-"""The part of a source's status that only the leader knows. `source_status` adds the rest."""
+"""The part of the replication status of a source that only the cluster's leader knows.
+`source_status` adds the rest.
+"""
 
 from dataclasses import dataclass
 from typing import Any, Final
@@ -21,7 +23,9 @@ long for a call between members.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeaderStatus:
-    """Reports what only the leader knows about one channel's source."""
+    """Reports the replication status of one channel's source, which only the leader knows because
+    only the leader connects to the source.
+    """
 
     relay: ChannelLog
     receiver: Receiver
@@ -31,8 +35,8 @@ class LeaderStatus:
 
     @LeaderCall("GET", SOURCE_STATUS)
     async def status(self, body: object) -> dict[str, Any]:
-        """Return the receiver's status, with the problems of the recorded servers and of the
-        guards.
+        """Return the status of replication from the source, with the problems of the recorded
+        database servers and of the guards (the automatic failover processes).
         """
         state, status = self.relay.state, self.receiver.status()
         with_sets = body != WITHOUT_SETS

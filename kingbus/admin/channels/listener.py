@@ -39,7 +39,7 @@ _log = get_logger("admin")
 
 
 OWN_USERS_MAX: Final = 15
-"""How many users from earlier starts a listener keeps."""
+"""The most users that a node's listener for replicas keeps from earlier `server start` commands."""
 
 
 class ListenerControl:
@@ -60,11 +60,11 @@ class ListenerControl:
         neighbours: Neighbours | None = None,
         catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
-        """Set up the control for the listener of `server`.
+        """Set up the control for the port on which `server` accepts replicas.
 
         `state` returns the served channel's state, and `users` returns the cluster's users.
         `neighbours` are the nodes that take over the replicas when the listener closes. `catch_up`
-        waits until this node has applied the current log.
+        waits until this node has applied the current Raft log.
         """
         self._catch_up = catch_up
         self._is_provisional = False
@@ -75,7 +75,8 @@ class ListenerControl:
         self._state = state
         self._store = store
         self._runner = runner
-        # Binding and storing belong together; no reconciliation must run in between.
+        # The lock makes binding the port and storing the configuration one step, so that
+        # `reconcile` cannot close the port in between.
         self._lock = trio.Lock()
         self._pending: ServerConfig | None = None
         self._has_ended = False
@@ -93,7 +94,9 @@ class ListenerControl:
 
     @property
     def source_access(self) -> SourceAccess | None:
-        """The means by which the queries of this listener's users reach the source."""
+        """The object through which users with `--queries-as` have their statements forwarded to the
+        source, or None if this node forwards none.
+        """
         return self._server.source_access
 
     def replicas(self) -> Sequence[ReplicaStatus]:
@@ -102,7 +105,9 @@ class ListenerControl:
 
     @property
     def stored(self) -> ServerConfig | None:
-        """The configuration of this node's listener in the log, if there is one."""
+        """The address, users and state of this node's listener for replicas as the Raft log stores
+        them, or None.
+        """
         return self._state().servers.get(self._member_id)
 
     async def start(self, address: str, user: str, password: str, *, admin: bool = False) -> None:
@@ -173,12 +178,14 @@ class ListenerControl:
         await self._server.stop()
 
     async def reconcile(self) -> None:
-        """Open or close the listener to match the log. Raises KingbusError if binding fails."""
+        """Open or close this node's port for replicas, so that it matches the configuration in the
+        Raft log. Raises KingbusError if binding fails.
+        """
         async with self._lock:
             stored = self.stored
             if stored is None or not stored.started:
-                # The default channel's port hands over users who are bound to this channel, so they
-                # need to be set even now.
+                # Update the users even though this listener is stopped, because users who are bound
+                # to this channel can still log in through the default channel's port.
                 self.apply_users()
             if stored is None or self._has_ended:
                 return
@@ -190,12 +197,13 @@ class ListenerControl:
             await self._server.start(Address.parse(stored.address))
 
     async def open(self, address: Address, user: str, password: str) -> None:
-        """Open the listener before its configuration is in the log. `settle` stores the
-        configuration later.
+        """Open the port for replicas at startup, before its configuration is in the Raft log.
+        `settle` stores the configuration later.
 
         Raises KingbusError if binding fails.
         """
-        # Read this now, because the log may arrive during the following steps.
+        # Check now whether a configuration is stored, because Raft log entries may arrive during
+        # the following steps.
         is_first = self.stored is None
         async with self._lock:
             pending = await self._config(str(address), user, password)
@@ -226,16 +234,19 @@ class ListenerControl:
             if user is None:
                 raise NotFoundError(f"{name} is not a user of this node's listener")
             made = await self._new_user(name, password, user.rights)
-            made.ClearField("rights")  # Otherwise MergeFrom would duplicate the rights.
+            # Clear the new user's rights, because MergeFrom would append them to the existing
+            # rights.
+            made.ClearField("rights")
             user.MergeFrom(made)
             await self._store(config)
             self._set_users(config)
 
     async def settle(self) -> None:
-        """Store the configuration that `open` used, and then apply the stored configuration.
+        """Store the configuration with which the port for replicas was opened at startup, and then
+        apply the stored configuration.
 
-        A member that replaces another member finds its predecessor's listener in the log, and keeps
-        that listener.
+        A node that replaces another member finds its predecessor's listener in the Raft log, and
+        keeps that listener.
         """
         if self._is_provisional:
             await self._catch_up()
@@ -324,13 +335,18 @@ class ListenerControl:
         return config.users if config is not None else ()
 
     def apply_users(self) -> None:
-        """Give the binlog server the users that the log currently has."""
+        """Update the accounts that the binlog server accepts, from the users that the Raft log
+        currently has.
+        """
         self._apply(self.own_users)
 
     def follow_users(self) -> None:
-        """Apply the users if they have changed, so that a login need not wait for `reconcile`."""
+        """Update the binlog server's accounts if the stored users have changed, so that a login
+        need not wait for the next `reconcile`.
+        """
         users, own = self._applied
-        # The task that holds the lock may have set users that are not stored yet.
+        # Keep the listener's current users while the lock is held, because the task that holds the
+        # lock may have set users that are not stored yet.
         present = own if self._lock.locked() else list(self.own_users)
         if users is not self._cluster_users() or present != own:
             self._apply(present)

@@ -97,12 +97,14 @@ class ServerOperations:
                     hint="omit `admin`",
                 )
             if self._users.administers(request.user):
-                # On this node, the listener's own user would take precedence over the
-                # administrator.
+                # Refuse an administrator's name, because on this node the listener's own user would
+                # take precedence over the administrator.
                 raise ForbiddenError(
                     f"user {request.user} is an administrator", hint="start it with another user"
                 )
-        # These callers cannot list the cluster's users, so they would not notice the conflict.
+        # Refuse to hide a cluster-wide user if the caller is no administrator or is bound to a
+        # channel. Such callers cannot list the cluster's users, so they would not notice the
+        # conflict.
         if (caller.role < Role.ADMIN or caller.channel) and await self._replaces_user(request):
             raise ForbiddenError(
                 f"the listener's user would replace the cluster's user {request.user} at this node",
@@ -132,8 +134,8 @@ class ServerOperations:
         return ""
 
     async def _present_channel(self, name: str) -> Channel:
-        """Return the channel after catching up, because another node may just have added or removed
-        it.
+        """Look up a channel after this node has applied the latest Raft log entries, because
+        another node may just have added or removed the channel.
         """
         if name:
             with contextlib.suppress(KingbusError):
@@ -220,7 +222,8 @@ class ServerOperations:
                     leaving=node.is_leaving,
                 )
                 for node in properties.source_nodes()
-                # Until the cluster has an identity, the group name may still change.
+                # List no nodes until the cluster has generated its identity, because the group name
+                # may still change.
                 if self._relays.state.has_identity
             ],
         )

@@ -1,4 +1,6 @@
-"""The leader's operations for one channel: its source and its receiver."""
+"""The leader's admin operations that configure, start, stop and replace the source of one
+replication channel.
+"""
 
 import uuid
 from collections.abc import Awaitable, Callable
@@ -63,7 +65,8 @@ FORGET_SOURCE: Final = "/internal/source/forget"
 _ADDRESS_FIELDS: Final = ("mysql_addr", "mysql_addrs")
 _CHANGE_OR_REFUSED: Final = (*CHANGE, 502)
 
-# This documented limit is short because an operator waits for the reply.
+# This limits the check of a new source. The limit is documented, and is short because an operator
+# waits for the reply.
 SOURCE_CHECK_SECONDS_MAX = 10.0
 _FIRST_HINT = "kingbus source set --addr HOST:PORT --user USER"
 _START_FROM_WORDS = frozenset({"earliest", "now"})
@@ -152,7 +155,7 @@ class SourceOperations:
         )
 
     def receiver_status(self) -> ReceiverStatus:
-        """Return the receiver's status, without the GTID sets."""
+        """Return the status of replication from the source, without the GTID sets."""
         return self._receiver.status()
 
     @LeaderRoute(
@@ -190,7 +193,9 @@ class SourceOperations:
         dials=_ADDRESS_FIELDS,
     )
     async def store(self, request: schema.StartSource) -> str:
-        """Store a source without starting; returns a warning if a reserve is too small for it."""
+        """Store a source's settings without starting replication. Return a warning if a node's
+        reserved disk space (`reserve-data-size`) is too small for the source's binlog files.
+        """
         return await self._store(lambda _stored: request)
 
     @LeaderRoute(
@@ -215,7 +220,9 @@ class SourceOperations:
         return await self._store(lambda stored: merged_source(stored, request))
 
     async def _switch_semi_sync(self, *, is_on: bool) -> None:
-        """Store the semi-sync setting. The receiver then reconnects with the new setting."""
+        """Switch the relay's semi-sync acknowledgements on or off in the stored configuration. The
+        relay then reconnects to the source with the new setting.
+        """
         config = self.stored.config()
         if not is_on and self._receiver.status().commits_are_safe:
             raise ConflictError(
@@ -244,7 +251,8 @@ class SourceOperations:
         "PUT", STOP_SOURCE, role=Role.OPERATE, summary="Stop pulling", body_is_optional=True
     )
     async def stop(self, request: schema.OfChannel) -> str:
-        del request  # The request only names the channel.
+        # Ignore the request, which only names the channel and has already been routed by it.
+        del request
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
@@ -378,7 +386,8 @@ class SourceOperations:
         return ""
 
     async def store_initial(self, config: SourceConfig, password: str) -> None:
-        """Propose the first configuration from the configuration file, unchecked.
+        """Store the source from the configuration file if no source was ever stored, without
+        connecting to it.
 
         An unreachable source must not keep a node from starting; the receiver retries.
         """
@@ -386,20 +395,23 @@ class SourceOperations:
             if not self.is_unset:
                 return
             await self._propose_source(config, password)
-        # The log may already have a list of approved addresses.
+        # Approve the configured addresses for automatic failover explicitly, because the Raft log
+        # may already have a list of approved addresses.
         if self._channel_log.state.choice is not None:
             await self.instances.change_approvals(schema.ChangeApprovals(add=config.addresses[:]))
 
     @property
     def is_unset(self) -> bool:
-        """Whether no source has ever been stored. The record of a trial restore does not count."""
+        """Whether no source has ever been configured for this channel. The empty record that marks
+        a trial restore does not count.
+        """
         stored = self._channel_log.state.source_config
         return stored is None or bool(stored.trial and not stored.addresses)
 
     @property
     def is_trial(self) -> bool:
-        """Whether the cluster is a trial restore, which must not stand in for the original
-        cluster.
+        """Whether this cluster was restored from the archive as a trial, while the original cluster
+        may still replicate from the source. A trial must not take the original's place there.
         """
         default = self._relays.state.source_config
         return self._begins_trial if default is None else bool(default.trial)
@@ -476,7 +488,9 @@ class SourceOperations:
         mine.flavor = mine.flavor or other.flavor
         for each in (other, mine):
             each.ClearField("password")
-            each.ClearField("channel")  # Both configurations belong to this channel.
+            # Ignore the channel number in the comparison, because both configurations belong to
+            # this channel.
+            each.ClearField("channel")
             each.started = False
             each.tls.mode = each.tls.mode or "preferred"
         return bool(other == mine) and (password is None or self.stored.password() == password)
@@ -485,7 +499,8 @@ class SourceOperations:
         stored = self._channel_log.state.source_config
         if stored is None or not stored.started or not self.is_stored(config, password):
             return False
-        # In state `error`, a start means that the operator wants to try again.
+        # Do not count the state `error` as running, because starting the source again then means
+        # that the operator wants another attempt.
         return self._receiver.status().status in {"running", "connecting"}
 
     def _requested_source(self, request: schema.StartSource) -> tuple[SourceConfig, str]:
@@ -501,8 +516,8 @@ class SourceOperations:
         mode = request.mode or stored.mode or self._relay_mode()
         start_from = request.start_from
         if not start_from and mode == (stored.mode or GTID):
-            # The stored start is kept only in the same mode, because each mode writes it
-            # differently.
+            # Keep the stored `start_from` only if the replication mode is unchanged, because GTID
+            # mode and position mode write it differently.
             start_from = stored.start_from
         config = SourceConfig(
             addresses=request.addresses,
@@ -533,8 +548,8 @@ class SourceOperations:
         return config, self.stored.password() if password is None else password
 
     def _relay_mode(self) -> str:
-        """Return the mode in which the relay's log was begun, which remains after a source is
-        forgotten.
+        """Return the replication mode (GTID or position) in which the relay's binary log was begun.
+        The mode remains after the source is forgotten.
         """
         state = self._channel_log.state
         begun = "" if state.is_empty or state.source is None else state.source.mode

@@ -15,7 +15,7 @@ from kingbus.admin.api.validation import sentence
 from kingbus.pb.command_pb2 import SourceConfig
 
 PORT = 3306
-"""The source's port if none was ever set."""
+"""The MySQL port that is assumed for the source if none was ever configured."""
 
 
 def changed_source(stored: SourceConfig | None, change: schema.ChangeSource) -> schema.StartSource:
@@ -63,7 +63,9 @@ def _merged_tls(before: SourceConfig, change: schema.ChangedTls | None) -> schem
     given = change if change is not None else schema.ChangedTls()
     mode = given.mode or before.tls.mode or "preferred"
     if given.mode is None and given.ca and not mode.startswith("verify"):
-        mode = "verify-ca"  # Naming a CA file implies that it should be used.
+        # Verify the source's certificate, because naming a CA file implies that the file should be
+        # used.
+        mode = "verify-ca"
     elif given.mode is None and given.cert and mode == "disabled":
         mode = "required"
     return schema.SourceTls(

@@ -36,7 +36,8 @@ _NOTES_BYTES_MAX: Final = 4 << 20
 
 
 class SourceGaps:
-    """Accepts gaps and gives up transactions for one channel.
+    """Carries out an operator's decision to continue replication although the relay lacks
+    transactions that the source has purged, or the source lacks transactions that the relay has.
 
     `propose` replicates a command and returns once this node has applied the command.
     """
@@ -53,7 +54,7 @@ class SourceGaps:
         self._propose = propose
 
     def _logins(self, stored: SourceConfig, password: str) -> list[Login]:
-        """List logins for the servers that an error may have been about.
+        """List logins for the servers that an error about missing transactions may have named.
 
         First comes the server that was last refused as the next source, which may not be stored.
         The source and the candidates follow.
@@ -67,8 +68,8 @@ class SourceGaps:
         return list(found.values())
 
     async def _retry(self, stored: SourceConfig) -> None:
-        """Wake a receiver that waits for an operator's decision, by proposing its configuration
-        again.
+        """Make the relay retry replication after an operator's decision, by storing the unchanged
+        source configuration again.
         """
         if stored.started and self._receiver.status().status != "running":
             await self._propose(Command(source_config=stored))
@@ -84,24 +85,24 @@ class SourceGaps:
         return self._receiver.records
 
     async def note_left_out(self, stored: SourceConfig, server_uuid: str, gtids: GtidSet) -> None:
-        """Record the transactions that a recovery skips. They are given up if that server becomes
-        the source.
+        """Record which transactions a point-in-time recovery skips on a server. If that server
+        later becomes the source, the relay continues without these transactions.
         """
         records = self._logged_records()
         if unknown := gtids.subtract(self._relay.state.executed):
             raise ConflictError(f"{unknown} is not in the log")
         if left_out_at(records.choice(stored), server_uuid) != gtids:
             choice = with_restored(records.choice(stored), server_uuid, gtids)
-            # The newest record is first. The size is limited because every stored state contains
-            # all records.
+            # Drop the oldest records of skipped transactions, which come last, until the list fits
+            # its limit. The size is limited because every stored state contains all records.
             notes = choice.restored
             while len(notes) > 1 and sum(len(each.left_out) for each in notes) > _NOTES_BYTES_MAX:
                 del notes[-1]
             await records.choose(choice)
 
     async def give_up(self, stored: SourceConfig, password: str, gtids: GtidSet) -> None:
-        """Allow the next source to lack exactly this GTID set. Replicas that have applied the set
-        keep it.
+        """Allow the next source to lack exactly this GTID set, although the relay has it. Replicas
+        that have applied these transactions keep them.
         """
         records = self._logged_records()
         choice = records.choice(stored)
@@ -110,14 +111,15 @@ class SourceGaps:
             await self._retry(stored)
             return
         if gtids.overlaps(self._relay.state.accepted_gap):
-            # Replicas would then pass the gap without an error, and never get these rows.
+            # Refuse to give up transactions that were accepted as a gap, because replicas would
+            # then pass the gap without an error and never get these rows.
             raise ConflictError(
                 f"the relay never had {gtids}: it was accepted as a gap of the next source",
                 hint="change to that server: kingbus source failover --to HOST:PORT",
             )
         examined, info = await self._find_server_lacking(stored, password, gtids)
         choice = amended(records.choice(stored))
-        # The server has these GTIDs only as empty transactions.
+        # Handle a restored server that has executed these GTIDs, but only as empty transactions.
         if info.gtid_executed.contains(gtids):
             before = records.choice(stored)
             left_out = left_out_at(before, info.server_uuid).union(gtids)
@@ -181,7 +183,8 @@ class SourceGaps:
     # -- what only a source had ---------------------------------------------------------------
 
     def _reported_difference(self, gtids: GtidSet, *, running: str) -> HistoryDiffers | None:
-        """Return the recorded history difference that `accept_gap` should settle, or None.
+        """Find the record of a server that has lost transactions which the relay has, if
+        `accept_gap` should resolve that case, and otherwise return None.
 
         A difference with the current source comes first. Otherwise look for a server that has lost
         exactly `gtids` and is to replace the source. That server may not be stored yet, because a
@@ -275,7 +278,8 @@ class SourceGaps:
         )
         _log.warning("a gap was accepted", gtids=str(missing), source=info.address)
         if stored.started:
-            # The receiver waits for an operator, who has now asked for another attempt.
+            # Propose the unchanged configuration to wake the receiver, which has stopped at the gap
+            # and waits for an operator.
             await self._propose(Command(source_config=stored))
 
     def _gap_at(self, info: SourceInfo) -> GtidSet:

@@ -25,13 +25,15 @@ _log = get_logger("admin")
 
 PATH: Final = "/internal/source/report"
 SECONDS_MAX: Final = 16.0
-"""The timeout for one report, including the wait for an earlier query. The calling member waits 20
-s.
+"""The timeout for the leader's query of the source's GTIDs, including the wait for an earlier
+query. The node that asked the leader waits 20 s.
 """
 
 
 class Receiver(Protocol):
-    """The part of `source.receiver.Receiver` that is used here."""
+    """The interface to the component that replicates from the source (`source.receiver.Receiver`),
+    limited to what this module uses.
+    """
 
     @property
     def quiet_at(self) -> float | None: ...
@@ -67,7 +69,9 @@ class SourceReporter:
 
     @LeaderCall("GET", PATH)
     async def report(self) -> dict[str, Any]:
-        """Query the source and return the fields of a `SourceReport`."""
+        """Query the source for the transactions that the relay has not received yet, and return the
+        result as the fields of a `SourceReport`.
+        """
         if not has_source(self._state()):
             return {"has_source": False}
         info = await self._info_since(trio.current_time())
@@ -83,7 +87,8 @@ class SourceReporter:
                 report["skipped"] = [newest.ordinal, *skipped[1:]]
         # Ignore the answer if a different server is now at the source's address.
         if info is not None and _source_of(state)[1] in {"", info.server_uuid.lower()}:
-            # A source sends a transaction before its gtid_executed shows it.
+            # Include gtid_owned, because a source sends a transaction before its gtid_executed
+            # shows it.
             coming = info.gtid_executed.union(info.gtid_owned).subtract(state.executed)
             report |= {"coming": coming.encode().hex(), "clock": info.clock}
             if not info.read_only:
@@ -133,7 +138,9 @@ def has_source(state: RelayState) -> bool:
     transactions than the relay's.
     """
     if state.source is not None and not state.source.member_id:
-        return True  # The log was restored, and a source has yet to continue it.
+        # A log that no member has received was restored from a backup, so a source has yet to
+        # continue it.
+        return True
     if state.source_config is None or not state.source_config.addresses:
         return False
     return state.differing.against(_source_of(state)[1]) is None
@@ -142,7 +149,7 @@ def has_source(state: RelayState) -> bool:
 async def ask_leader(
     forward: Callable[[str, str, object], Awaitable[Any]], channel: str
 ) -> SourceReport:
-    """Request a source report from the leader.
+    """Ask the leader which transactions the source has that the relay has not received yet.
 
     The report is empty if there is no leader, or if the leader runs an earlier version.
     """

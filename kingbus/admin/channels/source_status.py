@@ -25,8 +25,8 @@ from kingbus.inputs.addresses import SOURCE_PORT, Address
 from kingbus.source.choice.candidates import WITHHELD
 
 PRIMARY_SECONDS_MAX: Final = 3.0
-"""The timeout for a load balancer's check, which a frozen leader would otherwise block for as long
-as any other call.
+"""The timeout for a load balancer's check whether a server is the primary. Without it, a frozen
+leader would block the check for as long as any other request.
 """
 
 
@@ -50,8 +50,8 @@ class SourceStatus:
         self._replica_addresses = replica_addresses
 
     async def receiver(self, channel: str = "", *, wait: bool = True) -> dict[str, Any]:
-        """Fetch the receiver's status from the leader, without GTID sets. For `wait` and errors see
-        `forward`.
+        """Fetch the status of replication from the source, without GTID sets, from the leader.
+        Unless `wait` is false, wait for an election if there is no leader.
         """
         body = {"channel": channel} if channel else {}
         status: dict[str, Any] = await self._forward(
@@ -69,7 +69,9 @@ class SourceStatus:
         is_large=True,
     )
     async def status(self, channel: ChannelName = "") -> dict[str, Any]:
-        """Return the leader's receiver status, completed with this node's GTID sets."""
+        """Return the status of replication from the source as the leader reports it, completed with
+        this node's GTID sets.
+        """
         status = await self.receiver(channel)
         state = self._channel(channel).relay.state
         sets = {"executed_gtid_set": str(state.executed), "purged_gtid_set": str(state.purged)}
@@ -102,7 +104,8 @@ class SourceStatus:
                 found = await self._forward("GET", PRIMARY, body, wait=False)
         if limit.cancelled_caught:
             raise no_leader()
-        # conf/haproxy.cfg recognizes a node that can answer by the next two messages.
+        # Do not reword the next two messages: conf/haproxy.cfg uses them to recognize a node that
+        # can answer the health check.
         if not found["address"]:
             raise UnavailableError("no source is stored")
         if not _is_same(address, found["address"]):

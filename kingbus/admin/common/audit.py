@@ -78,7 +78,9 @@ _log = get_logger("audit")
 
 
 class AuditRecords:
-    """The leader's part of the audit log."""
+    """Runs on the leader, and appends the audit lines that all nodes send to the replicated audit
+    log.
+    """
 
     def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
         self._node = node
@@ -142,8 +144,7 @@ class Audit:
         replicate: bool = True,
         is_limited: bool = True,
     ) -> None:
-        """Add a line to the audit log, and wait until it is replicated or STORE_SECONDS_MAX has
-        passed.
+        """Add a line to the audit log, and wait briefly until it is replicated.
 
         `refusal` is the reason if the change was refused. If `replicate` is false, the line is only
         written to the node's own log. If `is_limited` is false, the limits on refusals do not
@@ -160,7 +161,8 @@ class Audit:
         is_refused = bool(refusal) and is_limited
         if not replicate or self._exceeds_limits(who, action, details, is_refused=is_refused):
             return
-        # The node and the time identify a line, so each line needs a time of its own.
+        # Give each audit line a later time than the previous line, because the node's name and the
+        # time together identify a line.
         self._last = max(self._last + 1, int(self._clock() * 1e6))
         self._waiting.append(
             AuditLine(
@@ -176,9 +178,10 @@ class Audit:
         await self.store()
 
     def is_routine(self, *, who: str, action: str, details: str) -> bool:
-        """Return whether a request is a guard's routine comparison of a recorded instance.
+        """Return whether a request is only the routine check of a recorded database server by a
+        guard (the automatic failover process), which need not enter the replicated audit log.
 
-        Such a request changes nothing, but it sends the source's password to the instance. So it
+        Such a request changes nothing, but it sends the source's password to the server. So it
         counts as routine only if an administrator has approved the address, or if the audit log
         already shows the same request from the same caller.
         """
@@ -197,7 +200,7 @@ class Audit:
         )
 
     async def store(self) -> None:
-        """Try to replicate the queued lines, for at most STORE_SECONDS_MAX."""
+        """Try to send the queued audit lines to the leader, and give up after a short timeout."""
         if self._ended.is_set():
             return
         with trio.move_on_after(STORE_SECONDS_MAX):
@@ -223,7 +226,8 @@ class Audit:
                 _log.debug("the audit log cannot be replicated now", reason=str(error))
                 return
             for line in some:
-                # The line may already have been dropped from the full queue.
+                # Remove the sent line only if it is still first, because a full queue drops its
+                # oldest lines by itself.
                 if self._waiting and self._waiting[0] is line:
                     self._waiting.popleft()
 
@@ -299,7 +303,8 @@ def without_secrets(body: bytes, users: Collection[str] = ()) -> str:
     try:
         found = json.loads(body) if body.strip() else None
         text = json.dumps(_redact_value(portable(found), users), ensure_ascii=True)
-    except (ValueError, RecursionError):  # A body that cannot be parsed is refused anyway.
+    # Log no details for a body that cannot be parsed; such a request is refused anyway.
+    except (ValueError, RecursionError):
         return ""
     if found is None or found == {}:
         return ""

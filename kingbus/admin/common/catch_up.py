@@ -20,7 +20,8 @@ class LaggingError(UnavailableError):
 
 
 async def catch_up(node: RaftDriver) -> None:
-    """Wait until everything committed before this call is applied here.
+    """Wait until this node has applied every Raft log entry that was committed before this call, so
+    that it reads current data.
 
     Raises LaggingError, and UnavailableError without a leader.
     """

@@ -78,8 +78,8 @@ class Raw:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Applied:
-    """The applied state of the node that received the request. `channel` is the requested channel's
-    state.
+    """The replicated state as the node that received a request has applied it: the membership, the
+    cluster-wide state, and the requested channel's state.
     """
 
     cluster: Cluster
@@ -114,7 +114,7 @@ class Operation:
     path: str
     _: KW_ONLY
     perform: Callable[..., Any] = _unbound
-    """The decorated method."""
+    """The method that this decorator was applied to, which performs the operation."""
     subject: Callable[[str], object] = _unbound
     """Returns the object that performs the operation, given a channel's name. `operations_of` sets
     this.
@@ -127,7 +127,9 @@ class Operation:
     """The route's group in `/openapi.json`. The default is the `TAG` of the method's class."""
 
     def __call__(self, method: F) -> F:
-        """Attach this record to the method, which is otherwise unchanged."""
+        """Attach this description of an admin operation to the decorated method, which is otherwise
+        unchanged.
+        """
         setattr(method, _RECORD, self)
         return method
 
@@ -201,16 +203,18 @@ class LeaderCall(Operation):
     """An operation that the leader performs for a member. The result must be plain JSON."""
 
     needs_peer_port: bool = False
-    """Whether the operation makes other members connect to the leader's peer port."""
+    """Whether the operation needs the leader to have a port for other nodes, which a standalone
+    node lacks.
+    """
     repeat: Repeat | None = None
     hint_if_unknown: Callable[[Any], str] = lambda _body: ""
-    """Returns the hint to show if the outcome is unknown. A request with such a hint is not
-    repeated.
+    """A function that returns the hint to show if the leader's reply is lost and the outcome is
+    unknown. A request for which it returns a hint is not repeated automatically.
     """
 
     @property
     def takes_channel(self) -> bool:
-        """Whether the body may name a channel."""
+        """Whether the request's body may name a replication channel."""
         return self.is_per_channel or "channel" in parameters_of(self.perform)
 
 
@@ -231,7 +235,9 @@ class LeaderRoute(Route, LeaderCall):
 
     @property
     def query(self) -> list[inspect.Parameter]:
-        """An empty list, because only the body is forwarded to the leader."""
+        """The route's query parameters. There are none, because only the body is forwarded to the
+        leader.
+        """
         return []
 
     @property
@@ -243,8 +249,8 @@ class LeaderRoute(Route, LeaderCall):
 def operations_of(
     kind: type, subject: Callable[[str], object], *, is_per_channel: bool = False
 ) -> Iterator[Operation]:
-    """Yield the operations that a class defines. `subject` returns the instance for a channel's
-    name.
+    """Yield the admin operations that the decorated methods of a class define. `subject` returns
+    the instance of that class for a channel's name.
     """
     for method in vars(kind).values():
         record: Operation | None = getattr(method, _RECORD, None)
@@ -256,7 +262,9 @@ def operations_of(
 
 
 def operations_in(*subjects: object) -> Iterator[Operation]:
-    """Yield the operations of objects that exist once per node, not once per channel."""
+    """Yield the admin operations that the decorated methods of these objects define. The objects
+    exist once per node, not once per channel.
+    """
     for subject in subjects:
         yield from operations_of(type(subject), _always(subject))
 

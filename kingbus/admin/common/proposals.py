@@ -9,7 +9,7 @@ from kingbus.state.relay_state import RelayState
 
 
 async def propose(node: RaftDriver, cluster: RelayState, command: Command) -> None:
-    """Propose a command, and wait until this node has applied it.
+    """Append a command to the Raft log, and wait until this node has applied it.
 
     `cluster` is the state that holds the members' versions. Raises UnavailableError while a member
     is too old for the command, because that member would stop or ignore the command.

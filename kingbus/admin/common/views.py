@@ -157,7 +157,9 @@ def syncer_status(
     *,
     with_sets: bool,
 ) -> replies.SyncerStatusData:
-    """Describe the receiver's status. Only the leader knows the receiver's progress."""
+    """Build the API reply that describes replication from the source. Only the leader runs the
+    receiver and knows its progress.
+    """
     config = state.source_config
     addresses = list(config.addresses) if config is not None else []
     source, choice = state.source, receiver.choice or SourceChoice()
@@ -191,8 +193,8 @@ def syncer_status(
         clock_difference_seconds=None
         if receiver.clock_difference is None
         else round(receiver.clock_difference),
-        # The receiver's value is negative if the source keeps no files, and 0 if it keeps them
-        # forever.
+        # Convert the source's binlog retention to the API's form. The receiver's value is negative
+        # if the source keeps no files, and 0 if it keeps them forever.
         source_keeps_seconds=max(keeps, 0) if (keeps := receiver.source_keeps_seconds) else None,
         follows=(followed_role(config, source) or None) if config is not None else None,
         code=receiver.code or None,
@@ -268,7 +270,9 @@ def server_status(
 
 
 _SET_CHARACTERS_MAX = 4000
-"""The longest GTID set shown for a candidate: a few hundred must fit a reply of 1 MiB."""
+"""The longest GTID set text that is shown for a failover candidate, because a few hundred such sets
+must fit into a reply of 1 MiB.
+"""
 
 
 def candidate(
@@ -330,7 +334,9 @@ def replica_data(replica: "ReplicaStatus") -> replies.ReplicaData:
 
 
 def seen_replica(replica: "SeenReplica", channel: str, now: float) -> replies.SeenReplicaData:
-    """Describe a replica that the cluster remembers, as of the Unix time `now`."""
+    """Build the API reply for a replica that has connected to the cluster at some time, as of the
+    Unix time `now`.
+    """
     seconds = replica.seconds_left
     return replies.SeenReplicaData(
         uuid=replica.need.replica,

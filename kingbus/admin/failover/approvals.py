@@ -1,4 +1,5 @@
-"""Updates the approved addresses of `state/approvals.py` when a request names database servers.
+"""Updates the list of server addresses at which guards (the automatic failover processes) may log
+in, when an admin request names database servers. See `state/approvals.py`.
 
 Only the node that received the request knows the sender's role, so this code runs on that node,
 before and after the request.
@@ -19,7 +20,9 @@ CHANGE_APPROVALS: Final = "/internal/source/approvals"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamedServers:
-    """The addresses that a request approves and revokes if an administrator sends it."""
+    """The server addresses that a request approves for automatic failover, or removes from the
+    approved list, if an administrator sends the request.
+    """
 
     channel: str
     add: Sequence[str] = ()
@@ -58,7 +61,9 @@ async def approving(
     *,
     is_admin: bool,
 ) -> AsyncIterator[None]:
-    """Wrap a request so that the addresses that it names become approved only if `is_admin`."""
+    """Wrap an admin request so that the server addresses in it become approved for automatic
+    failover only if an administrator sent the request.
+    """
     if named is None:
         yield
         return
@@ -67,7 +72,9 @@ async def approving(
         try:
             await forward("PUT", CHANGE_APPROVALS, {"channel": named.channel, **fields})
         except UnavailableError as error:
-            if error.code != NO_SUCH_OPERATION:  # A leader of 0.4.0 stores no approvals.
+            # Ignore an unknown operation, because a leader that runs kingbus 0.4.0 stores no
+            # approvals.
+            if error.code != NO_SUCH_OPERATION:
                 raise
 
     if not is_admin:
@@ -76,6 +83,7 @@ async def approving(
     if is_admin and named.drop:
         await change(drop=list(named.drop))
     elif is_admin and named.add:
-        # The request itself has succeeded. If the approval fails, the status reports it as missing.
+        # Ignore a failed approval, because the request itself has succeeded. The cluster's status
+        # then reports the approval as missing.
         with suppress(KingbusError):
             await change(add=list(named.add))

@@ -69,12 +69,16 @@ async def _store(
 ) -> None:
     for attempts_left in reversed(range(_ATTEMPTS)):
         choice = records.choice(config)
-        if not choice.address:  # No source is chosen yet, and this change must not choose one.
+        # If no source is chosen yet, write a record without one, because this change must not
+        # choose a source.
+        if not choice.address:
             approved = choice.approved if choice.HasField("approved") else None
             choice = SourceChoice(number=choice.number, filtered=choice.filtered, approved=approved)
         try:
             return await records.choose(with_filtered(choice, key, user, tables, since))
-        except ChoiceChangedError:  # The receiver also changes this record, so retry.
+        # Retry after a concurrent change, because the receiver also writes the record of the
+        # source.
+        except ChoiceChangedError:
             if not attempts_left:
                 raise
     return None

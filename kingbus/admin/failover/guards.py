@@ -38,20 +38,22 @@ from kingbus.state.promotion import last_failover, open_promotion, parse_cool_do
 GUARDS_MAX: Final = 32
 GONE_SECONDS: Final = 5.0
 REACH_SECONDS: Final = 0.5
-"""How long the reply to a guard's report waits for the members to try logging in to the source."""
+"""How long the reply to a guard (the automatic failover process) waits for the nodes to try logging
+in to the source.
+"""
 QUIET_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
 _UNCHECKED: Final = "the candidates are being checked"
 _NO_GUARD: Final = "no guard runs (`kingbus source guard --as USER`)"
 
 Presence: TypeAlias = Literal["down", "read-only", ""]
-"""The current state of a former source. The value is empty unless one of the two states is
-certain.
-"""
+"""The current state of a former source: `down`, `read-only`, or empty if neither is certain."""
 
 
 class Guards:
-    """Answers the guards of one channel, and keeps their reports."""
+    """Answers the guards (the automatic failover processes) of one channel, and keeps their latest
+    reports in memory.
+    """
 
     TAG = "source"
 
@@ -104,8 +106,8 @@ class Guards:
             seconds_since_failover=max(0, int(time.time()) - failed_over_at)
             if failed_over_at
             else None,
-            # Outside a promotion, a guard of 0.3.0 changes only the servers in this list, so an
-            # empty list pauses such a guard.
+            # Send an empty list during maintenance. That pauses a guard of kingbus 0.3.0, which
+            # outside a promotion changes only the servers in this list.
             awaiting_rejoin=[] if is_paused else to_rejoin(choice),
             is_guarded=choice.is_guarded,
             schedule=views.schedule(choice),
@@ -121,7 +123,8 @@ class Guards:
         ).model_dump()
 
     async def _wait_for_source_change(self) -> None:
-        """Wait up to a second, until the source falls silent or its record changes.
+        """Delay the reply to a guard (the automatic failover process) for up to a second, until the
+        source falls silent or its record changes, so that the guard learns of a failure at once.
 
         Do not wait during a promotion.
         """
@@ -142,7 +145,8 @@ class Guards:
         def change(choice: SourceChoice) -> None:
             choice.is_guarded = request.is_guarded
             if not request.is_guarded:
-                # Without a guard, nobody keeps the schedule up to date.
+                # Forget the source's scheduled events, because only a guard keeps that record up to
+                # date.
                 choice.ClearField("schedule")
             elif request.schedule is not None and request.source == choice.address:
                 choice.schedule.CopyFrom(schedule_of(request.schedule))
@@ -170,7 +174,7 @@ class Guards:
         return ""
 
     def readiness(self) -> replies.FailoverReadinessData:
-        """Report whether a guard would replace the source if it died now, and with which
+        """Report whether automatic failover would replace the source if it died now, and with which
         candidate.
         """
         choice = self._relay.state.choice or SourceChoice()
@@ -190,8 +194,8 @@ class Guards:
         )
 
     def problems(self, address: str, found: replies.FailoverReadinessData) -> Iterator[Problem]:
-        """Yield a problem if a guard is expected but would not fail over, with the reason and the
-        remedy.
+        """Yield a health problem, with its remedy, if automatic failover is expected but would not
+        replace a dead source.
         """
         if not found.is_guarded or found.candidate:
             return
@@ -232,8 +236,8 @@ class Guards:
         reports = [report.facts for _, report in self._recent_reports().values()]
         answers = [each[entry.address] for each in reports if entry.address in each]
         if not any(answers):
-            # The leader's own login distinguishes a dead server from a server that only refuses the
-            # guards.
+            # Let the leader's own login decide whether the server is down, because it may only be
+            # refusing the logins of the failover processes (guards).
             return "down" if watch.judged(entry).verdict == "unreachable" else ""
         # A report that shows the server as writable may date from before its crash, so it proves
         # nothing.

@@ -1,8 +1,8 @@
 """Keeps in memory the leader's current knowledge about the recorded database servers.
 
-Nodes do not have the operator's login, so guards report each server's state (`Facts`). The leader
-itself logs in with the source's user, to compare histories and to notice a dead server when no
-guard runs.
+Nodes do not have the operator's login, so guards (the automatic failover processes) report each
+server's state. The leader itself logs in with the source's user, to compare transaction histories
+and to notice a dead server when no guard runs.
 """
 
 import contextlib
@@ -43,15 +43,19 @@ from kingbus.state.suspects import record_of
 from kingbus.texts import add_command, plain, shell_word, verify_command
 
 FACTS_SECONDS: Final = 5.0
-"""A guard's report about a server is ignored once it is older than this."""
+"""How long a report about a database server from a guard (the automatic failover process) stays
+valid. An older report is ignored.
+"""
 ASK_SECONDS: Final = 3.0
 COMPARE_SECONDS: Final = 30.0
-"""The interval between history comparisons of a healthy candidate. Each comparison may make the
-server read a binlog file.
+"""How often the transaction history of a healthy failover candidate is compared with the relay's.
+Each comparison may make the server read a binlog file.
 """
 OBSERVE_SECONDS: Final = 5.0
 SOURCE_SECONDS: Final = 60.0
-"""The intervals at which the leader observes a replica (`OBSERVE_SECONDS`) and the source."""
+"""How often the leader reads the source's start time and flush settings, to notice a crash that may
+have lost rows. `OBSERVE_SECONDS` is the same for replicas.
+"""
 REFUSED_SECONDS: Final = 60.0
 """The pause after a refused login, because many refused logins may lock the account."""
 DOWN_SECONDS: Final = 10.0
@@ -61,7 +65,9 @@ REPLACED_SECONDS: Final = 30.0
 _TICK_SECONDS: Final = 1.0
 _SILENT: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
 _TEMPORARY_FLAWS: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
-"""Temporary flaws, as during a nightly backup, for which no replica is reported as unfit."""
+"""The temporary obstacles to a promotion, such as a lock during a nightly backup, for which a
+replica is not reported as unfit.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -95,7 +101,9 @@ class InstanceWatch:
     ) -> None:
         self._suspects = suspects
         self._source_observed: tuple[object, float] = None, -math.inf
-        """The receiver's session during which the leader last observed the source, and when."""
+        """The replication session during which the leader last read the source's start time and
+        settings, and when it did.
+        """
         self._relay = relay
         self._receiver = receiver
         self._identity = identity
@@ -104,7 +112,8 @@ class InstanceWatch:
         self._comparing = trio.Lock()
 
     def note_facts(self, reported: Mapping[str, Mapping[str, Any] | None]) -> None:
-        """Store the server states that a guard reported.
+        """Store the states of database servers that a guard (the automatic failover process) has
+        reported.
 
         A guard that cannot reach a server does not erase another guard's report about that server.
         """
@@ -119,8 +128,8 @@ class InstanceWatch:
         return facts if trio.current_time() - at < FACTS_SECONDS else None
 
     def is_replicating(self, address: str) -> bool | None:
-        """Return whether one of the server's channels is receiving and applying, or None without a
-        report.
+        """Return whether one of a database server's replication channels is receiving and applying,
+        or None if no guard (automatic failover process) has reported on it.
 
         A `Judgement` cannot answer this, because it names only the first obstacle to a promotion.
         """
@@ -130,7 +139,9 @@ class InstanceWatch:
         return any(each.applies and each.receives != "No" for each in facts.links)
 
     def approved(self) -> list[str]:
-        """List the addresses at which guards may log in."""
+        """List the server addresses that an administrator has approved, so that guards (the
+        automatic failover processes) may log in there.
+        """
         config = self._relay.state.source_config or SourceConfig()
         return approved_addresses(self._receiver.records.choice(config), config)
 
@@ -179,23 +190,25 @@ class InstanceWatch:
         return found.code == Code.UNREACHABLE and (is_just_lost or has_no_facts)
 
     def _has_answered_since(self, entry: Instance, unix_time: float) -> bool:
-        """Return whether a guard has reported on the server so recently that it answered after
-        `unix_time`.
+        """Return whether a guard (the automatic failover process) has reported on the server so
+        recently that the server must have answered after `unix_time`.
         """
         reported_at, _ = self._facts.get(entry.address, (-math.inf, None))
         age = trio.current_time() - reported_at
         return age < FACTS_SECONDS and time.time() - age > unix_time + FACTS_SECONDS
 
     def _with_identity(self, entry: Instance) -> Instance:
-        """Fill in a suspect entry's missing identity from the server that was last seen at its
-        address.
+        """Add the server's UUID to the record of a server whose data may differ from the source's,
+        taking the UUID from the server that was last seen at that address.
         """
         choice = self._relay.state.choice or SourceChoice()
         record = record_of(choice, entry.identity, entry.address)
         return replace(entry, identity=record.identity) if entry.doubt else entry
 
     def _relay_and_source_names(self) -> frozenset[str]:
-        """Collect the addresses and identities of the relay and of its sources."""
+        """Collect the addresses and UUIDs of the relay and of its current and former sources, to
+        recognize a replication channel that points to one of them.
+        """
         config = self._relay.state.source_config or SourceConfig()
         choice = self._receiver.records.choice(config)
         ours = {
@@ -208,8 +221,8 @@ class InstanceWatch:
         return frozenset(ours - {""})
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the problems of all servers other than the source, and a problem for each suspect
-        server.
+        """Yield the health problems of all recorded database servers other than the source, and a
+        problem for each server whose rows may differ from the source's.
         """
         entries = [self._with_identity(each) for each in self._receiver.records.instances()]
         yield from filter(None, (problem_of(each, entries) for each in entries))
@@ -228,8 +241,8 @@ class InstanceWatch:
             # because that server may get the account later.
             elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
                 yield _down_problem(entry, found, guards_act=guards_act)
-            # A guard that was given the address with --candidate reports on the server even without
-            # an approval.
+            # Report an unapproved address only if no guard reports on the server, because a guard
+            # that was given the address with --candidate watches it even without an approval.
             if is_guarded and facts is None and entry.address not in approved:
                 yield _unapproved_problem(entry.address)
             identity = facts.uuid if facts else found.server_uuid.lower()
@@ -252,7 +265,9 @@ class InstanceWatch:
             )
 
     async def compare(self) -> None:
-        """Compare all servers with the relay now. Concurrent requests share one comparison."""
+        """Compare the transactions of all recorded database servers with the relay's now.
+        Concurrent requests share one comparison.
+        """
         began = trio.current_time()
         async with self._comparing, trio.open_nursery() as nursery:
             for entry in self._watched_instances():
@@ -272,8 +287,8 @@ class InstanceWatch:
                 nursery.start_soon(self._suspects.observe, login, self._relay_and_source_names())
 
     def _source_to_observe(self) -> list[str]:
-        """Return the source's address if it is due for observation: after a new session, or after a
-        long time.
+        """Return the source's address in a list if its start time and settings should be read
+        again, which is after a reconnect or a long interval. Otherwise return an empty list.
         """
         state, now = self._relay.state, trio.current_time()
         session, at = self._source_observed
@@ -332,7 +347,8 @@ class InstanceWatch:
         try:
             if compares and login.config.mode != POSITION:
                 context = Context(is_failover=True, is_operator=True)
-                with contextlib.suppress(KingbusError):  # The relay's own log could not be read.
+                # Skip this comparison if the relay's own log cannot be read.
+                with contextlib.suppress(KingbusError):
                     seen.note((await self._receiver.candidates.compare([login], context))[0])
             else:
                 seen.note(await self._identify(login))
@@ -384,7 +400,9 @@ def _unapproved_problem(address: str) -> Problem:
 
 
 def _lost_source_judgement(entry: Instance) -> Judgement:
-    """Judge a failed source as unreachable when the leader has not tried it since the failover."""
+    """Build the verdict `unreachable` for a failed former source that the leader has not tried to
+    log in to since the failover.
+    """
     reason = f"{entry.address} has not answered since it was lost"
     return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
 

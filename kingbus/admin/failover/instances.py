@@ -55,7 +55,9 @@ NOTE_FILTERED: Final = "/internal/source/filtered"
 
 
 class Instances:
-    """Lists, edits and compares the recorded servers of one channel."""
+    """The admin operations that list, edit and compare the database servers (source and replicas)
+    that are recorded for one channel.
+    """
 
     TAG = "source"
 
@@ -112,10 +114,12 @@ class Instances:
     async def edit(self, request: schema.EditInstance) -> str:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
         if self._records.lowest_version() < CANDIDATES_VERSION:
-            # Until all members are upgraded, an operator must make such a source writable.
+            # Drop the flag that lets a guard make the source writable, because older nodes cannot
+            # store it. Until all nodes are upgraded, an operator must do that.
             changes.pop("awaits_opening", None)
             if request.inherits:
-                # This stands in for the suspect mark, which older members cannot store.
+                # Forbid the server's promotion instead of marking its data as suspect, because
+                # older nodes cannot store that mark.
                 changes["may_promote"] = False
             if request.priority not in {None, PRIORITY_DEFAULT}:
                 raise ConflictError(
@@ -144,7 +148,8 @@ class Instances:
         self._check_instances_supported()
         for each in self._records.instances():
             if (each.address, each.role, request.role) == (request.address, SEEDING, REPLICA):
-                # A cloned server keeps its identity, but no longer has the history that differed.
+                # Clear the record of a diverged history when seeding ends, because a cloned server
+                # keeps its UUID but no longer has the old history.
                 await self._records.settle(request.identity or each.identity)
         await self._records.amend(change)
         return ""
@@ -168,7 +173,9 @@ class Instances:
 
     @LeaderCall("PUT", CHANGE_APPROVALS)
     async def change_approvals(self, request: schema.ChangeApprovals) -> str:
-        """Edit the approved addresses. Does nothing while a member is too old to store them."""
+        """Add or drop the server addresses at which guards (the automatic failover processes) may
+        log in. Does nothing while a node is too old to store them.
+        """
 
         def change(choice: SourceChoice) -> None:
             change_approvals(
@@ -199,7 +206,8 @@ class Instances:
         first = copy_of(implied) if implied.address else SourceChoice()
         change(first)
         if first.HasField("approved"):
-            # If the receiver stored a choice first, the caller amends that choice.
+            # Ignore a concurrent change: if the receiver stored the record of the source first, the
+            # caller amends that record.
             with suppress(ChoiceChangedError):
                 await self._records.choose(first)
 
@@ -228,9 +236,9 @@ class Instances:
         def change(choice: SourceChoice) -> None:
             promotion = open_promotion(choice)
             if until and promotion is not None and promotion.by_guard:
-                raise open_promotion_error(
-                    promotion
-                )  # Stopping a promotion halfway would leave no primary.
+                # Refuse maintenance during an automatic promotion, because stopping the promotion
+                # halfway would leave no primary.
+                raise open_promotion_error(promotion)
             choice.maintenance_until = until
 
         self._check_instances_supported()
@@ -249,7 +257,8 @@ class Instances:
         found = await self._failover.compare(
             stored if request.to else asked, self._stored.password(), request
         )
-        # With `to`, the caller is a promotion, which wants only the history comparison.
+        # Check the servers' current state only when all candidates are listed. A request with `to`
+        # comes from a promotion, which wants only the history comparison.
         if not request.to:
             await self.watch.observe(each.address for each in found if each.is_promotable)
             entries = {each.address: each for each in self._records.instances()}
@@ -286,7 +295,9 @@ class Instances:
         summary="Stop asking a candidate or a former source",
     )
     async def forget_candidate(self, request: schema.ForgetCandidate) -> str:
-        """Take an address off the list of candidates. A retired server stays retired."""
+        """Remove an address from the candidates for the next source. A former source stays recorded
+        as such.
+        """
         async with self._stored.lock:
             stored = self._stored.config()
             chosen = self._records.choice(stored).address
@@ -322,8 +333,8 @@ class Instances:
 
     @LeaderCall("PUT", NOTE_FILTERED)
     async def note_filtered(self, request: schema.FilteredReplica) -> str:
-        """Record that a server must not become the source, before it receives its first filtered
-        event.
+        """Record that a replica receives only some tables and so must not become the source. This
+        happens before the replica is sent its first filtered event.
         """
         async with self._stored.lock:
             config = self._relay.state.source_config or SourceConfig()
@@ -339,7 +350,9 @@ class Instances:
 
 
 def _blocking_suspect_reason(choice: SourceChoice, found: Judgement) -> str | None:
-    """Return why a candidate is suspect, if a manual promotion would refuse it for that reason."""
+    """Return why a candidate's rows may differ from the source's, if a manual promotion would
+    refuse the candidate for that reason.
+    """
     reason = suspicion_of(choice, found.server_uuid.lower())
     return None if reason in {"", suspects.LEFT_OUT} else reason
 
@@ -381,7 +394,8 @@ def _row(
         promotable=found.is_promotable,
         verdict=found.verdict,
         code=found.code,
-        reason=plain(reason, 2000),  # The reason may quote a GTID set of any length.
+        # Shorten the reason, because it may quote a GTID set of any length.
+        reason=plain(reason, 2000),
         hint=for_channel(hint, channel) if len(hint) <= 2000 else "",
         version=found.version or None,
         seconds_behind=found.seconds_behind,

@@ -11,7 +11,9 @@ from typing import Final
 import trio
 
 OUTAGE_SECONDS: Final = 10.0
-"""A shorter time without a leader is an election, and too short for an operator to act."""
+"""The cluster counts as out of service once it has had no leader for this long. A shorter time is
+an ordinary election, and too short for an operator to act.
+"""
 _TICK_SECONDS: Final = 0.5
 
 

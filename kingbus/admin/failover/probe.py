@@ -19,13 +19,17 @@ from kingbus.source.receiver import Receiver
 from kingbus.state.promotion import SWITCHED
 
 LOGIN_SECONDS: Final = 3.0
-"""A source that answers no member within this time is lost, unless `connect-timeout` allows
-more.
+"""The timeout for a test login to the source, unless `connect-timeout` allows more. A source that
+answers no node within this time counts as lost.
 """
 SPARE_SECONDS: Final = 0.25
-"""If the spare connection has not answered within this time, the probe also tries a new login."""
+"""How long a check of the source waits for the connection that is kept open as a spare, before it
+also tries a new login.
+"""
 FROZEN_MEMORY_SECONDS: Final = 60.0
-"""How long later probes remember that a session had fallen silent."""
+"""How long later checks of the source remember that an open connection to it had stopped
+answering.
+"""
 _NO_SUCH_ACCOUNT: Final = frozenset((1045, 1130, 1698))
 
 Answer: TypeAlias = Literal[
@@ -63,7 +67,9 @@ class Probe:
         self.progress = LoginProgress()
         self.answer: Answer | None = None
         self.has_session = False
-        """Whether the answer came over the spare connection."""
+        """Whether the source answered over the spare connection, which each node keeps open so that
+        it needs no new login.
+        """
         self.is_spare_silent = False
         self.ended = trio.Event()
         self.began_at = self.ended_at = trio.current_time()
@@ -97,8 +103,8 @@ class Probe:
             self.ended.set()
 
     def finding(self) -> Answer:
-        """Return the probe's `answer`, or a more cautious one if the server has restarted or been
-        replaced.
+        """Return the result of this check of the source, or a more cautious result if the server
+        has restarted or been replaced.
         """
         if self._process is not None:
             doubt = self._restarts.doubt(self._process)
@@ -148,8 +154,8 @@ class Probe:
             return "unknown"
 
     def _after_timeout(self, *, has_silent_dump: bool) -> Answer:
-        # A candidate accepts no writes before its promotion ends, so no commit there can be waiting
-        # for the relay.
+        # Rule out waiting semi-sync commits while the source is still being promoted, because it
+        # accepts no writes before the promotion ends.
         promotion = self._receiver.records.choice(self.login.config).promotion
         spare = self._receiver.spare
         has_failed = spare.were_ended or (self.is_spare_silent and not spare.can_be_blocked)
@@ -167,7 +173,8 @@ def after_timeout(
     """Classify a login that timed out. `may_wait` says that the source's commits may wait for the
     relay.
     """
-    # A proxy sends a greeting even for a dead server.
+    # Trust a greeting only if the spare connection has not failed, because a proxy sends a greeting
+    # even for a dead server.
     if progress.is_greeted and not has_failed_spare:
         return "busy"
     if not (progress.is_connected and may_wait):

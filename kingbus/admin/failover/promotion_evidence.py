@@ -24,8 +24,8 @@ from kingbus.state.promotion import BEGUN, CALLED_OFF, DONE
 KEPT_MAX: Final = 8
 """How many promotions, guards' explanations and rewinds are remembered."""
 EXPLANATION_SECONDS: Final = 5.0
-"""A guard repeats its explanation while it promotes, so an explanation older than this belongs to
-another attempt.
+"""For how long a guard's (automatic failover process's) explanation of its candidate applies. The
+guard repeats it while it promotes, so an older one belongs to another attempt.
 """
 REWIND_SECONDS: Final = 600.0
 _UNREACHED: Final = "a majority of the members cannot reach it"
@@ -42,12 +42,16 @@ class Evidence:
     loss: str = ""
     """Why the old source counts as lost; empty in a switchover."""
     alive_at: float = 0.0
-    """The last known sign of life of the old source, while it was writable."""
+    """The Unix time of the last known sign of life of the old source while it was writable, or 0 if
+    unknown.
+    """
     fenced_at: float = 0.0
     ended_at: float = 0.0
     guards_reasons: Sequence[str] = ()
     leaders_reasons: Sequence[str] = ()
-    """The leader's own reasons for the candidate, used when a guard of 0.4.0 sends no reasons."""
+    """The leader's own reasons why the candidate was chosen. The journal shows them if the failover
+    process runs kingbus 0.4.0, which sends no reasons.
+    """
 
 
 class PromotionEvidence:
@@ -64,18 +68,22 @@ class PromotionEvidence:
         self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=KEPT_MAX)
 
     def note_rewind(self, report: schema.Rewound) -> None:
-        """Keep the report of a rewind until the journal has had time to record it."""
+        """Keep the report that transactions were undone on a former source, until the cluster's
+        journal has had time to record it.
+        """
         self._rewinds.append((time.time(), report))
 
     @property
     def rewinds(self) -> list[schema.Rewound]:
-        """The recent rewinds. An older rewind would be recorded again once its entry has left the
-        journal.
+        """The recent reports that transactions were undone on a server. Older reports are left out,
+        because they would be recorded again once their entries have left the journal.
         """
         return [report for at, report in self._rewinds if time.time() - at < REWIND_SECONDS]
 
     def latest(self) -> Sequence[Evidence]:
-        """Return the evidence of the latest promotions, the oldest first. Call it every second."""
+        """Return what the leader has observed of the latest promotions, oldest first. Call this
+        every second, because it also notes that the source is alive.
+        """
         self._note_sign_of_life()
         choice = self._relay.state.choice
         if choice is not None and choice.promotion.id:
@@ -109,7 +117,8 @@ class PromotionEvidence:
         for found in self._promotions:
             if found.record.id != request.id:
                 continue
-            # Calling off a promotion may have restored an earlier promotion's record.
+            # Take the state from the request, because calling off a promotion may have replaced the
+            # stored record with that of an earlier promotion.
             found.record.state = request.state
             if request.fenced is not None and len(record.fenced) == 1:
                 found.fenced_at = found.fenced_at or time.time()
@@ -117,16 +126,21 @@ class PromotionEvidence:
                 found.ended_at = found.ended_at or time.time()
 
     def note_explanation(self, request: schema.ExplainChoice) -> None:
-        """Keep a guard's reasons, which may arrive before or after its promotion has begun."""
+        """Keep the reasons why a guard (the automatic failover process) chose its candidate. They
+        may arrive before or after the promotion has begun.
+        """
         self._explanations.append((time.time(), request))
 
     def _evidence_for(self, record: Promotion) -> Evidence:
-        """Return the evidence of a promotion, updated with its present record."""
+        """Return the leader's observations of a promotion, creating them if necessary, and update
+        them with the promotion's current record.
+        """
         now = time.time()
         found = next((each for each in self._promotions if each.record.id == record.id), None)
         if found is None:
             found = Evidence(record=record, noticed_at=now, loss=_recorded_loss(record))
-            # In later states, the relay's last events already come from the new source.
+            # Note when the old source was last alive only at the start of the promotion, because
+            # later the relay's last events already come from the new source.
             if record.state == BEGUN:
                 found.alive_at = self._alive_at(record.replaces)
             self._promotions.append(found)

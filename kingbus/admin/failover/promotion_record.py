@@ -38,7 +38,9 @@ FENCED_MAX: Final = 8
 
 
 def open_promotion_error(record: Promotion) -> ConflictError:
-    """Build the error for a request that conflicts with an open promotion."""
+    """Build the error for a request that conflicts with an unfinished promotion. The hint says how
+    to finish it or call it off.
+    """
     finish = f"kingbus source failover --to {shell_word(record.candidate)} --promote USER"
     call_off = "kingbus source call-off --as USER"
     ways = {BEGUN: f"finish it: {finish}; or call it off: {call_off}", SWITCHED: finish}
@@ -55,10 +57,13 @@ def schedule_of(given: schema.Schedule) -> Schedule:
 
 
 def needs_reach(choice: SourceChoice | None, request: schema.BeginPromotion) -> bool:
-    """Return whether the leader must check if the source is lost before it calls `begin`."""
+    """Return whether the leader must first find out if the source is unreachable, before it may
+    begin this promotion.
+    """
     present = open_promotion(choice)
     if present is not None and present.state == SWITCHED:
-        # A candidate that died after the switch must not block the next promotion forever.
+        # Check the source if another candidate is requested, because a candidate that died after
+        # the relay switched to it must not block the next promotion forever.
         return present.candidate != request.candidate
     return request.by_guard
 
@@ -117,7 +122,9 @@ def begin(
 
 
 def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: float) -> None:
-    """Record the next state of a promotion in `choice`, or raise ConflictError."""
+    """Record the next state of a promotion in `choice`, the stored record of the channel's source.
+    Raises ConflictError if that state cannot follow.
+    """
     record = choice.promotion
     is_possible = request.state != SWITCHED or choice.address == record.candidate
     if record.id != request.id or not (is_possible and may_follow(record.state, request.state)):
@@ -132,10 +139,12 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
         record.time = int(now)
     record.state = request.state
     if request.state == DONE:
-        # The candidate has been made writable, even if it dies immediately.
+        # Record that the candidate is no longer a replica, because it has been made writable, even
+        # if it dies immediately afterwards.
         choice.is_replica = False
     if request.state == CALLED_OFF and record.HasField("unfinished"):
-        # The earlier promotion's candidate still has to be made writable.
+        # Restore the earlier, unfinished promotion, because its candidate still has to be made
+        # writable.
         record.CopyFrom(copy_of(record.unfinished))
     if request.state in {CALLING_OFF, CALLED_OFF}:
         return

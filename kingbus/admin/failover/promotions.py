@@ -29,17 +29,21 @@ from kingbus.state.promotion import (
 PROMOTION: Final = "/binlog/syncer/promotion"
 PRIMARY: Final = "/internal/source/primary"
 REACH_SECONDS: Final = 4.0
-"""How long to wait for the members' probes: enough for one round with a frozen source."""
+"""How long the start of a promotion waits for the nodes to check the source. This is enough for one
+round of checks of a frozen source.
+"""
 OPEN_SECONDS: Final = 10
 PRIMARY_SECONDS: Final = 1.0
 UNCERTAIN: Final = "may or may not take writes"
-"""The reason that members exchange when the source's state is unknown. It is not empty, so that
-members of 0.3.0 still answer 503.
+"""The reason that nodes exchange when it is unknown whether the source accepts writes. It is not
+empty, so that nodes of kingbus 0.3.0 still answer 503.
 """
 
 
 def check_promotions_supported(records: SourceRecords) -> None:
-    """Raise UnavailableError unless the log can record a promotion."""
+    """Raise UnavailableError if a promotion cannot be recorded, because the relay has never
+    replicated or a node is too old.
+    """
     if not records.keeps_promotions:
         raise UnavailableError(
             "the relay has not pulled from a source yet, or a member is too old for this",
@@ -161,7 +165,8 @@ class Promotions:
         body_is_optional=True,
     )
     async def clear_incident(self, request: schema.OfChannel) -> str:
-        del request  # The request only names the channel.
+        # Ignore the request, which only names the channel and has already been routed by it.
+        del request
         if self._receiver.records.keeps_promotions:
             await self._receiver.records.amend(lambda choice: choice.ClearField("incident"))
         return ""

@@ -1,8 +1,8 @@
-"""Determines whether the members can reach the source, for guards, `/primary` and the choice of
-leader.
+"""Determines whether the nodes can reach the source, for automatic failover, the `/primary` check
+and the choice of leader.
 
-While the receiver gets events or heartbeats, the source is reachable. Otherwise every voter runs a
-`probe`.
+While the relay receives events or heartbeats, the source is reachable. Otherwise every voting node
+tries to log in to the source; see `probe`.
 """
 
 import json
@@ -33,11 +33,17 @@ LEADER_CHECK_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
 better connection to the source.
 """
 START_SECONDS: Final = 0.2
-"""With semi-sync, the leader also looks for a better member if a dump takes this long to begin."""
+"""With semi-sync, if the binlog dump from the source takes this long to begin, the leader checks
+whether another node has a better connection to the source.
+"""
 CALL_SECONDS: Final = 0.5
-"""Added to the timeout of a probe for the round trip between two members."""
+"""The time that is added to the timeout when another node checks the source, to allow for the round
+trip between the two nodes.
+"""
 FRESH_SECONDS: Final = 2.0
-"""How long a result stays valid, in addition to the time that the next round of probes may take."""
+"""How long the result of checking the source stays valid, in addition to the time that the next
+round of checks may take.
+"""
 PAUSE_SECONDS: Final = 0.3
 REFUSED_PAUSE_SECONDS: Final = 60.0
 """The pause after a refused login, because many refused logins may lock the account."""
@@ -92,25 +98,28 @@ class Reach:
     sentence that begins with "the source".
     """
     is_unverified: bool = False
-    """Whether the source answers after a restart, but the receiver has not compared its history
-    yet.
+    """Whether the source answers after a restart, but the relay has not yet verified that it still
+    has all transactions.
     """
     is_unidentified: bool = False
-    """Whether a semi-sync source only refuses logins, so that it could be any server."""
+    """Whether the server at a semi-sync source's address only refuses logins, so that it is unknown
+    whether it is still the same server.
+    """
 
 
 UNKNOWN: Final = Reach(state="unknown")
 
 
 def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reach:
-    """Combine the probe answers received so far, keyed by member name. Missing members are not
-    counted.
+    """Decide whether the source is reachable or lost, from the results of the nodes' test logins so
+    far, keyed by node name. Nodes without a result are not counted.
     """
     alive = tuple(sorted(name for name, answer in answers.items() if answer in _ALIVE))
     is_read_only = "read-only" in answers.values()
     gone = [name for name, answer in answers.items() if answer in _GONE]
     silent = [name for name, answer in answers.items() if answer == "silent"]
-    # A member whose log lags may not know yet that the source's restart has been verified.
+    # Trust the leader's own result about a restarted source first, because a lagging node may not
+    # know yet that the restart has been verified.
     is_unverified = answers.get(leader) in {"restarted", "stranger", "lacking"} or (
         "writable" not in answers.values() and not _UNVERIFIED.isdisjoint(answers.values())
     )
@@ -120,7 +129,8 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reac
         return reached if is_reached else UNKNOWN
     is_complete = len(answers) >= voters
     if is_complete and not alive and "frozen" in answers.values():
-        # One member's frozen session also counts for the members that have no session.
+        # Count a source that sends no greeting as gone for all nodes, if one node has seen its open
+        # connection to the source freeze.
         gone, silent = gone + silent, []
     if 2 * len(gone) > voters:
         return Reach(state="lost", lacks=_LOSS_REASONS.get(answers[leader], ""))
@@ -154,7 +164,9 @@ class SourceReach:
         self._wanted = trio.Event()
         self._found = Broadcast()
         self._last: tuple[str, float, Reach] | None = None
-        """The last result, with the address that it is about and its expiry time."""
+        """The cached answer to whether the source is reachable: the source's address, the time at
+        which the answer expires, and the answer.
+        """
         self._probe: Probe | None = None
         self._nursery: trio.Nursery | None = None
         self._without_dump = 0, math.inf
@@ -182,8 +194,8 @@ class SourceReach:
 
     @property
     def is_pulled(self) -> bool:
-        """Whether the receiver is started, and this member has the cluster key that it needs to log
-        in.
+        """Whether replication from the source is started, and this node has the cluster key that
+        decrypts the source's password.
         """
         config = self._relay.state.source_config
         return config is not None and config.started and self._receiver.inquiry.has_key
@@ -194,8 +206,8 @@ class SourceReach:
         return config is not None and config.semi_sync
 
     def is_in_doubt(self) -> bool:
-        """Return whether this leader may have lost its connection to the source. Call this at every
-        tick.
+        """Return whether this leader may have lost its connection to the source, so that another
+        node might be a better leader. Call this at every Raft tick.
         """
         link, term, now = self._receiver.link(), self._node.leadership.term, trio.current_time()
         if link.is_running or term != self._without_dump[0]:
@@ -227,7 +239,8 @@ class SourceReach:
             return Access.SESSION
         link, leads = self._receiver.link(), self._node.leadership.is_ready
         is_greeted = probe.answer in _ALIVE if probe.answer else probe.progress.is_greeted
-        # The spare connection is silent, for example because a firewall has dropped its state.
+        # Do not count the leader's login if its spare connection to the source has stopped
+        # answering, for example because a firewall has dropped the connection's state.
         if leads and probe.is_spare_silent:
             return Access.GREETING if is_greeted else Access.NONE
         if probe.answer in _LOGGED_IN:
@@ -242,11 +255,13 @@ class SourceReach:
         return Access.GREETING if is_greeted and (leads or not recent) else Access.NONE
 
     async def access_of(self, member_id: int, seconds: float) -> Access:
-        """Measure the access to the source, like `access`, for a member that runs an earlier
-        version.
+        """Measure whether another node, which runs an earlier kingbus version, can log in to the
+        source.
         """
         if self._probe is not None and self._probe.answer == "refuses" and not self._has_dump():
-            return Access.NONE  # That member would try the refused login every time.
+            # Do not ask the other node after a refused login, because that node would try the
+            # refused login again every time.
+            return Access.NONE
         answer = await self._ask_member(member_id, self._address(), seconds)
         return Access.LOGIN if answer in _LOGGED_IN else Access.NONE
 
@@ -281,7 +296,9 @@ class SourceReach:
         return max(LOGIN_SECONDS, 0 if config is None else config.connect_timeout)
 
     async def run(self) -> None:
-        """Run a round of probes on the members whenever a result is wanted. Never returns."""
+        """Have all voting nodes try to reach the source whenever a caller needs to know whether it
+        is alive. Never returns.
+        """
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
@@ -302,9 +319,10 @@ class SourceReach:
                     await trio.sleep(PAUSE_SECONDS / 6)
 
     async def _round(self, address: str) -> tuple[Reach, float]:
-        """Have all voters probe the source.
+        """Have all voting nodes try to log in to the source.
 
-        Returns the result as soon as it is certain, together with the pause before the next round.
+        Returns the combined result as soon as it is certain, together with the pause before the
+        next round.
         """
         voters = [member for member in self._node.cluster if not member.learner]
         own_id, seconds = self._node.status().member_id, self._seconds()
@@ -333,8 +351,9 @@ class SourceReach:
         doubts = _UNVERIFIED.intersection(answers.values())
         is_idle = not self.is_pulled or self._receiver.link().has_error
         if is_idle and not self.has_semi_sync and doubts == {"restarted"}:
-            # The histories will not be compared, and applications do not depend on the relay, so
-            # the check of the GTIDs is enough.
+            # Treat the restarted source as verified after the check of its GTIDs, because no
+            # receiver will compare the histories, and without semi-sync applications do not depend
+            # on the relay.
             found = replace(found, is_unverified=False)
         if answers.get(leader) in _REFUSALS or _REFUSALS.issuperset(answers.values()):
             is_unidentified = self.has_semi_sync and "writable" not in answers.values()
@@ -354,15 +373,17 @@ class SourceReach:
         return probe.finding()
 
     def _last_probe(self) -> Probe | None:
-        """Return the latest probe, or None if the source or its configuration has changed since."""
+        """Return this node's latest check of the source, or None if the source or its configuration
+        has changed since.
+        """
         probe, config = self._probe, self._relay.state.source_config
         if probe is None or (probe.login.address, probe.login.config) != (self._address(), config):
             return None
         return probe
 
     def _recent_probe(self, seconds: float) -> Probe | None:
-        """Return a finished probe to reuse, if a new probe would do harm or take more than
-        `seconds`.
+        """Return a finished check of the source to reuse, if another login would burden the source
+        or take more than `seconds`. Otherwise return None.
         """
         probe = self._last_probe()
         if probe is None or not probe.ended.is_set() or self._receiver.spare.is_ready:
@@ -372,7 +393,9 @@ class SourceReach:
         return probe if trio.current_time() < probe.ended_at + lasts else None
 
     def _begin_probe(self) -> Probe | None:
-        """Return the running probe, or start one; None if this member cannot try."""
+        """Return this node's running check of the source, or start one. Return None if this node
+        cannot try to log in.
+        """
         config, address, last = self._relay.state.source_config, self._address(), self._last_probe()
         if config is None or self._nursery is None:
             return None
@@ -410,6 +433,7 @@ class ReachCalls:
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
         question = json.loads(body)
         answer = await self._of(question["channel"]).probe(question["address"])
-        if not question.get("knows_frozen"):  # A leader of 0.3.0 knows fewer answers.
+        # Translate the result for a leader that runs kingbus 0.3.0, which knows fewer results.
+        if not question.get("knows_frozen"):
             return _FOR_OLD_LEADERS.get(answer, answer).encode()
         return answer.encode()

@@ -64,15 +64,19 @@ HALT_SECONDS_MAX: Final = 2.0
 FIRST_EVENT_SECONDS_MAX: Final = 5.0
 """How long the reply to a failover waits for the first events from the new source."""
 ANSWER_SECONDS_MAX: Final = 18.0
-"""The deadline for the reply, from the start of the request. After that the forwarding member gives
-up.
+"""The deadline for the reply to a failover request, counted from its start. After that time the
+node that forwarded the request gives up.
 """
 ALIVE_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
 """A source counts as lost if it sends no heartbeat for this long and accepts no login."""
 GONE_SECONDS: Final = 0.5
-"""The timeout for logging in to a source that is already silent."""
+"""The timeout for a login to the old source during a failover, once that source has already stopped
+sending heartbeats.
+"""
 QUIET_SECONDS: Final = 1.0
-"""An old source that is still writable must not have committed anything for this long."""
+"""A failover requires that an old source which is still writable has committed nothing for this
+long.
+"""
 _POLL_SECONDS: Final = 0.05
 _ACTIVE_PROMOTION_STATES: Final = frozenset({BEGUN, SWITCHED})
 _TRANSIENT_CODES: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
@@ -132,7 +136,8 @@ class SourceFailover:
         )
         if not address:
             raise BadRequestError("no other candidate is stored", hint="name one: --to HOST:PORT")
-        # Naming a server as the source means trusting it with the source's password.
+        # Allow sending the source's password to this server, because an operator who names a server
+        # as the source trusts it.
         login = _login(stored, password, address, request, is_trusted=True)
         context = _context(request)
         examined = await self._examine(login, context)
@@ -151,13 +156,13 @@ class SourceFailover:
             assert info is not None
             _refuse_other_role(stored, info)
             if self._relay.state.source_config is not mark:
-                # Another member was the leader meanwhile, and may have changed the source's
-                # settings.
+                # Refuse the failover, because another node was the leader meanwhile and may have
+                # changed the source's settings.
                 raise ConflictError("the source's settings were changed meanwhile")
             await self._receiver.records.settle(info.server_uuid)
             _check_promotion(examined.known.choice, address, request)
-            # This is a compare-and-set, so it fails if the promotion has been called off since the
-            # check.
+            # Store the new source with a compare-and-set, which fails if the promotion has been
+            # called off since the check.
             try:
                 await self._receiver.records.choose(_choice(examined, request))
             except ChoiceChangedError as error:
@@ -182,8 +187,8 @@ class SourceFailover:
         return address, notes + await self._wait_for_first_event(address, answer_at)
 
     def _is_done(self, stored: SourceConfig, examined: ExaminationResult) -> bool:
-        """Return whether the receiver already replicates from this server, so that nothing needs
-        storing.
+        """Return whether the relay already replicates from this server, so that a failover to it
+        would change nothing.
         """
         status, address = self._receiver.status(), examined.report.address
         is_stored = stored.started and stored.addresses[0] == address == status.address
@@ -222,8 +227,8 @@ class SourceFailover:
         receiver, link = self._receiver, self._receiver.link()
         seconds = ALIVE_SECONDS
         if not (link.is_running or link.failures):
-            # The receiver has not tried this source, so only this login can show whether it is
-            # alive.
+            # Wait longer for the login if the receiver has not tried this source, because then only
+            # this login can show whether the source is alive.
             seconds = seconds_to_wait(login.config, CHECK_SECONDS_MAX) / 2
         refusal = ""
         async with trio.open_nursery() as nursery:
@@ -232,7 +237,8 @@ class SourceFailover:
             try:
                 info = await receiver.inquiry.info(login)
             except KingbusError as error:
-                # A lost source that now refuses the login has been wiped or replaced.
+                # Do not take a refused login as a sign of life if the source was already recorded
+                # as lost, because that server has been wiped or replaced.
                 record = receiver.records.choice(login.config).promotion
                 is_lost = record.state == BEGUN and record.is_cut_off
                 is_alive = isinstance(error, SourceBusyError) or not (
@@ -264,7 +270,9 @@ class SourceFailover:
         scope.cancel()
 
     async def _requery_old_source(self, login: Login, context: Context) -> Context:
-        """Query the old source again if it answered before, and return the updated context."""
+        """Query the old source again during a failover if it answered before, to see whether it is
+        still being written to. Return the updated context.
+        """
         before = context.former
         if before is None or before.info is None:
             return context
@@ -337,11 +345,11 @@ class SourceFailover:
             ) from None
 
     async def _wait_for_receiver(self, stored: SourceConfig) -> SourceConfig | None:
-        """Wait until all proposals of the paused receiver are applied, and return the current
-        configuration.
+        """Wait until everything that the relay received from the old source before the pause is
+        committed and applied, and return the current source configuration.
 
-        The unchanged configuration is proposed again as a barrier, because it enters the log after
-        all pending proposals.
+        The unchanged configuration is proposed again as a barrier, because it enters the Raft log
+        after all pending proposals.
         """
         try:
             with trio.fail_after(HALT_SECONDS_MAX):
@@ -356,8 +364,8 @@ class SourceFailover:
         return self._relay.state.source_config
 
     async def _wait_until_fit(self, login: Login, context: Context) -> ExaminationResult:
-        """Wait until the new source has every transaction of the relay, whose receiver is
-        paused.
+        """Wait until the new source has every transaction that the relay has, while replication
+        from the old source is paused.
         """
         give_up_at = trio.current_time() + WAIT_SECONDS_MAX
         while True:
@@ -370,8 +378,8 @@ class SourceFailover:
                 and info is not None
                 and not possibly_errant(examined.known, info)
             ):
-                # The server is slow to search its binary log. The receiver compares the histories
-                # before it replicates.
+                # Accept a server that is only slow to search its binary log, because the receiver
+                # compares the histories again before it replicates.
                 return examined
             # Only a server that replicates directly from the old source can still receive the
             # remaining transactions.
@@ -463,8 +471,8 @@ def with_addresses(config: SourceConfig, addresses: list[str]) -> SourceConfig:
 
 
 def _refuse_other_role(stored: SourceConfig, info: SourceInfo) -> None:
-    """Raise ConflictError if a group member has the wrong role, so that the receiver would leave it
-    again.
+    """Raise ConflictError if the new source has the wrong role in its replication group, because
+    the relay would at once move to another member.
     """
     role = fixed_role(stored)
     better = better_members(info.group, role, stored)

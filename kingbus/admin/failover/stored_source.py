@@ -64,8 +64,8 @@ class StoredSource:
         return names.get(self._channel, "")
 
     def password_of(self, user: str) -> Secret | None:
-        """Return the stored password, or None if the source has another user or this node lacks the
-        key.
+        """Return the stored password for logging in to the source as `user`. Return None if the
+        source has another user, or if this node lacks the cluster key.
         """
         stored = self._channel_log.state.source_config
         if stored is None or not stored.addresses or stored.user != user:
@@ -130,7 +130,9 @@ class StoredSource:
         _log.info("the source has another password", user=config.user)
 
     async def _propose_password(self, config: SourceConfig, password: str) -> None:
-        """Propose the configuration with a new password, without restarting the receiver."""
+        """Store the source's configuration with a new password, without interrupting
+        replication.
+        """
         await self.seal(config, password)
         config.channel = self._channel
         self._receiver.expect(config)
@@ -148,5 +150,7 @@ class StoredSource:
                 return
             password = self.password_of(stored.user)
             if password is None:
-                return  # The password could not be decrypted before either.
+                # Leave a password that cannot be decrypted as it is; it was unreadable before the
+                # key change too.
+                return
             await self._propose_password(copy_of(stored), password.reveal())

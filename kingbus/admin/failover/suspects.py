@@ -1,4 +1,6 @@
-"""The leader's routes that mark a database server as suspect, and that clear the mark."""
+"""The leader's routes that mark a database server as suspect, which means that its rows may differ
+from the source's, and that clear the mark.
+"""
 
 import time
 from collections.abc import Sequence
@@ -56,8 +58,8 @@ class Suspects:
         return self._records.choice(self._relay.state.source_config or SourceConfig())
 
     async def observe(self, login: Login, ours: frozenset[str]) -> None:
-        """Log in with the relay's account, and record the server's start time, flush settings and
-        filters.
+        """Log in to a database server with the relay's account, and record its start time, flush
+        settings and replication filters, which show whether it may have lost rows.
 
         Failures are ignored. `ours` holds the addresses and identities of the relay and its
         sources.
@@ -75,8 +77,9 @@ class Suspects:
             await self._note(sighting)
 
     def _sighting_reply(self, sighting: Sighting) -> replies.SightingData:
-        """Build the reply to a server report, which says what else the leader needs from the
-        server's binary log.
+        """Build the reply to a client's report about a database server. The reply says whether the
+        server's data is suspect, and what the leader still needs from its binary log to rule out a
+        crash.
         """
         choice = self._choice()
         record = record_of(choice, sighting.identity)
@@ -94,7 +97,9 @@ class Suspects:
     async def _note(self, sighting: Sighting) -> None:
         entries = self._records.instances()
         if any(each.address == sighting.address and each.role == SEEDING for each in entries):
-            return  # The server is being seeded, and the copy will replace its rows.
+            # Record nothing about a server that is being seeded, because the copy will replace its
+            # rows.
+            return
         if self._records.keeps_suspects:
             await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
 
@@ -151,7 +156,9 @@ class Suspects:
                 )
             if self._relay.state.choice is not None and choice.address:
                 await self._records.amend(partial(suspects.clear, identity=identity))
-            else:  # Without a source, only filtered replicas are recorded.
+            # Before a source is chosen, the only record to clear is that of a replica which
+            # receives only some tables.
+            else:
                 config = self._relay.state.source_config or SourceConfig()
                 await filtered_replicas.remove(self._records, config, identity)
         return ""
@@ -165,8 +172,9 @@ class Suspects:
 
 
 def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
-    """Return the problem for a suspect source or candidate. Other replicas may differ on
-    purpose.
+    """Return a health problem if the source or a failover candidate may have rows that differ from
+    the other servers', and otherwise None. Other replicas are not reported, because they may differ
+    on purpose.
     """
     is_source = entry.role == SOURCE
     is_candidate = entry.may_promote and entry.role != SEEDING and not entry.is_wiped

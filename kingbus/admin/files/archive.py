@@ -30,7 +30,8 @@ END_SECONDS_MAX: Final = 1.0
 
 
 class ArchiveOperations:
-    """The admin operations for the archive.
+    """The admin operations that show and verify the archive, the copy of closed binlog files
+    outside the cluster.
 
     `checks` is None if no archive is configured. `attempt` sends one request to the leader, like
     `Forwarding.attempt`.

@@ -1,4 +1,6 @@
-"""The registered backups, for which the archive keeps files."""
+"""The admin operations for registered database backups. The archive keeps the binlog files that are
+needed to roll each registered backup forward.
+"""
 
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -21,9 +21,11 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.files.file_list import FileLists
 from kingbus.mysql.errors import MySQLError
 
-# This many events make a reply of a few megabytes. A client gets more with the `from` parameter.
+# This limits the binlog events in one reply to a few megabytes. A client gets the following events
+# with the `from` parameter.
 EVENTS_MAX: Final = 10_000
-# Each request holds this much in memory. A client gets more with the `from` parameter.
+# This limits the binlog bytes in one reply, because each request holds them in memory. A client
+# gets the following bytes with the `from` parameter.
 CONTENT_BYTES_MAX: Final = 4 << 20
 TOTAL_HEADER: Final = "kingbus-file-bytes"
 CLOSED_HEADER: Final = "kingbus-file-closed"
@@ -94,8 +96,8 @@ class BinlogFiles:
         limit: Annotated[int, Query(ge=1, le=CONTENT_BYTES_MAX)] = CONTENT_BYTES_MAX,
         channel: ChannelName = "",
     ) -> Raw:
-        """Return raw bytes of a file. The offset counts stored bytes, and equals the position if
-        there are no gaps.
+        """Return raw bytes of a binlog file. `offset` counts the stored bytes, so it equals the
+        binlog position unless parts of the file are missing.
         """
         chunk = await self._channel(channel).content(file, offset, limit)
         if chunk is None:

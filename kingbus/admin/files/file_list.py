@@ -34,8 +34,8 @@ takes a few milliseconds.
 
 _NONE_WANTED: Final = b""
 _PendingFile: TypeAlias = tuple[FileRow, bytes | None, bytes, bool | None]
-"""A file to format: its row, its cached GTID text or None, its encoded GTID set if no text is
-cached, and whether the file is archived.
+"""A binlog file that waits to be formatted for the API: its index record, its cached GTID text or
+None, its encoded GTID set if no text is cached, and whether the file is archived.
 """
 
 
@@ -46,17 +46,20 @@ class FileLists:
 
     def __init__(self) -> None:
         self._held: WeakKeyDictionary[RelayState, dict[int, bytes]] = WeakKeyDictionary()
-        """The cached GTID texts for each channel, keyed by the file's ordinal."""
+        """For each channel, the compressed text of each binlog file's previous GTID set, keyed by
+        the file's sequence number.
+        """
         self._archived: dict[tuple[str, str], bytes] = {}
-        """The cached GTID texts of archived files, keyed by object name and by "before" or "in
-        it".
+        """The compressed GTID set texts of archived files. The key is the archive object's name,
+        with "before" for the set executed before the file or "in it" for the set that the file
+        contains.
         """
 
     async def held(
         self, state: RelayState, archive: "Archiver | None", *, gtids: bool = True
     ) -> AsyncIterator[Sequence[replies.FileData]]:
-        """Yield the stored files in batches, oldest first. If `gtids` is false, omit
-        `previous_gtids`.
+        """Yield API descriptions of this node's binlog files, a few at a time and oldest first. If
+        `gtids` is false, omit `previous_gtids`.
         """
         texts = self._held.setdefault(state, {})
         for ordinal in [each for each in list(texts) if state.file(each) is None]:
@@ -67,8 +70,9 @@ class FileLists:
             known = texts.get(held.ordinal) if gtids else _NONE_WANTED
             encoded = state.previous_gtids(held) if known is None else b""
             if known is None and not encoded:
-                continue  # The file has been purged since the listing began.
-            # Copy the open file's row, which is still changing.
+                continue  # Skip a file that has been purged since the listing began.
+            # Copy the index record of the open binlog file, because it keeps changing while another
+            # thread formats it.
             row = held if held.closed else copy_of(held)
             archived = archive.has(held) if archive is not None else None
             taken.append((row, known, encoded, archived))

@@ -1,4 +1,6 @@
-"""Purging binlog files on request, and the replicas that files are kept for."""
+"""The admin operations that purge binlog files, and that show or forget the replicas which still
+need those files.
+"""
 
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -63,8 +65,8 @@ class Purges:
     async def find_cut_off(
         self, request: schema.PurgeBinlogs, channel: str
     ) -> list[dict[str, Any]]:
-        """List the replicas that this purge would cut off, except those that the archive can still
-        serve.
+        """List the replicas that could no longer replicate after this purge, because they need a
+        purged file that the archive cannot serve either.
         """
         found = self._channel(channel)
         until = request.before_seconds if request.to is None else request.to

@@ -30,8 +30,8 @@ HASH_BYTES_MAX = 32 << 20
 """The most bytes that one request hashes, which takes a fraction of a second at disk speed."""
 READ_BYTES = 4 << 20
 ENTRIES_BYTES_MAX = 4 << 20
-"""The most bytes of entries in one reply. The first entry is always included, and has at most 16
-MiB plus its description.
+"""The most bytes of Raft log entries in one reply. The first entry is always included, even if it
+is larger; an entry has at most 16 MiB plus its metadata.
 """
 WAIT_SECONDS_MAX = 5.0
 
@@ -82,8 +82,8 @@ class StorageOperations:
         responses=_GONE,
     )
     async def hash(self, from_index: _Index, through_index: _Index) -> replies.HashData:
-        """Hash the applied entries from `from_index` on. The hashed range may end before
-        `through_index`.
+        """Hash the applied Raft log entries from `from_index` on, for comparison with other nodes.
+        The hashed range may end before `through_index`.
 
         Raises GoneError for an index before the log's start, and NotFoundError for an index after
         the applied index. Damaged entries are reported in the reply, not as an error.
@@ -125,8 +125,8 @@ class StorageOperations:
         responses=_GONE,
     )
     async def state(self, index: _Index) -> replies.StateHashData:
-        """Return the relay state's hash at exactly this index. Raises GoneError if the node has
-        passed it.
+        """Return a hash of this node's replicated state at exactly this Raft log index, for
+        comparison with other nodes. Raises GoneError if the node has already applied later entries.
         """
         digest: str | None = None
         with trio.move_on_after(WAIT_SECONDS_MAX) as timeout:
@@ -148,7 +148,9 @@ class StorageOperations:
         is_large=True,
     )
     async def entries(self, request: schema.ReadEntries) -> list[replies.EntryData]:
-        """Return as many of the requested entries as fit into one reply, but at least one."""
+        """Return Raft log entries for the repair of another node: as many of the requested entries
+        as fit into one reply, but at least one.
+        """
         first, stop = request.from_index, request.to_index + 1
         self._check(first, stop - 1, self._log.last_index())
         async with self._one:

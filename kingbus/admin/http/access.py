@@ -39,8 +39,11 @@ from kingbus.security.secrets import Secret
 
 _log = get_logger("admin")
 
-BODY_BYTES_MAX = 1 << 20  # This documented limit is enough for a GTID set of 100,000 intervals.
-BODY_SECONDS_MAX = 30.0  # Even a very slow real client sends a full body within this time.
+# This documented limit on a request body is enough for a GTID set of 100,000 intervals.
+BODY_BYTES_MAX = 1 << 20
+# This limits the time to receive a request body. Even a very slow real client sends a full body
+# within this time.
+BODY_SECONDS_MAX = 30.0
 OPEN_PATHS = frozenset({"/health", "/ready", PRIMARY_PATH, "/authority", "/join", "/"})
 """The paths that need no credentials.
 
@@ -59,17 +62,15 @@ SECURED = "kingbus.secured"
 `requirement.Secured`.
 """
 CERTIFICATE_FAULT = "kingbus.certificate_fault"
-"""The key in a request's scope for a function that says why the client's certificate is no longer
-valid, or returns ""."""
+"""The key in a request's ASGI scope for a function that returns why the client's TLS certificate is
+no longer valid, or an empty string while it is valid.
+"""
 RECHECK = "kingbus.recheck"
-"""The key in a request's scope for a function that raises an AdminError once the sender would no
-longer be let in."""
-_METHODS = READING | {
-    "POST",
-    "PUT",
-    "DELETE",
-    "PATCH",
-}  # Only these methods become labels in metrics, because clients may send any text as the method.
+"""The key in a request's ASGI scope for a function that checks the sender's credentials again
+during a long reply, and raises an AdminError if they are no longer accepted.
+"""
+# Only these HTTP methods become labels in metrics, because clients may send any text as the method.
+_METHODS = READING | {"POST", "PUT", "DELETE", "PATCH"}
 
 Message = MutableMapping[str, Any]
 Scope = MutableMapping[str, Any]
@@ -88,7 +89,9 @@ class Access:
     read_token: Secret | None = None
     hosts: frozenset[str] | None = None
     is_open: bool | None = None
-    """Whether everybody may do everything; the default is yes if there is no token."""
+    """Whether the admin API accepts every request without credentials. None means that it does if
+    no token is configured.
+    """
     of_cluster: Callable[[], Awaitable[Authentication]] | None = None
     """Returns the cluster's authentication settings, which apply if this node itself requires
     none.
@@ -133,7 +136,8 @@ def _is_for_other_origin(headers: dict[bytes, bytes], host: str) -> bool:
         return True
     site = headers.get(b"sec-fetch-site")
     if site is not None:
-        # `same-site` includes other ports of this host; `none` is a typed address or a bookmark.
+        # Accept only `same-origin`, and `none`, which stands for a typed address or a bookmark.
+        # `same-site` is not enough, because it includes other ports of this host.
         return site.lower() not in {b"same-origin", b"none"}
     referer = headers.get(b"referer")
     return referer is not None and _host_in(referer) != host.lower()
@@ -297,7 +301,8 @@ class Guard:
             return
         action = f"{scope['method']} {scope['path']}"
         if self._audit and self._audit.is_routine(who=caller.name, action=action, details=details):
-            # The line is still written to the node's own log.
+            # Keep a guard's routine request out of the replicated audit log. The line is still
+            # written to the node's own log.
             note = partial(note, replicate=False)
         for message in await _perform_with_audit(rule, perform, note):
             await send(message)
@@ -502,7 +507,8 @@ async def _answer(
     ]
     if status == 401:
         headers.append((b"www-authenticate", b'Bearer realm="kingbus"'))
-        # With this header, a browser would prompt for a password while a script waits.
+        # Offer Basic authentication only to people, because for a script's request the browser
+        # would show a password prompt and block the script.
         if not is_script:
             headers.append((b"www-authenticate", b'Basic realm="kingbus", charset="UTF-8"'))
     await send({"type": "http.response.start", "status": status, "headers": headers})

@@ -12,7 +12,8 @@ from kingbus.admin.api.portable_json import portable
 def success(data: object) -> JSONResponse:
     try:
         return JSONResponse({"message": "success", "data": _plain(data)})
-    # One unencodable value, such as a path that is not UTF-8, must not hide the rest.
+    # Replace a value that JSON cannot encode, such as a path that is not UTF-8, so that the rest of
+    # the reply is still sent.
     except ValueError:
         return JSONResponse({"message": "success", "data": portable(_plain(data, "python"))})
 

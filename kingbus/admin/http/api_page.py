@@ -46,7 +46,7 @@ def _inputs(operation: Mapping[str, Any], description: Mapping[str, Any]) -> Ite
         yield f"?{each['name']}={'*' if each.get('required') else ''}"
     content = operation.get("requestBody", {}).get("content", {})
     schema = content.get("application/json", {}).get("schema", {})
-    # The schema of an optional body is a union with null.
+    # Look inside `anyOf` as well, because the schema of an optional body is a union with null.
     for kind in (schema, *schema.get("anyOf", ())):
         name = kind.get("$ref", "").rpartition("/")[2]
         body = description["components"]["schemas"].get(name, {})

@@ -32,7 +32,8 @@ from kingbus.log import get_logger
 
 _log = get_logger("admin")
 
-# The `access` layer can return these statuses for every route.
+# The authentication layer can return these HTTP statuses for every route, so they are added to each
+# route's OpenAPI description.
 _ACCESS_FAILURES: Final = {401: "no token, or a wrong one", 403: "not allowed"}
 _BODY_FAILURES: Final = {400: "malformed", 413: "the body is too large"}
 
@@ -87,7 +88,8 @@ class _Router:
         self._description: dict[str, Any] | None = None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        # All other paths share one application, so that requests cannot make the cache grow.
+        # Serve all unknown paths with one shared application, so that requests for invented paths
+        # cannot make the cache grow.
         path = route_path(scope.get("path", ""))
         path = path if path in self._paths else ""
         if path not in self._apps:

@@ -28,19 +28,23 @@ def user_fields(path: str) -> Sequence[str]:
 
 
 def users_in(body: bytes, fields: Sequence[str]) -> list[str]:
-    """Return the user names that the body has in these fields."""
+    """Return the user names that a JSON request body has in these fields, so that the audit log can
+    mask a password typed into one of them.
+    """
     return [
         value for name, value in _fields(body).items() if name in fields and isinstance(value, str)
     ]
 
 
 def details_of(rule: Rule, query: bytes, body: bytes, users: Sequence[str]) -> str:
-    """Format the request's fields as JSON without secrets.
+    """Format a request's fields as JSON without secrets, for the audit log.
 
-    If shortening would cut off a server's address, only the addresses are returned.
+    If shortening would cut off the address of a server that the request connects to, only the
+    addresses are returned.
     """
     if rule.method in READING:
-        # If a parameter is repeated, the route uses its last value.
+        # Log the last value of a repeated query parameter, because that is the value which the
+        # route uses.
         given = parse_qs(query.decode("latin-1"))
         body = json.dumps({name: values[-1] for name, values in given.items()}).encode()
     details = without_secrets(body, users)
@@ -52,7 +56,8 @@ def details_of(rule: Rule, query: bytes, body: bytes, users: Sequence[str]) -> s
 def _fields(body: bytes) -> dict[str, object]:
     try:
         given = json.loads(body)
-    except (ValueError, RecursionError):  # The route refuses such a body.
+    # Treat a body that is not JSON as empty; the route refuses such a body anyway.
+    except (ValueError, RecursionError):
         return {}
     return given if isinstance(given, dict) else {}
 

@@ -33,7 +33,9 @@ _log = get_logger("admin")
 
 
 class Logins(Protocol):
-    """The accounts; implemented by `users.logins.Logins`."""
+    """The interface for checking the accounts that may log in to the admin API.
+    `users.logins.Logins` implements it.
+    """
 
     @property
     def catch_up(self) -> Callable[[], Awaitable[None]]: ...
@@ -59,7 +61,7 @@ class Requirements(Protocol):
 
 
 class Callers:
-    """Identifies the senders of requests."""
+    """Authenticates the senders of admin API requests by token, password or client certificate."""
 
     def __init__(self, access: Requirements, logins: Logins | None) -> None:
         self._access = access
@@ -93,7 +95,8 @@ class Callers:
     async def identify_locally(
         self, authorization: bytes, *, host: str, client: ConnectionTls
     ) -> Caller:
-        """Identify the sender, using only the accounts that this node has applied.
+        """Authenticate the sender of a request with the accounts that this node currently knows,
+        without first catching up with the leader.
 
         If no authentication is required, anonymous callers may do everything, but a caller who logs
         in to an account is limited to that account's role.

@@ -32,7 +32,7 @@ connect in advance.
 IDLE_SECONDS_MAX = 75.0
 """How long a connection may be idle between two requests."""
 SEND_SECONDS_MAX = 60.0
-"""The timeout for sending one part of a reply to the client."""
+"""The timeout for sending one part of an HTTP reply to the client."""
 CLOSE_SECONDS_MAX = 2.0
 """The timeout for closing TLS and the connection."""
 PIECE_BYTES = 64 << 10
@@ -77,7 +77,9 @@ class HttpConnection:
         self._idle: trio.CancelScope | None = None
 
     async def run(self) -> None:
-        """Serve all requests; the caller closes the socket."""
+        """Serve this connection's HTTP requests one after another, until the client leaves or the
+        server stops. The caller closes the socket.
+        """
         seconds = FIRST_SECONDS_MAX
         try:
             while (request := await self._next_request(seconds)) is not None:
@@ -137,8 +139,8 @@ class HttpConnection:
                 self._slot.mark_active()
 
     async def _send_some(self, data: memoryview) -> int:
-        """Send a part of the data and return its size. A plain socket takes all that fits, which
-        saves calls.
+        """Send the beginning of `data`, and return the number of bytes sent. A socket without TLS
+        is given all the data at once, which saves system calls.
         """
         if len(data) > PIECE_BYTES and isinstance(self._stream, trio.SocketStream):
             try:
@@ -148,7 +150,7 @@ class HttpConnection:
         await self._stream.send_all(data[:PIECE_BYTES])
         return min(len(data), PIECE_BYTES)
 
-    # One request ---------------------------------------------------------------------------------
+    # The following methods serve a single request.
 
     async def _serve(self, request: h11.Request) -> None:
         self._is_head = request.method == b"HEAD"
@@ -223,7 +225,7 @@ class HttpConnection:
         except trio.BrokenResourceError:
             data = b""
         if data:
-            # The data belongs to the next request, which has to wait.
+            # Buffer the received data, which belongs to a pipelined next request that has to wait.
             self._http.receive_data(data)
         else:
             self._failure = self._failure or _ClientGoneError()
@@ -257,7 +259,8 @@ class HttpConnection:
 
     def _scope(self, request: h11.Request) -> Scope:
         target = request.target
-        if not target.startswith((b"/", b"*")):  # Proxies send the target as an absolute URL.
+        # Reduce an absolute URL, as proxies send it, to its path and query.
+        if not target.startswith((b"/", b"*")):
             parts = urlsplit(target)
             target = (parts.path or b"/") + (b"?" + parts.query if parts.query else b"")
         path, _, query = target.partition(b"?")

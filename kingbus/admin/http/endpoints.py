@@ -1,4 +1,4 @@
-"""Turns the record of an operation into a route of FastAPI."""
+"""Turns the `Route` decorator of each admin operation into a FastAPI route."""
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -112,7 +112,8 @@ def _endpoint(route: Route, forward: Forward) -> Callable[..., Awaitable[Respons
     async def endpoint(http: Request, **arguments: Any) -> Response:
         if not route.ends_with_client:
             return await respond(http, arguments)
-        # This placeholder is returned only if the client has left, so nobody receives it.
+        # Start with an empty response. It is returned only if the client has disconnected, so
+        # nobody receives it.
         response = Response()
 
         async def work() -> None:
@@ -135,7 +136,8 @@ async def _through_leader(route: LeaderRoute, forward: Forward, request: Any, ca
     if route.prepare is not None:
         request = _or_default(request, route)
         request = await invoke(route.prepare, route.subject(""), request=request, call=call)
-    # A field that was not given must also be absent for the leader.
+    # Forward only the fields that the client has set, because the leader treats an absent field
+    # differently from its default value.
     body = None if request is None else request.model_dump(mode="json", exclude_unset=True)
     is_admin = call.caller.role is Role.ADMIN
     async with approving(forward, servers_named_in(request), is_admin=is_admin):

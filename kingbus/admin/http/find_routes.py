@@ -42,8 +42,8 @@ priority.
 MEDIA_TYPE: Final = "application/x-ndjson"
 QUERY_CHARACTERS_MAX: Final = 32 << 10
 LEADER_SECONDS_MAX: Final = 2.0
-"""How long a search waits for the leader. The time is short, because a search also works without
-one.
+"""How long a binlog search waits for the leader to confirm that this node is up to date. The time
+is short, because a search also works without a leader.
 """
 ARCHIVE_SECONDS_MAX: Final = 10.0
 """The timeout for reading the changes to the archive's catalogue, or one chunk of an archived
@@ -104,7 +104,9 @@ class Searches:
             "to": to,
             "connection": str(connection),
         }
-        self._operations.channel(channel)  # This raises NotFoundError for an unknown channel.
+        # Look up the channel first, so that an unknown channel raises NotFoundError before the
+        # reply begins.
+        self._operations.channel(channel)
         question = Question(given, limit=limit, min_rows=min_rows)
         return _SearchReply(self._operations, channel, question, self._running)
 

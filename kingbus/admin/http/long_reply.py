@@ -30,7 +30,8 @@ class LongReply(Response):
     ) -> None:
         super().__init__(media_type=media_type, headers=headers)
         del self.headers["content-length"]
-        # Without this header, nginx delays parts until its buffer is full.
+        # Tell nginx not to buffer the reply, because it would delay each part until its buffer is
+        # full.
         self.headers["x-accel-buffering"] = "no"
         self._places = places
         self._busy = busy
@@ -75,7 +76,9 @@ async def while_client_waits(receive: Receive, work: Callable[[], Awaitable[None
         try:
             await work()
         except KingbusError as error:
-            failure = error  # The nursery would wrap the error in an exception group.
+            # Keep the error and raise it after the block, because the trio nursery would wrap it in
+            # an exception group.
+            failure = error
         nursery.cancel_scope.cancel()
     if failure is not None:
         raise failure

@@ -1,4 +1,6 @@
-"""`GET /binlog/ranges` and `/binlog/since`: the events that an undo needs."""
+"""The routes `GET /binlog/ranges` and `/binlog/since`, which stream the binlog events that `kingbus
+undo` needs to reverse transactions.
+"""
 
 import base64
 import json
@@ -68,7 +70,9 @@ class Ranges:
         ranges: Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)],
         channel: ChannelName = "",
     ) -> Response:
-        self._operations.channel(channel)  # This raises NotFoundError for an unknown channel.
+        # Look up the channel first, so that an unknown channel raises NotFoundError before the
+        # reply begins.
+        self._operations.channel(channel)
         ends = list(map(int, re.split("[-,]", ranges))) if _RANGES.fullmatch(ranges) else []
         if not ends or ends != sorted(ends):
             raise BadRequestError("ranges must be START-END,… with rising positions")

@@ -14,7 +14,9 @@ from kingbus.admin.common.operation import Route
 
 READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 PRIMARY_PATH: Final = "/primary/{address}"
-"""The only path with a parameter."""
+"""The path template of the load balancers' check whether a server is the primary. It is the admin
+API's only path with a parameter.
+"""
 
 ChannelLocation: TypeAlias = Literal["query", "body", "none", "all"]
 """Where a request names its channel. "none" means that the request concerns no channel, and "all"
@@ -24,7 +26,9 @@ that it cannot be limited to one channel.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """Who may use a route. For `role` and `dials` see `Route`."""
+    """The access rule of one admin API route. `role` is the lowest role that may use the route, and
+    `dials` names the fields with addresses that the request makes a node connect to.
+    """
 
     method: str
     path: str
@@ -46,7 +50,8 @@ class Rules:
     def __init__(self, routes: Iterable[Route]) -> None:
         self._rules: dict[tuple[str, str], Rule] = {}
         for route in routes:
-            # With a duplicate, one route's rule could guard the other route's handler.
+            # Reject duplicate routes, because one route's access rule could then be applied to the
+            # other route's handler.
             assert (route.method, route.path) not in self._rules, route.path
             self._rules[route.method, route.path] = _rule_of(route)
 

@@ -15,7 +15,8 @@ from kingbus.net.connection_limits import ConnectionLimiter, Limits, Slot, part
 from kingbus.security.revocations import Revocations
 
 CONNECTIONS_MAX = 256
-# How long pending replies may take at shutdown. The node's whole shutdown has 10 s.
+# This limits how long pending HTTP replies may take at shutdown, because the node's whole shutdown
+# has only 10 s.
 SHUTDOWN_SECONDS_MAX = 1.0
 
 
@@ -94,7 +95,9 @@ async def _refuse(stream: trio.SocketStream) -> None:
 
 
 async def _close(_stream: trio.SocketStream) -> None:
-    """Close without an answer, because before a handshake the client would not understand one."""
+    """Refuse a surplus TLS connection without a reply, because the client would not understand an
+    HTTP error before the handshake.
+    """
 
 
 def metrics_app(exposition: Callable[[], Awaitable[bytes]], admin: App | None = None) -> App:

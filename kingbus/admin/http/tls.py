@@ -48,7 +48,9 @@ class PortTls:
     revoked: Callable[[], Revocations] = Revocations
     plain: bool = False
     logged_until: dict[str, float] = field(default_factory=dict)
-    """For each reason for a refusal, the time until which that reason is not logged again."""
+    """For each reason why a TLS handshake failed, the time until which that reason is not logged
+    again.
+    """
 
     def log_refusal(self, port: str, stream: trio.SocketStream, reason: str) -> None:
         """Log a failed handshake that points to a misconfigured client, at most once a minute for

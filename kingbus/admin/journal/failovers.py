@@ -23,13 +23,14 @@ from kingbus.state.promotion import CALLED_OFF, DONE, OPEN, SWITCHED
 from kingbus.texts import counted, plain
 
 REASONS_SECONDS: Final = 2.0
-"""How long a promotion's journal lines wait for a guard's reasons that have not reached this leader
-yet.
+"""How long the journal delays its lines about an automatic promotion, to wait for the failover
+process (the guard) to explain its choice of candidate.
 """
 ATTEMPTS_MAX: Final = 3
 ATTEMPTS_SECONDS: Final = 600.0
-"""After `ATTEMPTS_MAX` call-offs within this time, a guard's attempt is recorded only if it changes
-the source. A guard that fails again and again would otherwise fill the journal.
+"""The time window in which called-off promotions are counted. After `ATTEMPTS_MAX` of them, an
+automatic failover attempt is recorded only if it changes the source, because repeated failures
+would otherwise fill the journal.
 """
 _LOST: Final = "lost"
 _FENCED: Final = "fenced"
@@ -47,16 +48,18 @@ class PromotionJournal:
 
     @cached_property
     def _last_lines(self) -> Mapping[str, JournalLine]:
-        """The last journal line about each subject."""
+        """The most recent journal line about each source or promotion step, keyed by the line's
+        subject.
+        """
         return {line.subject: line for line in self._journal if line.kind == SOURCE}
 
     def of_promotions(
         self, promotions: Sequence[Evidence], pulling: Sequence[Observation], address: str
     ) -> Iterator[Observation]:
-        """Yield the steps of the promotions, with the receiver's state inserted in chronological
-        order.
+        """Yield journal observations for the steps of recent promotions, with the state of
+        replication from the source inserted in chronological order.
 
-        `pulling` is the receiver's state, and `address` is the server to which the receiver is
+        `pulling` is that replication state, and `address` is the server to which the relay is
         connected.
         """
         is_changed = bool(promotions) and promotions[-1].record.candidate == address
@@ -69,15 +72,18 @@ class PromotionJournal:
             yield from self._after_change(found)
 
     def waits(self, found: Evidence) -> bool:
-        """Return whether a promotion's journal lines still wait for the guard's reasons."""
+        """Return whether the journal should delay its lines about an automatic promotion, because
+        the failover process (the guard) has not yet explained its choice of candidate.
+        """
         record = found.record
         is_explained = found.is_witnessed or found.guards_reasons or self._line(record, "choice")
         is_early = 0 <= self._now - found.noticed_at < REASONS_SECONDS
         return record.by_guard and is_early and not is_explained
 
     def _before_change(self, found: Evidence) -> Iterator[Observation]:
-        """Yield the steps before the switch: the loss of the source, the choice of the candidate,
-        and the fence.
+        """Yield journal observations for the steps of a promotion before the relay switches
+        sources: the loss of the old source, the choice of the candidate, and making the old source
+        read-only.
         """
         record = found.record
         if not self._is_due(found):
@@ -107,8 +113,8 @@ class PromotionJournal:
         yield self._step(record, "pause", "resumed", self._pause(found))
 
     def rewinds(self, reports: Iterable[schema.Rewound]) -> Iterator[Observation]:
-        """Yield an observation for each rewind, which says which transactions were undone on which
-        server.
+        """Yield a journal observation for each server on which transactions were undone, naming the
+        transactions and the file with their copy.
         """
         for each in reports:
             text = (
@@ -139,7 +145,7 @@ class PromotionJournal:
         for address in dict.fromkeys(followed):
             is_last = address == last.replaces
             if is_last and last.state == SWITCHED:
-                continue  # The promotion is still changing that server.
+                continue  # Skip the old source while the promotion is still changing it.
             is_fenced = any(each.address == address for each in last.fenced)
             is_fenced = is_fenced and is_last and is_new and not self._is_followed_since(last)
             seen = presence.get(address) or ("read-only" if is_fenced else "")
@@ -149,8 +155,8 @@ class PromotionJournal:
             )
 
     def _is_followed_since(self, last: Promotion) -> bool:
-        """Return whether the journal has a line about the old source that is newer than this
-        promotion's line.
+        """Return whether the journal has reported the old source's state since it recorded this
+        promotion.
         """
         line = self._last_lines.get(self._with_channel(f"former-source {last.replaces}"))
         promoted = self._line(last, "")
@@ -160,8 +166,8 @@ class PromotionJournal:
         record = found.record
         if self._line(record, "") or self._line(record, CALLED_OFF):
             return False
-        # An open record that is this old was superseded, or its lines have already left the
-        # journal.
+        # Write no lines about a promotion this old, because it was superseded or its lines have
+        # already left the journal.
         since = max(record.time, found.noticed_at) if record.state in OPEN else record.time
         if self._now - since > FORGET_SECONDS:
             return False
@@ -186,8 +192,8 @@ class PromotionJournal:
         return self._step(record, _LOST, _with_time(_LOST, found.alive_at), text)
 
     def _pause(self, found: Evidence) -> str:
-        """Describe the pause in writes as an upper bound, from before they stopped to after they
-        resumed.
+        """Describe for how long a promotion paused writes. The time is an upper bound, measured
+        from before the writes stopped to after they resumed.
         """
         record = found.record
         ended_at = min(found.ended_at or math.inf, record.time + 1, self._now)
@@ -203,7 +209,9 @@ class PromotionJournal:
             began_at = _time_in(self._line(first, _FENCED)) or own.fenced_at
             start = "the fence of the old source"
             if any("read_only" in each.were_on for each in first.fenced[:1]):
-                began_at = 0  # Somebody had stopped the writes before the fence.
+                # Treat the start of the pause as unknown, because the old source was already
+                # read-only before the promotion.
+                began_at = 0
         if not 0 < began_at <= ended_at:
             return f"{record.candidate} takes writes since {end}; when writes stopped is not known"
         seconds = math.ceil((ended_at - began_at) * 10) / 10
@@ -274,7 +282,9 @@ def _with_time(state: str, seconds: float) -> str:
 
 
 def _time_in(line: JournalLine | None) -> float:
-    """Read the time that `_with_time` has put into a state; 0 if there is none."""
+    """Parse the Unix time that is appended to a journal line's state, as in `lost, TIME`. Return 0
+    if the line or the time is missing.
+    """
     if line is not None:
         with suppress(ValueError):
             return datetime.fromisoformat(line.state.partition(", ")[2]).timestamp()

@@ -22,22 +22,26 @@ REPAIR: Final = "repair"
 WARNING: Final = "warning"
 
 LINES_A_MINUTE: Final = 4
-"""The most lines about one subject per minute, so that a flapping subject does not fill the
-journal.
+"""The most journal lines per minute about one member, source or replica, so that a flapping one
+does not fill the journal.
 """
 PURGE_PAUSE_SECONDS: Final = 600.0
-"""The minimum interval between lines about purges, because with a full reserve every new file
-causes one.
+"""The minimum interval between journal lines about purges. Once the reserved disk space
+(`reserve-data-size`) is full, every new binlog file causes a purge.
 """
 FORGET_SECONDS: Final = 3600.0
-"""A change that ended this long ago is reported as new when it occurs again."""
+"""How long the journal remembers a replica or warning that has disappeared. If it appears again
+later, it is reported as new.
+"""
 COMBINED_MIN: Final = 5
-"""If more than this many replicas change in the same way at once, they share one line."""
+"""If more than this many replicas change their state in the same way at once, they share one
+journal line.
+"""
 TEXT_CHARACTERS_MAX: Final = 500
 _REMOVED: Final = "removed"
 _END: Final = {MEMBER: (_REMOVED, "{} was removed from the cluster"), WARNING: ("over", "")}
-"""By kind, the final state and text for a subject that no longer exists. `{}` stands for its
-name.
+"""For members and warnings, the state and the text of the last journal line once they no longer
+exist. `{}` stands for the member's name.
 """
 _NUMBER: Final = re.compile(r"\d+")
 
@@ -64,18 +68,20 @@ class Observation:
 
     @property
     def key(self) -> Key:
-        """The key under which this subject is tracked. Each warning has its own key, even if its
-        text changes.
+        """The key under which the journal tracks this observation's state. Each warning has its own
+        key, even if its text changes.
         """
         code = self.code if self.kind == WARNING else ""
-        # A member can have several unrelated warnings with the code `OTHER`, so their texts
-        # distinguish them.
+        # Use the text without its numbers as the key for warnings with the generic code `OTHER`,
+        # because a node can have several unrelated ones.
         return self.kind, self.subject, _NUMBER.sub("#", self.text) if code == OTHER else code
 
 
 @dataclass(frozen=True, slots=True)
 class _LastReport:
-    """What was last reported about a subject, and when its latest lines were written."""
+    """The state that the journal last reported about a member, source or replica, and when its
+    latest lines were written.
+    """
 
     observation: Observation
     times: tuple[float, ...] = ()
@@ -114,7 +120,8 @@ class ChangeTracker:
         *,
         silent: Container[str] = (),
     ) -> list[Observation]:
-        """Return the observations that need a new journal line.
+        """Compare the current observations of one kind, such as members or replicas, with the
+        journal, and return those that need a new line.
 
         `observations` must cover all subjects of this kind, except the subjects in `silent`.
         """

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from kingbus.source.status import ReceiverStatus
 
 AWAY_SECONDS: Final = 15.0
-"""A replica counts as away once it has not been seen for this long. This must be longer than the 5
-s between the members' reports of attached replicas.
+"""A replica counts as disconnected once no node has reported it for this long. This must be longer
+than the 5 s between the nodes' reports of their replicas.
 """
 _WHY: Final = {"refused": " with error 1236", "cut off": ": a file that it needs was purged"}
 _OF_OTHER_KINDS: Final = frozenset(
@@ -74,18 +74,19 @@ def members(
 
 
 def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Iterator[Observation]:
-    """Yield whether the receiver is replicating from a channel's source, is stopped, or has an
-    error.
+    """Yield a journal observation that says whether the relay is replicating from a channel's
+    source, is stopped, or has an error.
     """
     if state.source_config is None or not state.source_config.addresses:
         return
     if receiver.status == "running":
         found, text = f"running, {receiver.address}", f"pulling from {receiver.address}"
     elif receiver.status == "stopped":
-        # A new leader's receiver is stopped for a moment, though nobody stopped it.
+        # Report no state if the source is configured as started, because a new leader's receiver is
+        # stopped for a moment although nobody stopped it.
         found, text = "" if state.source_config.started else "stopped", "the receiver is stopped"
     elif receiver.error:
-        # Most errors begin with the address.
+        # Remove the address with which most error texts begin, so that it does not appear twice.
         reason = receiver.error.removeprefix(f"{receiver.address}: ")
         found, text = "error", f"{receiver.address}: {reason}".removeprefix(": ")
     else:
@@ -155,8 +156,8 @@ def replicas(
 
 
 def problems(findings: Sequence[Finding]) -> list[Observation]:
-    """Convert problems to warning observations, except those that the journal records in another
-    way.
+    """Convert health problems to journal warnings, except the problems that the journal already
+    records as the state of a member, source or replica.
 
     Replicas with the same problem share one line.
     """

@@ -1,4 +1,6 @@
-"""Reads the journal from the applied state."""
+"""Serves the cluster's journal of events (`GET /events`) from this node's copy of the replicated
+state.
+"""
 
 from collections.abc import Sequence
 from typing import Annotated

@@ -1,4 +1,5 @@
-"""Reports a member's repairs to the leader, for the journal.
+"""Reports to the leader that a node has repaired its own stored data, so that the repair appears in
+the cluster's journal.
 
 A repair is over before the leader would notice it by itself.
 """
@@ -34,7 +35,9 @@ class Repairs:
         transport.register(CALL_METHOD, self._handle_call)
 
     def record(self, text: str) -> None:
-        """Queue a report, unless the queue is full. `text` is shown after the member's name."""
+        """Queue a report of a repair for the cluster's journal, unless the queue is full. `text` is
+        shown after the node's name.
+        """
         with suppress(trio.WouldBlock):
             self._sender.send_nowait(text)
 

@@ -76,8 +76,11 @@ class Webhook:
             )
 
     async def run(self) -> None:
-        """Send new lines every second, until cancelled."""
-        import httpx  # Importing httpx takes 100 ms, and most nodes have no webhook.
+        """Post new journal lines to the webhook every second while this node is the leader, until
+        cancelled.
+        """
+        # Import httpx only here, because the import takes 100 ms and most nodes have no webhook.
+        import httpx
 
         token = f"Bearer {self._token.reveal()}".strip().encode() if self._token else b""
         headers = {b"authorization": token} if token else {}
@@ -88,8 +91,8 @@ class Webhook:
             while True:
                 term = await self._leadership.wait_ready()
                 await self._send_during_term(client, term)
-                # Clear the problem, because a node that no longer leads cannot find out when it
-                # ends.
+                # Clear the delivery problem when leadership ends, because this node no longer posts
+                # and could not notice a recovery.
                 self._problem = ""
 
     async def _send_during_term(self, client: "httpx.AsyncClient", term: int) -> None:
@@ -116,7 +119,8 @@ class Webhook:
         try:
             async with client.stream("POST", self._url, json=body) as answer:
                 problem = "" if answer.is_success else f"status {answer.status_code}"
-        except httpx.LocalProtocolError:  # The text of this exception would reveal the token.
+        # Replace this exception with a plain message, because its own text would reveal the token.
+        except httpx.LocalProtocolError:
             problem = "the token has unprintable characters"
         except UnicodeError:
             problem = IMPOSSIBLE_HOST
@@ -136,6 +140,7 @@ def _tls_context() -> ssl.SSLContext:
     The authorities that httpx ships would not include a company's own.
     """
     context = ssl.create_default_context()
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python sets no minimum.
+    # Require TLS 1.2 explicitly, because Debian's Python sets no minimum version.
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
     set_chain_rules(context)
     return context

@@ -39,8 +39,8 @@ REPLICAS_SECONDS: Final = 5.0
 WARNINGS_SECONDS: Final = 30.0
 """The interval between checks for warnings. It is long because each check queries all members."""
 SETTLE_SECONDS: Final = 5.0
-"""A new leader reports no warnings for this long, because its receiver and the guards are still
-connecting.
+"""A new leader writes no warnings to the journal for this long, because it is still connecting to
+the source, and the failover processes (guards) are still connecting to it.
 """
 
 _log = get_logger("journal")
@@ -117,7 +117,9 @@ class Journal:
         yield from news.of(PURGE, purges, now)
 
     def _of_source(self, name: str, channel: Channel, now: float) -> Iterator[Observation]:
-        """Observe a channel's source and promotions, in the order in which such things happen."""
+        """Yield journal observations about a channel's source, its promotions and its former
+        sources, in chronological order.
+        """
         source, state = channel.source, channel.relay.state
         receiver, evidence = source.receiver_status(), source.promotions.evidence
         pulling = list(observations.source(name, state, receiver))

@@ -17,14 +17,14 @@ class Announcements:
         self._relays = relays
 
     async def announce_key(self, secret: ClusterSecret) -> None:
-        """Propose the cluster key's id and check value. If several are proposed, the first in the
-        log wins.
+        """Record in the Raft log which cluster key is in use, by its id and a check value. If
+        several nodes propose a key, the first in the log wins.
         """
         await self._propose(Command(cluster_key=secret.announce()))
 
     async def announce_certificate(self, made: ServerCertificate) -> None:
-        """Propose the listeners' certificate. Of several with the same number, the first in the log
-        wins.
+        """Store the TLS certificate for the replica ports of all nodes in the Raft log. Of several
+        certificates with the same number, the first in the log wins.
         """
         await self._propose(Command(server_certificate=made))
 

@@ -21,12 +21,13 @@ from kingbus.security.authority import Authority, ClientKey, Lineage
 from kingbus.security.revocations import Revocations
 
 ISSUED_MAX: Final = 1000
-"""The most names that may have valid certificates. Each adds up to 75 bytes to every stored relay
-state.
+"""The most client names that may have valid certificates. The limit exists because each name adds
+up to 75 bytes to every stored copy of the cluster's state.
 """
 CHANGES_MAX: Final = 2
-"""After this many changes of the authority, client certificates are no longer valid, unless an
-operator's file names the authority."""
+"""A client certificate is no longer valid after this many rotations of the cluster's certificate
+authority, unless an operator's CA file still names the old authority.
+"""
 
 
 async def present_lineage(keys: KeyDistribution) -> Lineage:

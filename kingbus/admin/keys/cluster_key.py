@@ -34,14 +34,17 @@ _log = get_logger("admin")
 
 CALL_METHOD = "cluster-key"
 _CALL_SECONDS_MAX = 3.0
-WAIT_SECONDS_MAX = 5.0  # The first leader of a new cluster announces the key within seconds.
+# This limits the wait for the cluster key. The first leader of a new cluster announces the key
+# within seconds.
+WAIT_SECONDS_MAX = 5.0
 
 
 class KeyDistribution:
-    """This member's copy of the cluster key, which other members can request.
+    """Holds this node's copy of the cluster key, which encrypts stored passwords, and gives it to
+    other nodes on request.
 
-    `path` is the key file in the data directory. `announce` proposes a key; the first announcement
-    in the log wins.
+    `path` is the key file in the data directory. `announce` records a key's id in the Raft log; the
+    first announcement there wins.
     """
 
     def __init__(
@@ -67,12 +70,12 @@ class KeyDistribution:
         self._known = Broadcast()
         self._committed_at_start = 0
         self.is_needed = False
-        """Whether anything has asked for the key."""
+        """Whether any operation on this node has waited for the cluster key."""
 
     @property
     def secret(self) -> ClusterSecret | None:
-        """The cluster key, or None until this node's key has been verified against the log's
-        announcement.
+        """The cluster key, or None until this node has verified its key against the key id and
+        check value in the Raft log.
         """
         if self._secret is None or self._verified is None:
             return None
@@ -80,7 +83,9 @@ class KeyDistribution:
 
     @property
     def expected(self) -> ClusterSecret | None:
-        """The cluster key. A configured key is returned even before the log announces a key."""
+        """The cluster key that this node expects to use. A key from `cluster-key-file` is returned
+        even before the Raft log has confirmed it.
+        """
         return self._secret if self._configured is not None else self.secret
 
     @property
@@ -135,8 +140,8 @@ class KeyDistribution:
         raise UnavailableError("this node does not have the cluster key yet")
 
     async def in_use(self) -> bytes:
-        """Return the keys that a new member needs, in the format of `ClusterSecret.received`. Waits
-        like `wait`.
+        """Return the cluster key for a joining node, followed by the former key during a rotation,
+        in the format of `ClusterSecret.received`. Waits briefly if this node has no key yet.
         """
         secret, trust = await self.wait(), self.trust
         if trust is None or trust.next_secret is None:
@@ -168,8 +173,8 @@ class KeyDistribution:
         except KeyNotKeptError as error:
             assert announced is not None, "otherwise nothing is written"
             _log.error("the cluster's new key is not used yet", reason=str(error))
-            # The former key is still in use. Store a copy of the announcement, so that `step` sees
-            # a different object and tries again.
+            # Keep using the former key. Store a copy of the log's key record, so that the next
+            # `step` sees a different object and tries again to save the new key.
             self._verified = copy_of(announced)
 
     async def read_again(self) -> None:
@@ -179,7 +184,7 @@ class KeyDistribution:
         if self._configured is None or self._secret is None:
             return
         read = await self._read()
-        # The announced key stays in use, even if it is no longer in the file.
+        # Keep using the key that the Raft log names, even if it is no longer in the file.
         self._secret = read.chosen(self._secret.key_id) or self._secret
 
     async def next_key(self) -> ClusterSecret:
@@ -220,16 +225,18 @@ class KeyDistribution:
             await self._take(secret, announced)
 
     def _is_former(self, announced: ClusterKey) -> bool:
-        """Return whether this announcement may be outdated, because this node is still catching up.
+        """Return whether the key that the Raft log names may be outdated, because this node is
+        still applying old entries.
 
-        The node may already have a newer key, whose announcement it has not applied yet.
+        The node may already have a newer key, whose log entry it has not applied yet.
         """
         node, secret = self._node, self._secret
         if secret is None or secret.key_id in {announced.key_id, announced.former_id}:
             return False
         if node.is_behind_members:
             return True
-        # Before a rotation, the file's first key is the next one, which the member has announced.
+        # Recognize a prepared key rotation: the file's first key is then the next key, which this
+        # node has already reported to the cluster.
         own = self._state().members.get(node.status().member_id)
         is_next = own is not None and secret.key_id in own.key_ids
         if is_next and announced.key_id in secret.key_ids:

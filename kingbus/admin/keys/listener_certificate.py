@@ -30,7 +30,7 @@ class Listeners(Protocol):
     """The interface to all of this node's listeners for clients."""
 
     async def show(self, made: GeneratedCertificate) -> None:
-        """Use this certificate from the next connection on."""
+        """Present this TLS certificate to clients from the next connection on."""
 
 
 class ListenerCertificate:
@@ -63,21 +63,25 @@ class ListenerCertificate:
         self._taken: ServerCertificate | None = None
 
     async def load(self) -> None:
-        """Use the log's certificate, or create one. Call this before clients can connect."""
+        """Install the TLS certificate that the Raft log stores for the replica ports, or generate
+        one if there is none yet. Call this before clients can connect.
+        """
         await self._take()
         if self._shown is None:
             await self._use(await self._runner(GeneratedCertificate.make, _now()))
 
     async def step(self) -> None:
-        """Store, re-encrypt or renew the log's certificate if necessary. This does not block for
-        long.
+        """On the leader, store, re-encrypt or renew the cluster's TLS certificate for the replica
+        ports, if necessary. This does not block for long.
         """
         await self._take()
         secret, shown = self._keys.secret, self._shown
         if secret is None or shown is None or not self._node.leadership.is_ready:
             return
         if self._lowest_version() < VERSION_NEEDED:
-            return  # The cluster is still being upgraded.
+            # Do not store the certificate while any node runs a version that does not understand
+            # the command.
+            return
         if self._state().server_certificate is None:
             await self._announce(shown.sealed(secret))
             _log.info("the cluster has a certificate for its listeners")
@@ -90,7 +94,9 @@ class ListenerCertificate:
         await self._take()
 
     async def _take(self) -> None:
-        """Use the log's certificate, if there is one and this node has the key."""
+        """Install the TLS certificate from the Raft log, if there is one and this node has the
+        cluster key to decrypt it.
+        """
         stored, secret = self._state().server_certificate, self._keys.secret
         if stored is None or stored is self._taken or secret is None:
             return

@@ -61,16 +61,20 @@ _log = get_logger("admin")
 KEY_IDS_VERSION: Final = version_needed(
     Command(member_attributes=MemberAttributes(key_ids=["some"]))
 )
-"""From this version on, members announce their keys."""
+"""The lowest Raft command version with which nodes can report the ids of the cluster keys that they
+have.
+"""
 SERIAL_PREFIX_VERSION: Final = version_needed(
     Command(cluster_key=ClusterKey(revoked=[RevokedCertificates(serial_prefix=1)]))
 )
 FORMER_MAX: Final = 4
-"""How many former authorities are kept for clients that still trust them. Each adds 1 kB to every
-stored relay state.
+"""How many former certificate authorities are kept for clients that still trust them. Each adds 1
+kB to every stored copy of the cluster's state.
 """
 REVOKED_MAX: Final = 100
-"""The most names that may be revoked. Each adds up to 85 bytes to every stored relay state."""
+"""The most client names whose certificates may be revoked. Each adds up to 85 bytes to every stored
+copy of the cluster's state.
+"""
 _CERTIFICATES: Final = "/authority/certificates"
 NAMED_MAX: Final = 10
 """The most clients that an error message lists by name."""
@@ -144,7 +148,8 @@ class Rotation:
         )
 
     async def _present_key(self) -> ClusterKey | None:
-        """Catch up with the log and return the announced key.
+        """Wait until this node is up to date, and return the Raft log's record of the current
+        cluster key.
 
         A lagging member would name a key that is already replaced, and its request would change
         nothing.
@@ -299,7 +304,9 @@ class Rotation:
         cluster with the same key may have issued certificates.
         """
         async with self._lock:
-            await self.keys.wait()  # A new cluster announces its key only after its first election.
+            # Wait for the cluster key, because a new cluster has none until after its first
+            # election.
+            await self.keys.wait()
             announced = copy_of(self._announced())
             known = {each.name for each in announced.issued}
             known.update(each.name for each in announced.revoked)
@@ -345,11 +352,13 @@ class Rotation:
             await reseal()
         certificate = self._relays.state.server_certificate
         if certificate is not None and certificate.key.key_id != secret.key_id:
-            return  # `ListenerCertificate` will re-encrypt the certificate soon.
+            # Do not complete the key rotation until `ListenerCertificate` has re-encrypted the
+            # listeners' certificate with the new key.
+            return
         if self._members_not_using(announced.key_id):
             return
-        # Unused join tokens name the former authority, and somebody with the former key could
-        # impersonate this cluster.
+        # Revoke the unused join tokens, because they name the former certificate authority, with
+        # whose key somebody could impersonate this cluster.
         await self._revoke_tokens()
         async with self._lock:
             # Read the announcement again, because a certificate may have been revoked meanwhile.
@@ -357,7 +366,9 @@ class Rotation:
             for of_former in ("former_id", "handed", "generation"):
                 settled.ClearField(of_former)
             former = secret.chosen(announced.former_id)
-            if former is None:  # The former key has already been removed from cluster-key-file.
+            # Forget the former authorities and their certificates if the former key has already
+            # been removed from cluster-key-file.
+            if former is None:
                 settled.ClearField("former_authorities")
                 settled.ClearField("issued")
             else:
@@ -401,8 +412,8 @@ class Rotation:
         return announced
 
     def _settled(self) -> ClusterKey:
-        """Return the key's announcement. Raises ConflictError while a key rotation is in
-        progress.
+        """Return the Raft log's record of the cluster key. Raises ConflictError while a key
+        rotation is in progress.
         """
         announced = self._announced()
         if announced.former_id:

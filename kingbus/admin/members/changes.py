@@ -170,7 +170,9 @@ class MemberOperations:
     async def add_checked(
         self, request: schema.AddMember, *, is_added: bool
     ) -> list[dict[str, Any]]:
-        """Add a member that `check_new` has accepted."""
+        """Add a member to the cluster after `check_new` has accepted it, and return the member
+        list.
+        """
         if is_added:
             return self._members()
         admin_urls = [request.admin_url] if request.admin_url is not None else []
@@ -211,7 +213,8 @@ class MemberOperations:
     async def update(self, request: schema.UpdateMember) -> list[dict[str, Any]]:
         member = self._find(request.name)
         if member.peer_urls == (normalize_url(request.new_peer_url),):
-            return self._members()  # An earlier attempt has already moved the member.
+            # Succeed without a change if an earlier attempt has already moved the member.
+            return self._members()
         await self._node.membership.update(member.id, [request.new_peer_url])
         _log.info("member moved", name=member.name, peer_url=request.new_peer_url)
         return self._members()
@@ -254,7 +257,7 @@ class MemberOperations:
             raise NotFoundError(f"member {member.name} has no peer URL {request.peer_url}")
         if member.name == self._name:
             self._check_handover()
-        # Check the removal before any replica is moved.
+        # Check that the member may be removed before its replicas are sent to other nodes.
         await self._node.membership.check_removal(member.id)
         await self._drain(member.id)
         await self._node.membership.remove(member.id)
@@ -272,7 +275,8 @@ class MemberOperations:
     async def promote(self, request: schema.NameMember) -> list[dict[str, Any]]:
         member = self._find(request.name)
         if member.learner:
-            # A learner that awaits its promotion may be promoted while this request waits.
+            # Ignore the error if the learner has become a voter by itself while this request
+            # waited.
             with contextlib.suppress(NotALearnerError):
                 await self._node.membership.promote(member.id)
                 _log.info("member promoted", name=member.name)
@@ -325,7 +329,9 @@ class MemberOperations:
         failures=_CHANGE_OR_GONE,
     )
     async def transfer(self, request: schema.TransferLeader) -> dict[str, Any]:
-        """Transfer leadership; returns the new leader."""
+        """Transfer the Raft leadership to another member, and return the new leader's id and
+        name.
+        """
         target = self._find(request.name) if request.name else None
         if target is not None and target.learner:
             raise ConflictError(f"member {target.name} is a learner and cannot lead")
@@ -337,12 +343,16 @@ class MemberOperations:
         return data.model_dump(by_alias=True)
 
     async def store_attributes(self, attributes: MemberAttributes) -> None:
-        """Replicate this member's attributes, and wait until they are applied here."""
+        """Store the attributes that this node publishes about itself, such as its version and admin
+        URLs, in the Raft log, and wait until they are applied here.
+        """
         await self._forward("PUT", SET_ATTRIBUTES, attributes)
 
     @LeaderCall("PUT", SET_ATTRIBUTES)
     async def set_attributes(self, body: object) -> str:
-        """Store what a member publishes about itself."""
+        """On the leader, store the attributes that a member publishes about itself, such as its
+        version and admin URLs.
+        """
         attributes = unpacked(body, MemberAttributes())
         self._node.cluster.require(attributes.member_id)
         carry_over(attributes, self._relays.state.members.get(attributes.member_id))

@@ -224,8 +224,8 @@ class JoinTokens:
             used.members_index = self._node.cluster.index
             await self._propose(used)
             if self._relays.state.join_tokens.get(token.id) != used:
-                # Another node was faster, or the token was revoked. This call raises the matching
-                # error.
+                # Check the token again to raise the right error, because another node has used it
+                # first or it was revoked.
                 self._require_usable_token(request)
             _log.info("join token used", id=token.id, member=member.name)
         return await self._members.add_checked(member, is_added=is_added)
@@ -235,7 +235,8 @@ class JoinTokens:
         up in vain.
         """
         member = Member(id=0, name=request.name, peer_urls=(normalize_url(request.peer_url),))
-        # A joint configuration is no obstacle, because it will soon be complete.
+        # Ignore a Raft membership change that is still in progress (a joint configuration), because
+        # it will soon be complete.
         with contextlib.suppress(JointConfigurationError):
             self._node.cluster.check(MemberChange(kind=ChangeKind.ADD, member=member))
 
@@ -272,7 +273,9 @@ class JoinTokens:
         if (token.used_by, token.peer_url) != (member.name, normalize_url(member.peer_url)):
             return False
         known = self._node.cluster.named(member.name)
-        if known is None:  # The member was never added, or it was removed.
+        # If the member does not exist, allow the retry only if the membership is unchanged since
+        # the token was used. Otherwise the member may have been added and removed.
+        if known is None:
             return self._node.cluster.index == token.members_index
         return known.id not in self._relays.state.members
 

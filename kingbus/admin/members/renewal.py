@@ -50,8 +50,8 @@ class MemberReplacement:
         self._lock = trio.Lock()
 
     def completed(self, request: schema.ReplaceMember) -> schema.ReplaceMember:
-        """Add the member's details to the request, so that a new leader can finish it after the
-        removal.
+        """Add the member's id, role and URLs to a request to replace it, so that a new leader can
+        finish the replacement after the member has been removed.
         """
         member = self._node.cluster.named(request.name)
         if member is None:
@@ -119,8 +119,8 @@ class MemberReplacement:
             return member.promote
         if member.id in self._relays.state.members or self._node.peers.was_heard(member.id):
             return False
-        # A former leader may have had contact with this member, and would then refuse an empty node
-        # with its id.
+        # Ask the other nodes whether they have ever had contact with this member, because a former
+        # leader that has would refuse an empty node with its id.
         for other in active - {self._node.member_id}:
             with suppress(KingbusError, ValueError):
                 reply = await self._transport.call(other, CLUSTER, timeout=ASK_SECONDS_MAX)

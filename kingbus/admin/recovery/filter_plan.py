@@ -1,4 +1,4 @@
-"""The part of a recovery's plan that is about applying only some tables."""
+"""Predicts what happens if a point-in-time recovery applies the changes of only some tables."""
 
 from kingbus.admin.api.replies import Data
 from kingbus.binlog.gtid import GtidSet
@@ -64,8 +64,8 @@ class OnlyData(Data):
 
 
 class FilteredServerData(Data):
-    """A server that has received `only` these tables `since` it had this GTID set. `only` is empty
-    if unknown.
+    """A database server that has received the changes of only some tables. `only` lists the tables,
+    and is empty if they are unknown. `since` is the server's GTID set when the filtering began.
     """
 
     only: list[str]

@@ -1,4 +1,5 @@
-"""Answers `POST /recovery/plan`: how to bring a backup to a chosen end. Changes nothing.
+"""Answers `POST /recovery/plan`: how to roll a backup forward to a chosen transaction or time.
+Nothing is changed.
 
 The node that receives the request reads its own log and the archive.
 """
@@ -79,7 +80,9 @@ class PlanRecovery(OfChannel):
     without: list[Gtids] = Field(default_factory=list, max_length=LEFT_OUT_MAX)
     left_out: list[Gtids] = Field(default_factory=list, max_length=LEFT_OUT_MAX)
     only: Tables | None = None
-    """The only tables to apply. With `search`, the reply says what their filter will do."""
+    """The only tables whose changes the recovery applies, or null for all. With `search`, the reply
+    predicts the effects of this filter.
+    """
     search: StrictBool = True
     listed: Annotated[int, Field(ge=0, le=LISTED_MAX)] = LISTED
     tells_backup: StrictBool = False
@@ -152,24 +155,28 @@ class RecoveryPlanData(Data):
     complete: bool
     missing: str
     given_up: str
-    """Transactions before the end that were given up, and are not applied."""
+    """The GTID set of transactions before the recovery's target that an operator discarded with
+    `source give-up`. The recovery does not apply them.
+    """
     left_out_earlier: str
-    """Transactions that this recovery applies, although a later source was restored without
-    them.
+    """The GTID set of transactions that this recovery applies, although an earlier recovery skipped
+    them on a server that later became the source.
     """
     left_out_in_backup: str
     """Transactions that a later source was restored without, but that the backup contains because
     it predates that source's first write.
     """
     left_out_at: dict[str, str]
-    """What recoveries have left out, by the uuids of their servers."""
+    """For each restored server's UUID, the GTID set that earlier recoveries skipped on that
+    server.
+    """
     filtered_at: dict[str, FilteredServerData]
     only: OnlyData | None
     dependent_transactions: int
     dependent_gtid_set: str
     chain_gtid_set: str = ""
-    """The dependent transactions, their dependents and so on. The set is empty unless they can be
-    left out too.
+    """The GTID set of the transactions that depend on the skipped ones, directly or indirectly. The
+    set is empty unless all of them can be skipped too.
     """
     doubtful_gtid_set: str
     left_out_tables: dict[str, list[str]]
@@ -187,7 +194,9 @@ class RecoveryPlanData(Data):
     files: list[PlannedFileData]
     stops: list[StopData]
     later: list[LaterData]
-    """The dependent transactions that are not listed under any of the `stops`."""
+    """The transactions that depend on skipped transactions, except those that are already listed
+    under one of the `stops`.
+    """
     addresses: list[str]
     statements: list[str]
     flavor: str
@@ -205,7 +214,8 @@ async def plan(
     addresses: Sequence[str],
     received_until: float | None,
 ) -> RecoveryPlanData:
-    """Plan the recovery of a backup to the requested end.
+    """Plan a point-in-time recovery, which rolls a backup forward to the requested transaction or
+    time.
 
     `addresses` are the addresses of the channel's listeners. For `received_until` see
     `find_moment`. Raises BadRequestError, and the errors of finding the end and of planning.
@@ -216,8 +226,8 @@ async def plan(
     left_out = _parse_gtid_list("without", request.without)
     found = await _end(log, request, received_until)
     backup = await _backup(log, request)
-    # A dump does not send given-up transactions, so they are part of the end only if the backup has
-    # them.
+    # Remove the transactions that an operator discarded with `source give-up` from the target GTID
+    # set, unless the backup has them, because the relay never sends them.
     given_up = EndedState(lambda: log.state, found.end).given_up.intersect(found.end.executed)
     given_up = given_up.subtract(backup)
     end = replace(found.end, executed=found.end.executed.subtract(given_up))
@@ -234,7 +244,8 @@ async def plan(
             filtered = await only_data(log, only, lacking(backup, end.executed), end)
     chain = GtidSet()
     if later.dependent and not is_many(later.dependent):
-        # Skipping a migration to get rows back would lose all later writes to its table.
+        # Tell the search for dependent transactions whether DDL is being skipped, because skipping
+        # a migration to get rows back would lose all later writes to its table.
         is_ddl = any(kind == DDL for kind, _ in later.left_out_changes)
         chain = await find_chain(log, omitted, end, only, may_have_ddl=is_ddl)
     source, choice = state.source, state.choice
@@ -382,8 +393,8 @@ def _left_out_in_backup(state: RelayState, whole: ServedState, backup: GtidSet) 
             found.update(decoded(each.left_out).intersect(state.left_out))
     unknown = unknown.union(state.restored_given_up)
     if unknown and whole.files and state.source is not None:
-        # Consider only this epoch, because the same server may have been the source before it was
-        # rebuilt.
+        # Consider only the binlog files of the current source (its epoch), because the same server
+        # may have been the source earlier, before it was rebuilt.
         first = next(row for row in whole.files if row.epoch == whole.files[-1].epoch)
         before = GtidSet.decode(whole.previous_gtids(first))
         written = written_by(state.source.source_uuid, whole.executed.subtract(before))

@@ -1,9 +1,10 @@
-"""Recoveries, each of which lets a restored server replicate up to a chosen end and no further.
+"""Point-in-time recoveries, each of which lets a restored server replicate up to a chosen
+transaction or time and no further.
 
-A recovery is a user that is bound to the end. Like all users of the cluster it is stored in the
-log, so it exists at every member's listener, also after restarts and changes of leader. The node
-that receives the request finds the end in its log and in the archive, and the leader stores the
-user. The password is shown once and never stored.
+A recovery is a user for whom the binary log ends at that point. Like all users of the cluster it is
+stored in the Raft log, so it exists at every node, also after restarts and changes of leader. The
+node that receives the request finds the point in its log and in the archive, and the leader stores
+the user. The password is shown once and never stored.
 
 `expires` is a lease. The node that serves the recovery renews the lease, and the leader removes the
 user after the lease has expired. See `daemon/recoveries.py`.
@@ -55,9 +56,13 @@ from kingbus.state.recoveries import recoveries
 from kingbus.state.relay_state import RelayState
 
 UNUSED_SECONDS: Final = 7 * 86400
-"""How long a recovery waits for its server, which may take days to restore."""
+"""How long a point-in-time recovery stays valid before its server first connects. The time is long,
+because restoring a backup may take days.
+"""
 RECOVERIES_MAX: Final = 32
-"""The most recoveries at a time. Each adds its GTID set to every stored relay state."""
+"""The most point-in-time recoveries that may exist at once. Each adds its GTID set to every stored
+copy of the cluster's state.
+"""
 QUIET_SECONDS_MAX: Final = 15.0
 """How long to wait for an idle source to confirm that it has no more events. It sends a heartbeat
 every 5 s.
@@ -77,7 +82,8 @@ class RecoveryRecords:
     def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
         self._node = node
         self._relays = relays
-        # The lock keeps two requests from both deciding on the same, soon outdated, state.
+        # The lock serializes changes of recoveries, so that two requests cannot both decide on the
+        # same state.
         self._lock = trio.Lock()
 
     def _stored(self, name: str) -> User:
@@ -88,7 +94,9 @@ class RecoveryRecords:
 
     @LeaderCall("POST", STORE)
     async def store(self, body: object) -> str:
-        """Store a new recovery. Repeating this changes nothing."""
+        """Store the temporary user of a new point-in-time recovery. Repeating the call changes
+        nothing.
+        """
         user = unpacked(body, User())
         assert user.HasField("end")
         async with self._lock:
@@ -108,7 +116,9 @@ class RecoveryRecords:
 
     @LeaderCall("PUT", STORE)
     async def renew(self, request: schema.RenewRecovery) -> str:
-        """Change when a recovery expires. Does nothing if it was removed meanwhile."""
+        """Set the time at which a point-in-time recovery expires. Does nothing if the recovery was
+        removed meanwhile.
+        """
         async with self._lock:
             stored = self._relays.state.users.get(request.name)
             if stored is not None and stored.HasField("end") and stored.expires != request.expires:
@@ -137,8 +147,8 @@ class RecoveryRecords:
 
 
 class Recoveries:
-    """The recovery operations that run on the node which received the request: planning and finding
-    the end.
+    """Plans and begins point-in-time recoveries. These operations run on the node that received the
+    request, which searches its own log and the archive for the target transaction or time.
     """
 
     TAG = "recovery"
@@ -171,7 +181,8 @@ class Recoveries:
         ends_with_client=True,
     )
     async def plan_recovery(self, request: PlanRecovery) -> RecoveryPlanData:
-        """Plan the recovery of a backup to an end, with this node's log and the archive.
+        """Plan how to roll a backup forward to a chosen transaction or time, using this node's log
+        and the archive.
 
         If there is a leader, the log includes everything committed until now.
         """
@@ -205,7 +216,9 @@ class Recoveries:
         failures=CHANGE,
     )
     async def begin(self, request: schema.BeginRecovery) -> replies.NewRecoveryData:
-        """Find the end, and create a user that sees the log up to there."""
+        """Begin a point-in-time recovery: find the requested transaction or time, and create a
+        replication user for whom the binary log ends there.
+        """
         found = await self._end(request)
         if request.empties and self._channel(request.channel).relay.state.flavor != MARIADB:
             raise ConflictError(
@@ -214,8 +227,8 @@ class Recoveries:
             )
         end = found.end
         left_out = from_request(request.without)
-        # The name says whether transactions are skipped, because the server keeps using the name
-        # after the recovery has been removed.
+        # Put into the user's name whether transactions are skipped, because the restored server
+        # still shows that name after the recovery has been removed.
         kind = "recovery-without" if left_out else "recovery"
         name, password = f"{kind}-{secrets.token_hex(4)}", secrets.token_urlsafe(18)
         user = await trio.to_thread.run_sync(new_user, name, password)
@@ -235,8 +248,8 @@ class Recoveries:
         )
 
     async def _end(self, request: schema.BeginRecovery) -> FoundEnd:
-        """Find the requested end, after catching up with everything committed so far. Raises
-        EndError.
+        """Find the binlog position at which a point-in-time recovery must stop, after waiting until
+        this node is up to date. Raises EndError.
         """
         received_until = None
         if request.until is not None:
@@ -262,7 +275,9 @@ class Recoveries:
                 status = await self._sources.receiver(channel)
             except KingbusError:
                 return None
-            text = status.get("received_until")  # Earlier versions do not report this field.
+            # Allow for a missing field, because a leader that runs an earlier version does not
+            # report it.
+            text = status.get("received_until")
             # The reported time is by the source's clock. Subtract that clock's lead, because a
             # transaction's time is never later than its receipt.
             ahead = max(0, status.get("clock_difference_seconds") or 0)
@@ -273,18 +288,21 @@ class Recoveries:
                 return found
             files = self._channel(channel).relay.state.files
             if files and last_commit_second(files[-1]) > until + 1:
-                # A later transaction already proves that everything up to `until` has arrived.
+                # Stop waiting, because a later transaction already proves that everything up to
+                # `until` has arrived.
                 return found
             if trio.current_time() >= deadline:
                 return found
             await trio.sleep(QUIET_SECONDS_BETWEEN)
 
     async def renew(self, name: str, expires: int) -> None:
-        """Change when a recovery expires; does nothing if there is none."""
+        """Ask the leader to set the time at which a point-in-time recovery expires. Does nothing if
+        there is no such recovery.
+        """
         await self._forward("PUT", STORE, {"name": name, "expires": expires})
 
     async def remove(self, name: str) -> None:
-        """Remove a recovery. Raises NotFoundError."""
+        """Ask the leader to remove a point-in-time recovery and its user. Raises NotFoundError."""
         await self._forward("DELETE", PATH, {"name": name})
 
     def _data(self, user: User) -> replies.RecoveryData:

@@ -27,7 +27,9 @@ _MARK: ContextVar[_Mark | None] = ContextVar("anonymous", default=None)
 
 @contextmanager
 def marked(*, anonymous: bool) -> Iterator[None]:
-    """Mark all work in this block as done for one request, with or without credentials."""
+    """Record for all work in this block whether the admin request that it serves came without
+    credentials, so that forwarding can tell the leader.
+    """
     mark = _Mark(anonymous)
     before = _MARK.set(mark)
     try:

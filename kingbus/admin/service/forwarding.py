@@ -48,7 +48,8 @@ _log = get_logger("admin")
 
 CALL_METHOD = "admin"
 """The name of the peer call that carries a forwarded admin request."""
-# A source check takes up to 10 s on the leader; the rest is for the proposal after it.
+# This limits a request that is forwarded to the leader. Checking a source takes up to 10 s there,
+# and the rest is for committing the change.
 CALL_SECONDS_MAX = 20.0
 APPLY_SECONDS_MAX = 10.0
 _RETRY_SECONDS = 0.05
@@ -59,7 +60,7 @@ _OUTCOME_UNKNOWN = 520
 
 
 class _OutcomeUnknownError(KingbusError):
-    """An attempt was made, and its outcome is unknown."""
+    """A request was sent to the leader, but it is unknown whether the leader has performed it."""
 
 
 class Forwarding:
@@ -89,7 +90,9 @@ class Forwarding:
         self._has_identity = has_identity
         self._files = files
         self.node_ended = trio.Event()
-        """Set when this node no longer applies anything."""
+        """This event is set when this node stops applying Raft log entries, so that requests stop
+        waiting for it.
+        """
         self.known: dict[tuple[str, str], LeaderCall] = {}
         """The operations that a leader performs, keyed by method and path."""
 
@@ -203,8 +206,8 @@ class Forwarding:
         if answer["status"] != 200:
             message, code = answer["body"]["message"], code_in(answer["body"])
             if code == NO_SUCH_OPERATION:
-                # Passing on the leader's 404 would suggest that the object of the request does not
-                # exist.
+                # Report the leader's 404 for an unknown operation as a version problem, because a
+                # 404 would suggest that the object of the request does not exist.
                 raise UnavailableError(
                     "this needs a later version of kingbus than the leader runs",
                     hint="upgrade every member first",
@@ -261,7 +264,8 @@ class Forwarding:
                     nursery.cancel_scope.cancel()
 
                 nursery.start_soon(wait_for_node)
-                # A member that was removed at its own request does not apply anything more.
+                # Stop waiting when this node shuts down, because a member that was removed at its
+                # own request applies no further entries.
                 await self.node_ended.wait()
                 applied = True
                 nursery.cancel_scope.cancel()
@@ -321,7 +325,8 @@ class Forwarding:
             raise BadRequestError(f"{method} {path} takes no channel")
         if operation.takes_channel and self._has_identity and not await self._has_identity():
             raise UnavailableError("the cluster is still starting", hint="repeating is safe")
-        self._channel(name)  # Report an unknown channel before a malformed body.
+        # Look up the channel first, so that an unknown channel is reported before a malformed body.
+        self._channel(name)
         request = validated(operation.body, body) if operation.body is not None else None
         try:
             subject = operation.subject(name)

@@ -66,13 +66,17 @@ class NodeServices:
     dial_back: Callable[..., Awaitable[None]]
     """Checks that a joining node can be reached."""
     drain: Callable[[int], Awaitable[None]]
-    """Makes a member send its replicas to the others."""
+    """A function that makes a cluster member send its connected replicas to the other members."""
     encrypts: bool = True
     """Whether this member uses TLS with the others."""
     has_identity: Callable[[], Awaitable[bool]] | None = None
-    """Waits a moment for the server id and uuid of a new cluster."""
+    """A function that waits briefly until a new cluster has generated its server id and UUID, and
+    returns whether it has.
+    """
     knows_accounts: Callable[[], Awaitable[bool]] | None = None
-    """Waits briefly until a node that is catching up knows the current accounts."""
+    """A function that waits briefly until a node that is catching up knows the current accounts,
+    and returns whether it does.
+    """
     reload: Callable[[], Awaitable[Sequence[str]]] | None = None
     """Reads the password files again; returns a sentence for each password that is not used."""
     ask_ports: AskPorts = lambda _members: {}
@@ -80,7 +84,9 @@ class NodeServices:
     storage: StorageOperations | None = None
     archive_checks: "ArchiveChecks | None" = None
     backups_changed: Callable[[], Awaitable[str]] | None = None
-    """Copies the registered backups to the archive, or returns a warning."""
+    """A function that copies the list of registered backups to the archive, and returns a warning
+    if that fails.
+    """
 
 
 class Operations:

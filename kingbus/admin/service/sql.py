@@ -135,8 +135,8 @@ class SqlAdministration:
     # --- receiver -------------------------------------------------------------------------------
 
     async def receiver(self) -> ReceiverStatus:
-        """Return the leader's receiver status, or this node's own idle status if no leader
-        answers.
+        """Return the status of replication from the source as the leader reports it, or this node's
+        own idle status if no leader answers.
         """
         try:
             status = await self._operations().sources.receiver(self._channel, wait=False)
@@ -168,7 +168,7 @@ class SqlAdministration:
 
     def _address_in(self, change: Mapping[str, Any]) -> list[str]:
         """Return the address that a change names, or an empty list if the change gives no host."""
-        # The leader will explain what is wrong with an invalid change.
+        # Ignore an invalid change here, because the leader will refuse it with an explanation.
         with suppress(KingbusError):
             if change["host"]:
                 request = validated(ChangeSource, change)
@@ -197,7 +197,9 @@ class SqlAdministration:
         await self._ask_leader(("PUT", FORGET_SOURCE, None), conflict=replication_is_running())
 
     async def note_filtered(self, server_uuid: str, user: str) -> None:
-        """Record that a server reads only some tables."""
+        """Record that a replica receives only some tables, so that it is never promoted to
+        source.
+        """
         if filtered_as(self._state().choice, server_uuid):
             return
         try:
@@ -218,7 +220,9 @@ class SqlAdministration:
             raise internal_error(error.explain()) from error
 
     async def catch_up(self) -> None:
-        """Wait until this node's listeners have the current users."""
+        """Wait until this node has applied all committed changes, so that its listeners know the
+        current users.
+        """
         try:
             await self._operations().catch_up()
         except KingbusError as error:
@@ -244,7 +248,9 @@ class SqlAdministration:
         when = datetime.fromtimestamp(before, UTC).isoformat() if before is not None else ""
         body = {"before": when} if when else {"to": to}
         lost: list[dict[str, str]] = []
-        with suppress(KingbusError):  # A leader of an earlier version does not have this operation.
+        # Do without the list of affected replicas if the request fails, because a leader of an
+        # earlier version does not have this operation.
+        with suppress(KingbusError):
             lost = await self._forward("GET", PURGE, body)
         try:
             await self._forward("POST", PURGE, body)
@@ -272,8 +278,8 @@ class SqlAdministration:
                 those = await self._body(replace(order, users=_users_with_keys(order, own)))
                 request = ChangeUsers.model_validate(those)
                 await self._change_listener_users(order, partial(with_passwords, order=request))
-            # The cluster may also have a user of that name, which was created before the listener's
-            # user.
+            # Also apply the statement to a cluster-wide user of the same name, which may have been
+            # created before the listener's own user.
             others = {
                 key
                 for key in _keys(order)
@@ -306,7 +312,8 @@ class SqlAdministration:
             "rights": sorted(order.rights),
             "lenient": order.lenient,
         }
-        # An older leader refuses unknown fields, so these are only sent if they have an effect.
+        # Send the optional fields only if they have an effect, because a leader of an earlier
+        # version refuses fields that it does not know.
         if order.require is not None and (order.require.kind or order.action != "create"):
             body["require"] = asdict(order.require)
         if order.within:
@@ -327,7 +334,8 @@ class SqlAdministration:
         return {number: server for number, server in servers if member_id_text(number) in members}
 
     def _own(self, order: UserStatement) -> set[str]:
-        """Return the keys of the statement's users that belong to a listener.
+        """Return the keys of those accounts in a user statement that were created by `server start`
+        for one node's listener, and not for the whole cluster.
 
         Raises MySQLError if the statement also names an unknown user, because such a statement
         takes several steps and must be executed completely or not at all.

@@ -27,8 +27,8 @@ READ_SECONDS_MAX: Final = 2.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backlog:
-    """The binary log data after a log index: its `size` in bytes, and the age of its oldest part in
-    `seconds`.
+    """The binary log data that a lagging node has not applied yet: its `size` in bytes, and the age
+    of its oldest part in `seconds`.
     """
 
     size: int = 0
@@ -68,8 +68,8 @@ class Backlogs:
             lookup.done.set()
 
     async def after(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
-        """Return the backlog after each index that the log has, or None if the log is not read in
-        time.
+        """Measure how much binary log follows each of these Raft log indexes, which shows how far a
+        node at that index is behind. Return None if the log is not read in time.
         """
         status = self._node.status()
         if status.leader_id not in {0, status.member_id}:
@@ -100,7 +100,7 @@ class Backlogs:
         found = {}
         for index in indexes:
             if leads or index < status.applied:
-                # The entry may have been purged or replaced meanwhile.
+                # Skip an index whose Raft log entry has been purged or replaced meanwhile.
                 with contextlib.suppress(KingbusError):
                     logs = [each.relay for each in self._channels().values()]
                     parts = [await backlog_of(each, index) for each in logs]
@@ -112,8 +112,8 @@ class Backlogs:
 
 
 async def backlog_of(log: ChannelLog, index: int) -> Backlog:
-    """Measure the visible data of one channel after this index. Raises the errors of reading the
-    log.
+    """Measure the size and age of one channel's complete transactions that follow this Raft log
+    index. Raises the errors of reading the log.
     """
     if index >= log.state.visible.index:
         return Backlog()

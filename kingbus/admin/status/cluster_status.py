@@ -50,10 +50,14 @@ END_SECONDS_MAX: Final = 2.0
 """How long a member that exits with an error tries to report it to the others."""
 END_CHARACTERS_MAX: Final = 500
 BACK_SECONDS: Final = 5.0
-"""A member that is heard from this long after its exit has been restarted."""
+"""A node that reported its exit counts as restarted if a message from it arrives at least this long
+after that report.
+"""
 CALL_SECONDS_MAX: Final = 2.0
 CLOCK_SECONDS_MAX: Final = 5.0
-"""The tolerated difference of clocks, which certificates and ages of files depend on."""
+"""The largest difference between two nodes' clocks that causes no warning. The validity of
+certificates and the ages of files depend on the clocks.
+"""
 ANSWER_BYTES_MAX: Final = 1_000_000
 """The size limit for a member's report. A call carries at most 1 MiB, which is enough for about
 2000 replicas.
@@ -71,7 +75,9 @@ class MemberAnswer(replies.Data):
     version: str
     applied: int | None = None
     waiting_seconds: float = 0.0
-    """For how long the member has known of committed entries that it has not applied."""
+    """For how many seconds the node has known of committed Raft log entries that it has not applied
+    yet.
+    """
     warnings: list[str]
     problems: Sequence[replies.ProblemData] = ()
     replicas: list[replies.AttachedReplicaData]
@@ -240,7 +246,9 @@ class ClusterStatus:
             is_filtered = filtered_as(choice, identity_of(each.uuid, each.server_id))
             if each.channel == channel and each.port and not is_filtered:
                 address = str(Address(host=each.host, port=each.port))
-                with contextlib.suppress(ValueError):  # A client may report any text as its host.
+                # Skip an address that cannot be parsed, because a replica may report any text as
+                # its host.
+                with contextlib.suppress(ValueError):
                     found.add(str(Address.parse(address)))
         return sorted(found)[: schema.REPLICAS_MAX]
 
@@ -313,8 +321,8 @@ class ClusterStatus:
 
 
 def _waiting_source(state: RelayState) -> str:
-    """Return the source's address if its commits wait for the relay, or else "". This needs no
-    leader.
+    """Return the source's address if its semi-sync commits wait a long time for the relay's
+    acknowledgement, or else an empty string. This works without a leader.
     """
     config, choice = state.source_config, state.choice
     if config is None or choice is None or not config.semi_sync:
@@ -335,7 +343,7 @@ def _clock_problems(difference: float | None) -> Iterator[Problem]:
 def _archive_problems(channel: Channel) -> Iterator[Problem]:
     """Yield a problem if this member writes the archive and the last attempt has failed."""
     if channel.archive is None or channel.archive.key_error:
-        return  # A wrong archive key is reported as a separate problem.
+        return  # Yield nothing for a wrong archive key, which is reported as a separate problem.
     status = channel.archive.status()
     if status.error:
         behind = f", {status.files_behind} files behind" if status.files_behind else ""

@@ -131,7 +131,8 @@ class Examiner:
         def judge() -> Examination:
             status = cast("ClusterStatusData", answers.model_dump(by_alias=True))
             report: Report = {
-                # The checks read these three only where `cluster_status` is missing.
+                # Leave `node`, `server` and `channels` almost empty, because the health checks read
+                # them only if `cluster_status` is missing.
                 "node": cast("NodeStatusData", {"name": self._name}),
                 "server": cast("ServerStatusData", {}),
                 "channels": [],
@@ -146,7 +147,8 @@ class Examiner:
             try:
                 findings = find_problems(report, time.time())
             except (LookupError, TypeError, ValueError) as error:
-                # A malformed answer from another member must not crash this node.
+                # Report a malformed answer from another node as a failed request, so that it cannot
+                # crash this node.
                 findings = list(failed_requests({**report, "failed": {STATUS: unreadable(error)}}))
             verdict = verdict_of(report["cluster"], findings)
             return Examination(report=report, findings=findings, verdict=verdict)

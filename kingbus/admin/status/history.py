@@ -36,7 +36,9 @@ class Sample(NamedTuple):
 
 
 class Samples(replies.Data):
-    """The samples of the last minutes. A step's number is its time divided by `STEP_SECONDS`."""
+    """The throughput and lag samples of the last minutes, keyed by the number of the sampling
+    interval, which is its Unix time divided by `STEP_SECONDS`.
+    """
 
     steps: dict[int, Sample] = Field(default_factory=dict)
 
@@ -47,7 +49,8 @@ class Samples(replies.Data):
         for step, new in steps.items():
             old = self.steps.get(step, Sample())
             self.steps[step] = Sample(
-                # Every member stores the same bytes, so any member's rate will do.
+                # Keep the first known throughput, because every node stores the same bytes and so
+                # measures the same rate.
                 new.bytes_a_second if old.bytes_a_second is None else old.bytes_a_second,
                 _largest((old.relay_lag, new.relay_lag)),
                 _largest((old.replica_lag, new.replica_lag)),
@@ -101,7 +104,9 @@ class History:
         self._fetched_step = 0
 
     async def run(self, stop: trio.Event) -> None:
-        """Take a sample in the middle of each step, until `stop` is set."""
+        """Record throughput and lag in the middle of each sampling interval, until `stop` is
+        set.
+        """
         last = None
         while not stop.is_set():
             now = trio.current_time()

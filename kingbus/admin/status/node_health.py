@@ -23,7 +23,9 @@ class NodeHealth:
     copying: Callable[[], CopyData | None] = lambda: None
     """Returns the progress of copying a peer's files, or None if no copy is running."""
     attempts: Callable[[], Iterable[Attempt]] = tuple
-    """Returns the recent attempts of replicas to attach to this node."""
+    """A function that returns the recent attempts of replicas to log in to this node, both accepted
+    and refused.
+    """
     disk_fault: Callable[[], str] = str
     """Returns why the disk accepts no new data, or an empty string."""
     damage: Callable[[], str] = str

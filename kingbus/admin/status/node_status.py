@@ -105,7 +105,8 @@ class NodeOperations:
         of_no_channel=True,
     )
     async def health(self, lag_seconds: _Lag = None) -> replies.HealthData:
-        """Raise UnavailableError with the reason if this node does not work.
+        """Answer `GET /health`, or raise UnavailableError with the reason if this node does not
+        work.
 
         A missing leader is a problem of the cluster, not of this process. So it is not a reason
         here, because a supervisor that restarts on `/health` must not restart the surviving
@@ -162,8 +163,9 @@ class NodeOperations:
                 hint="kingbus cluster upgrade-check",
                 code=CATCHING_UP,
             )
-        # A node without a stored listener may serve other purposes, so it can be ready. But a
-        # request that names a channel asks about that channel's listener.
+        # Require a running listener for replicas only if one is configured on this node or the
+        # request names a channel. A node without a listener may serve other purposes, and can still
+        # be ready.
         is_expected = bool(channel) or status.member_id in of.relay.state.servers
         if is_expected and not of.listener.is_running:
             return UnavailableError(

@@ -49,7 +49,8 @@ def connection_to(url: Url, seconds: float) -> http.client.HTTPConnection:
     host, port = url.address.host, url.address.port
     if not url.is_secure:
         return http.client.HTTPConnection(host, port, timeout=seconds)
-    # Nothing secret is sent, and the answer decides only about a warning.
+    # Skip the verification of the certificate, because nothing secret is sent and the answer can
+    # only cause a warning.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

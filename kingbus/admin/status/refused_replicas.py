@@ -11,9 +11,13 @@ from kingbus.state.retention import Need
 from kingbus.texts import and_more
 
 RECENT_SECONDS: Final = 300.0
-"""A refusal stays relevant for at least this long. By default a replica retries once a minute."""
+"""A replica's refused login is reported for at least this long. By default a replica retries once a
+minute.
+"""
 SEEN_LATE_SECONDS: Final = 15.0
-"""A replica may count as seen for this long after it has left."""
+"""A tolerance for the time at which a replica was last seen, which may be up to this much later
+than its real disconnect.
+"""
 NAMED_MAX: Final = 5
 
 
@@ -33,7 +37,8 @@ def refusal_problems(
                 attached_ago[address] = min(ago, attached_ago.get(address, ago))
     longest_last = sorted(away, key=lambda each: each.seen_seconds_ago)
     away_for = {each.host: each.seen_seconds_ago for each in longest_last}
-    # Replicas with a `report_host` are not known by their address.
+    # If no replica is connected, let any absent replica explain a refused login, because a replica
+    # with a `report_host` is not known by its IP address.
     any_away_for = 0.0 if has_replicas else max(away_for.values(), default=0.0)
 
     def matters(attempt: Attempt) -> bool:

@@ -15,8 +15,8 @@ from kingbus.security.secrets import QUERIES_PASSWORD, ClusterSecret, WrongKeyEr
 from kingbus.state.contents import copy_of
 
 TABLES_BYTES_MAX: Final = 256 << 10
-"""The size limit for all users' table patterns together, which are part of every stored relay
-state.
+"""The size limit for the `--tables` patterns of all users together, because they are part of every
+stored copy of the cluster's state.
 """
 
 
@@ -26,8 +26,8 @@ def packed_account(account: SourceAccount) -> str:
 
 
 def with_options(user: User, order: schema.ChangeUsers) -> User:
-    """Set the user's tables and source account where the request gives them, and keep the other
-    options.
+    """Apply the `--tables` and `--queries-as` options of a request to a user. An option that the
+    request omits keeps its value.
     """
     if order.tables is not None:
         user.tables[:] = order.tables
@@ -39,12 +39,16 @@ def with_options(user: User, order: schema.ChangeUsers) -> User:
 
 
 def has_options(user: User) -> bool:
-    """Return whether the user has a table list or an account on the source."""
+    """Return whether the relay user is limited to some tables (`--tables`) or has its queries
+    forwarded to the source (`--queries-as`).
+    """
     return bool(user.tables) or user.HasField("queries")
 
 
 def check_size(users: Iterable[User]) -> None:
-    """Raise ConflictError if the tables of all users together are too long."""
+    """Raise ConflictError if the `--tables` patterns of all users together exceed their size
+    limit.
+    """
     if sum(len(each.encode()) for user in users for each in user.tables) > TABLES_BYTES_MAX:
         raise ConflictError(
             f"the tables of all users together may take {TABLES_BYTES_MAX} bytes at most",
@@ -72,7 +76,10 @@ def check_rights(user: User) -> None:
 
 
 def check_receiver(users: Iterable[User], channel: int, receiver: str) -> None:
-    """Raise ConflictError if a user's statements would run as this channel's receiver."""
+    """Raise ConflictError if a user's forwarded queries would run under the account with which the
+    relay itself replicates from the source. Such a user could end the relay's binlog dump or change
+    its password.
+    """
     for user in users:
         if receiver and user.queries.user == receiver and user.channel in {0, channel}:
             raise ConflictError(
@@ -83,16 +90,16 @@ def check_receiver(users: Iterable[User], channel: int, receiver: str) -> None:
 
 
 def check_unshadowed(users: Iterable[User], name: str) -> None:
-    """Raise ConflictError if a listener's own user of this name would override a user that has
-    options.
+    """Raise ConflictError if starting a node's listener with this user name would override a
+    cluster user that has `--tables` or `--queries-as`, and so lift its restrictions.
     """
     if any(user.name == name and has_options(user) for user in users):
         raise shadowed_user_error(name)
 
 
 def shadowed_user_error(name: str) -> ConflictError:
-    """Build the error for a name that would belong both to a listener's user and to a user with
-    options.
+    """Build the error for a user name that would be used both to start a node's listener and for a
+    user with `--tables` or `--queries-as`.
     """
     return ConflictError(
         f"user {name} cannot both be a listener's own and have --tables or --queries-as",
@@ -126,7 +133,9 @@ def reencrypt_passwords(users: Iterable[User], secret: ClusterSecret) -> Iterato
         try:
             password = secret.open(user.queries.password, QUERIES_PASSWORD)
         except WrongKeyError:
-            continue  # The password was already unreadable, and must not block the key rotation.
+            # Skip a password that cannot be decrypted, because it was unreadable before and must
+            # not block the key rotation.
+            continue
         changed = copy_of(user)
         changed.queries.password.CopyFrom(secret.seal(password, QUERIES_PASSWORD))
         yield changed

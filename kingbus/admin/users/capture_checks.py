@@ -42,8 +42,8 @@ _Names = list[tuple[str, str]]
 async def option_warnings(
     user: User, log: ChannelLog, access: SourceAccess | None, *, ignore_case: bool
 ) -> list[str]:
-    """Return warnings about likely mistakes in the user's options, and about what could not be
-    checked.
+    """Test a user's `--tables` and `--queries-as` options against the source or the binary log.
+    Return warnings about likely mistakes, and about what could not be checked.
     """
     patterns = TablePatterns.of(user.tables, ignore_case) if user.tables else None
     unchecked = [cascades.unchecked(patterns)] if patterns else []
@@ -108,7 +108,9 @@ async def _names_at_source(
 
 
 def _is_among(column: str, databases: Collection[NamePattern]) -> str:
-    """Write an SQL condition that holds at least for these databases, given in lower case."""
+    """Build an SQL condition that `column` names one of these databases, whose patterns are given
+    in lower case. The condition may also match a few other databases.
+    """
 
     def text(name: str) -> str:
         return f"_utf8mb4 X'{name.encode().hex()}'"
@@ -116,7 +118,8 @@ def _is_among(column: str, databases: Collection[NamePattern]) -> str:
     value = f"LOWER(CONVERT({column} USING utf8mb4))"
     names = [text(db.literal) for db in databases if db.literal]
     conditions = [f"{value} IN ({','.join(names)})"] if names else []
-    # The wildcard _ stands in for a backslash, whose meaning depends on the SQL mode.
+    # Replace each backslash with the LIKE wildcard _, because the meaning of a backslash depends on
+    # the SQL mode.
     likes = ("%".join(db.pieces).replace("\\", "_") for db in databases if not db.literal)
     conditions += (f"{value} LIKE {text(like)}" for like in likes)
     return f"({' OR '.join(conditions)})"
@@ -131,7 +134,9 @@ async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
     """
     for pattern in patterns.inclusions:
         db, table = pattern.db.literal, pattern.table.literal
-        if db is None:  # The wildcard may match databases that are hidden from the account.
+        # Assume missing privileges for a database wildcard, because it may match databases that are
+        # hidden from the account.
+        if db is None:
             return False
         name = ".".join(f"`{each.replace('`', '``')}`" for each in (db, table or _MISSING_TABLE))
         try:
@@ -152,13 +157,17 @@ async def _names_in_log(log: Readable, patterns: TablePatterns) -> _Names:
     for done, pattern in enumerate(wanted):
         share = max(deadline - trio.current_time(), 0) / (len(wanted) - done)
         texts = [pattern.text.removeprefix("!")]
-        if not pattern.text.startswith("!"):  # Excluded tables must not use up the limited results.
+        # Add the exclusions to the search, so that excluded tables do not use up the limited number
+        # of results.
+        if not pattern.text.startswith("!"):
             texts += (each.text for each in patterns.exclusions)
         search = Search(log, Criteria.of_tables(TablePatterns.of(texts)), limit=_FOUND_MAX)
         db = pattern.db.lower()
-        with trio.move_on_after(share), suppress(KingbusError):  # A purge may end the search early.
+        # Ignore errors, because a purge of binlog files may end the search early.
+        with trio.move_on_after(share), suppress(KingbusError):
             while (found := await search.step()) is not None:
-                # A result has `DB.TABLE` as one text, and either name may contain dots.
+                # Try every dot as the separator, because a result has `DB.TABLE` as one text and
+                # either name may contain dots.
                 names += [
                     (name[:dot], name[dot + 1 :])
                     for transaction in found

@@ -35,8 +35,8 @@ def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
 
 
 def unchecked(patterns: TablePatterns) -> str:
-    """Build the warning for a source that cannot be queried. It ends with the query to run there by
-    hand.
+    """Build the warning that the source could not be checked for foreign keys which cascade into a
+    user's tables. The warning ends with the query to run there by hand.
     """
     parent = "unique_constraint_schema", "referenced_table_name"
     return (
@@ -51,12 +51,16 @@ def unchecked(patterns: TablePatterns) -> str:
 
 
 def _exclusion_advice(patterns: TablePatterns) -> str:
-    """Complete the advice to add tables, which does not help while a pattern excludes them."""
+    """Return the extra advice to remove excluding `!` patterns from `--tables`, because adding a
+    table does not help while a pattern excludes it.
+    """
     return ", and remove any exclusion that matches them" if patterns.exclusions else ""
 
 
 def _is_listed(patterns: TablePatterns, *columns: str) -> str:
-    """Write the SQL condition that the database and table in these columns are in the list."""
+    """Build the SQL condition that the database and the table in these two columns match a user's
+    `--tables` patterns.
+    """
     # Compare as bytes, because the information_schema of most servers ignores case and accents.
     form = "CAST(LOWER({}) AS BINARY)" if patterns.ignore_case else "CAST({} AS BINARY)"
     db_column, table_column = map(form.format, columns)

@@ -61,7 +61,9 @@ from kingbus.texts import shell_arguments
 
 CHANGE_USERS: Final = "/internal/users"
 STORE_USER: Final = "/internal/users/store"
-"""The path of an internal call that only members of 0.2.0 send."""
+"""The path of an internal request to store a user, which only nodes that run kingbus 0.2.0 still
+send.
+"""
 _HINTS_MAX: Final = 5
 _SECRET_BYTES: Final = 24
 """The random bytes of a generated password. They make 32 characters, the maximum for CHANGE
@@ -92,14 +94,16 @@ async def send_user_change(forward: Forward, order: dict[str, Any]) -> list[str]
             ) from error
         if "only_rights" in order:
             return await _send_in_steps(forward, order)
-        # The digests can be dropped, because they only save a full login.
+        # Retry without the digests for fast logins, which an older leader does not know. They only
+        # save a full authentication.
         users = [_without(user, "sha2_digest") for user in order["users"]]
         left_out = await forward("PUT", CHANGE_USERS, {**order, "users": users})
     return left_out
 
 
 async def _send_in_steps(forward: Forward, order: dict[str, Any]) -> list[str]:
-    """Change a user's rights on a leader of 0.2.0, with separate GRANT and REVOKE requests.
+    """Change a user's rights with separate GRANT and REVOKE requests, because a leader that runs
+    kingbus 0.2.0 cannot replace them in one step.
 
     GRANT comes first, so that the user never lacks both the old and the new role.
     """
@@ -153,7 +157,9 @@ class UserRecords:
         return change.left_out
 
     def check_options(self, changed: Iterable[User]) -> None:
-        """Raise ConflictError unless these users may have their tables and source accounts."""
+        """Raise ConflictError if the `--tables` or `--queries-as` options of these users are too
+        long, conflict with their rights, or use the relay's own account on the source.
+        """
         users = {key_of(user): user for user in changed if capture.has_options(user)}
         if not users:
             return
@@ -290,7 +296,9 @@ class UserOperations:
         dials=(),
     )
     async def change(self, request: schema.ChangeUser, call: Call) -> replies.NewUserData:
-        """Change a user; a listener's own user keeps its rights."""
+        """Change a user's role, password, tables or account on the source. The rights of a user
+        that was created by `server start` cannot be changed here.
+        """
         options: dict[str, object] = {"role": request.role, "new_password": request.new_password}
         if request.password is not None:
             options["password_file"] = "FILE"
@@ -460,7 +468,7 @@ class UserOperations:
         for each in self.all():
             if (each.name, each.host, bool(each.listener_of)) == (name, host, is_own):
                 return replies.NewUserData(**dict(each), password=password or None)
-        raise no_user(name)  # The user was dropped meanwhile.
+        raise no_user(name)  # The user is missing only if another request has dropped it meanwhile.
 
 
 def _data(user: User, channel: str) -> replies.UserData:

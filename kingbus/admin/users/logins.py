@@ -46,7 +46,8 @@ class Logins:
         self._channels = channels
         self._users = Users()
         self._seen: tuple[object, object] = (None, None)
-        # The lock keeps unauthenticated clients from occupying more than one core.
+        # The lock allows only one password hash at a time, so that unauthenticated clients cannot
+        # occupy more than one core.
         self._hashing = trio.Lock()
 
     async def require_recent(self) -> None:
@@ -85,15 +86,16 @@ class Logins:
             # names exist.
             async with self._hashing:
                 is_right = await trio.to_thread.run_sync(self._users.check_password, account, given)
-        # A recovery's user sees only part of the log, which the API does not support.
+        # Also refuse the temporary user of a point-in-time recovery, because it may see only a part
+        # of the binary log, which the API cannot enforce.
         if user is None or not is_right or user.end is not None or not user.require.is_met(client):
             return None
         self._users.remember(user, given)
         return self._caller(user)
 
     def certified(self, client: ConnectionTls, *, host: str) -> Caller | None:
-        """Return the caller that a verified client certificate names, if that account needs no
-        password too.
+        """Authenticate by client certificate: return the account that the verified certificate
+        names, or None if there is no such account or it also needs a password.
         """
         if not client.name:
             return None
@@ -104,9 +106,10 @@ class Logins:
         return self._caller(user)
 
     def accept_certificates(self, names: Iterable[str]) -> bool:
-        """Return whether somebody may use the API with a certificate for one of these names.
+        """Return whether a client certificate for one of these names would give access to the admin
+        API.
 
-        Replication-only accounts that require a certificate do not count.
+        Accounts that may only replicate and that require a certificate do not count.
         """
         self._refresh_users()
         named = (user for name in names for user in self._users.named(name))
@@ -124,7 +127,8 @@ class Logins:
         if not number:
             return ""
         names = {each: name for name, each in self._channels().items()}
-        # An account whose channel was removed stays bound to that channel.
+        # Return a placeholder name for a removed channel, so that the account stays bound to it and
+        # gains no access to other channels.
         return names.get(number, f"number {number}")
 
     def _refresh_users(self) -> None:

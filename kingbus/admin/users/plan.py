@@ -23,7 +23,9 @@ from kingbus.state.relay_state import RelayState
 from kingbus.texts import shell_arguments
 
 USERS_MAX: Final = 1000
-"""The most users that a cluster may have. Each adds about 150 bytes to every stored relay state."""
+"""The most users that a cluster may have. Each adds about 150 bytes to every stored copy of the
+cluster's state.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,8 +65,8 @@ def plan_users(state: RelayState, order: schema.ChangeUsers) -> PlannedChange:
 
 
 def _check_unowned(state: RelayState, order: schema.ChangeUsers) -> None:
-    """Raise ConflictError if the request may not change a user that belongs to a listener or a
-    recovery.
+    """Raise ConflictError if the request would change a user that is managed elsewhere: one that
+    `server start` created for a node's listener, or the temporary user of a point-in-time recovery.
     """
     owned = listener_user_names(state.servers)
     for user in order.users:
@@ -89,7 +91,8 @@ def _plan_creation(
     state: RelayState, order: schema.ChangeUsers, owned: Collection[str]
 ) -> PlannedChange:
     requested = {user.key: _new(user, order) for user in order.users}
-    # A stored user with the same random salt was created by an earlier attempt of the same request.
+    # Treat an identical stored user as done: it has the same random salt, so an earlier attempt of
+    # this very request created it.
     done = [key for key, user in requested.items() if state.users.get(key) == user]
     taken = [key for key in requested if key not in done and (key in state.users or key in owned)]
     if order.within:
@@ -255,16 +258,19 @@ def _with_users(
 
 
 def listener_user_names(servers: Mapping[int, ServerConfig]) -> set[str]:
-    """Return the names of the listeners' own users."""
+    """Return the names of the users that were created by starting a node's listener for replicas,
+    as opposed to cluster-wide users.
+    """
     return {user.name for server in servers.values() for user in server.users}
 
 
 def users_at(cluster: Mapping[str, User], own: Sequence[User], channel: int) -> list[ServerUser]:
-    """List the users of a channel's listener: first its own users, then the cluster's users.
+    """List the users that may log in at a node's listener for replicas: first the users with which
+    that listener was started (`own`), then the cluster-wide users.
 
     A listener's own users are known nowhere else, so on a named channel they are bound to that
     channel. An own user, which a configuration file may name, is dropped if it would override a
-    cluster user that has tables or a source account.
+    cluster user that has `--tables` or `--queries-as`.
     """
     own = [user for user in own if not has_options(cluster.get(key_of(user), user))]
     keys = {key_of(user) for user in own}

@@ -17,11 +17,13 @@ from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 5.0
 FRESH_SECONDS: Final = 5.0
-"""How long a result is cached, so that callers cannot flood the source with logins."""
+"""How long the result of a test login to the source is cached, so that API callers cannot flood the
+source with logins.
+"""
 _ACCESS_DENIED: Final = 1045
 
 _Login = tuple[str, SourceAccount]
-"""A channel's name, and an account at its source."""
+"""One login to test: the name of a replication channel, and an account on that channel's source."""
 
 
 class SourceLogins:

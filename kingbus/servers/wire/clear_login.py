@@ -20,17 +20,18 @@ class Demand(Enum):
     """How much of the password a server asks for during the login."""
 
     PROOF = auto()
-    """Only the response to a challenge, which does not reveal the password."""
+    """The server asks only for the response to a challenge, which does not reveal the password."""
     PASSWORD = auto()
-    """The password inside TLS or under the server's RSA key. The old, broken scramble counts as
-    this too.
+    """The server asks for the password itself, inside TLS or encrypted with the server's RSA key.
+    The old, broken scramble counts as this too.
     """
     CLEAR_TEXT = auto()
-    """The unencrypted password, even without TLS, as PAM and LDAP need it."""
+    """The server asks for the unencrypted password, even without TLS, as PAM and LDAP need it."""
 
 
 _DEMANDS: Final = {
-    # This holds until the server asks for full authentication.
+    # caching_sha2_password asks only for a proof at first. A later request for full authentication
+    # is checked separately.
     "caching_sha2_password": Demand.PROOF,
     "mysql_native_password": Demand.PROOF,
     "client_ed25519": Demand.PROOF,

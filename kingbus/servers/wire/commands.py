@@ -1,4 +1,5 @@
-"""Builds the commands with which a receiver requests a dump that continues where the relay ends.
+"""Builds the protocol commands with which the relay asks a source for a binlog dump that continues
+where the relay's own binary log ends.
 
 A command is a pair of the command byte and the body, as PyMySQL sends it.
 """
@@ -21,21 +22,26 @@ from kingbus.mysql.commands import (
 from kingbus.mysql.constants import DumpFlag
 from kingbus.mysql.versions import version_of
 
-_POSITION_MAX: Final = 0xFFFF_FFFF  # the largest position in COM_BINLOG_DUMP
+# This is the largest position that COM_BINLOG_DUMP can carry, because its field has 32 bits.
+_POSITION_MAX: Final = 0xFFFF_FFFF
 HOST_BYTES_MAX: Final = 60
-"""The server's limit for a reported host."""
+"""The longest host name that a server accepts from a replica in COM_REGISTER_SLAVE."""
 
 
 def by_gtid(point: ResumePoint) -> ResumePoint:
-    """Convert a resume point to a dump by GTID set, for a source that no longer has the file by its
-    name.
+    """Change where the relay resumes replication from a file and position to its executed GTID set.
+
+    This is for a source that no longer has the binlog file under the name that the relay knows.
     """
     return replace(point, by_position=False, last_transaction=None, dump_position=FIRST_POSITION)
 
 
 def for_head(point: ResumePoint) -> ResumePoint:
-    """Convert a resume point so that the dump includes the head of a file that the relay does not
-    have.
+    """Adapt the point at which the relay resumes replication, for a short dump that fetches only
+    the header events of a binlog file.
+
+    This is needed if the source began a dump in the middle of a file whose beginning the relay does
+    not have.
     """
     return replace(by_gtid(point), file_name="")
 
@@ -110,7 +116,7 @@ def mariadb_position(point: ResumePoint) -> str | None:
 def dump_command(
     point: ResumePoint, *, server_id: int, flavor: str = MYSQL, first_file: str | None = None
 ) -> tuple[int, bytes]:
-    """Build the dump command that continues at a resume point.
+    """Build the binlog dump command that continues where the relay's binary log ends (`point`).
 
     With `first_file`, the command is COM_BINLOG_DUMP of that file; see `start_file`. That is
     allowed only for an empty relay, and is required for an empty relay without GTIDs.

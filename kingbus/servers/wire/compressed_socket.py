@@ -25,8 +25,8 @@ class CompressedSocket:
     def __init__(self, plain: socket.socket, codec: Codec) -> None:
         self._socket = plain
         self._codec = codec
-        # Frame numbers are not checked, because a source keeps counting during a dump. Lost data
-        # would fail to decompress anyway.
+        # Do not check the frames' sequence numbers, because a source keeps counting during a binlog
+        # dump. Lost data would fail to decompress anyway.
         self._reader = FrameReader(codec, checks_numbers=False)
         self._left = memoryview(b"")
         self._room = bytearray(READ_BYTES)

@@ -81,7 +81,8 @@ _progress: ContextVar[LoginProgress] = ContextVar("login progress")
 
 
 class GuardedConnection(Connection):
-    """A PyMySQL connection that consults `clear_login` before each step of the login.
+    """A PyMySQL connection that checks at each step of the login whether the server may be sent the
+    password itself; see `clear_login`.
 
     PyMySQL alone would send whatever the server demands. Connecting raises SourceRefusedError if
     the server asks for the password but may not have it.
@@ -112,7 +113,8 @@ class GuardedConnection(Connection):
         progress.is_greeted = True
 
     def _request_authentication(self) -> None:
-        # This plugin sends the password in the first response already.
+        # Check before the handshake response if the plugin is sha256_password, because it sends the
+        # password in that first response.
         if self._auth_plugin_name == "sha256_password":
             self._check(Demand.PASSWORD)
         self._is_logging_in = True
@@ -169,7 +171,9 @@ class CompressedConnection(GuardedConnection):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientTraits:
-    """What a client has chosen at its login to the relay, and expects of its session."""
+    """The capability flags and the character set that a client chose when it logged in to the
+    relay. The relay uses the same ones to forward that client's statements to the source.
+    """
 
     capabilities: int = 0
     charset: int = _UTF8MB4_GENERAL
@@ -192,7 +196,8 @@ class ClientsConnection(GuardedConnection):
         collation, version = self._collation_id, cast("Parts", self).server_version
         if collation is not None:
             if collation == CHARSET_UTF8MB4 and version_of(version).is_mariadb_or_before(8):
-                # These servers lack the collation that the relay's greeting offers.
+                # Use utf8mb4_general_ci on MariaDB and on MySQL before 8.0, which lack the
+                # collation that the relay's greeting offers.
                 collation = _UTF8MB4_GENERAL
             payload = payload[:_CHARSET_AT] + bytes((collation,)) + payload[_CHARSET_AT + 1 :]
             if len(payload) != SSL_REQUEST_BYTES:
@@ -233,7 +238,8 @@ def bare_context(tls: TlsOptions) -> SSLContext:
     # Python's default context is not used, because its strict checks reject the certificates that
     # MySQL generates.
     context = SSLContext(PROTOCOL_TLS_CLIENT)
-    # The same ciphers as a replica. Python's default has none in common with MySQL 8.0.12.
+    # Use OpenSSL's default ciphers, as a real replica does, because Python's default list has none
+    # in common with MySQL 8.0.12.
     context.set_ciphers("DEFAULT")
     context.check_hostname = mode == "verify-identity"
     verifies = mode in VERIFYING

@@ -68,7 +68,10 @@ def reason_of(error: OSError) -> str:
 
 
 def with_mapped_errors(address: str, call: Callable[[], _T]) -> _T:
-    """Run a call and map its errors, including those of peers that are not MySQL servers."""
+    """Run a blocking PyMySQL call, and translate its exceptions into kingbus's errors for an
+    unreachable or refusing source. This includes the errors caused by a peer that is not a MySQL
+    server.
+    """
     try:
         return call()
     except pymysql.err.MySQLError as error:
@@ -79,7 +82,8 @@ def with_mapped_errors(address: str, call: Callable[[], _T]) -> _T:
         raise SourceUnreachableError(f"{address}: {error.message}") from error
     except (SourceRefusedError, SourceUnreachableError):
         raise
-    # PyMySQL can raise almost any exception for data that is not the MySQL protocol.
+    # Catch every other exception, because PyMySQL can raise almost anything for data that is not
+    # the MySQL protocol.
     except Exception as error:
         raise SourceUnreachableError(
             f"{address} does not answer as a MySQL server does ({error})"

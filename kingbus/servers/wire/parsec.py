@@ -36,7 +36,8 @@ class ParsecLogin:
         """Continue the login after the server's random bytes; returns the server's last packet."""
         connection = self._connection
         theirs = packet.read_all()
-        connection.write_packet(b"")  # An empty packet requests the salt.
+        # Send an empty packet, which asks the server for the account's salt.
+        connection.write_packet(b"")
         salt = connection._read_packet().read_all().removeprefix(_MORE_DATA)  # noqa: SLF001
         own = os.urandom(RANDOM_BYTES)
         connection.write_packet(response(connection.password, salt, theirs=theirs, own=own))

@@ -48,7 +48,9 @@ class _Files:
         return CertificateState(use="source", file=str(self.authorities.path))
 
     def outdated(self, now: datetime) -> str:
-        """Return a message that names a file which is not valid now, or an empty string."""
+        """Return a message that names a certificate file which has expired or is not valid yet, or
+        an empty string.
+        """
         own = self.pair.outdated(now) if self.pair is not None else ""
         return own or (self.authorities.outdated(now) if self.authorities is not None else "")
 
@@ -75,7 +77,9 @@ class SourceContexts:
             raise SourceUnfitError(f"TLS towards the source: {error}") from None
 
     def refresh(self, in_use: Iterable[TlsOptions]) -> None:
-        """Check the files of all sources, and forget those of removed sources."""
+        """Reload the TLS certificate files of all configured sources if they have changed, and
+        forget the files of removed sources.
+        """
         keys = set()
         for tls in in_use:
             if tls.mode == "disabled" or not (tls.ca or tls.cert):

@@ -20,10 +20,12 @@ the list endless.
 """
 _PROMOTION: Final = re.compile(r"promotion (?P<id>\d+)(?:/\S+)?(?: (?P<channel>.+))?")
 _OLD_SOURCE: Final = re.compile(r"former-source (?P<address>\S+)(?: (?P<channel>.+))?")
-"""These two patterns match the subjects of `kingbus.admin.journal.failovers`."""
+"""This pattern matches the subject of a journal line about a former source, as
+`kingbus.admin.journal.failovers` writes it.
+"""
 _SIGHTING: Final = "PUT /instances/sighting"
-"""Commands and guards send this request for each server that they log in to. It is routine and not
-a decision, so the page hides it; `kingbus audit` still shows it.
+"""The audit log action with which commands and automatic failover report each server that they log
+in to. It is routine, so the status page hides it; `kingbus audit` still shows it.
 """
 _PAST: Final = {
     "add": "added",
@@ -51,7 +53,9 @@ _PAST: Final = {
 "told kingbus to ...".
 """
 _NAMING_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
-"""The first of these fields in a request's body names the object of the request."""
+"""The request fields that name what a request is about. The status page shows the first of them
+that the body has.
+"""
 _WITHOUT_NAME: Final = {
     ADMIN_TOKEN.name: "somebody with the admin token",
     READ_TOKEN.name: "somebody with the read token",
@@ -96,9 +100,11 @@ def lately(
 
 
 def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
-    """Pick the lines about the last promotion and its old source, the oldest first.
+    """Select the journal lines about the last promotion and its old source for the web page, oldest
+    first.
 
-    They are taken from the whole journal, because later events soon push them out of `lately`.
+    The lines are taken from the whole journal, because later events soon push them out of the
+    page's list of recent events.
     """
     lines = [each for each in journal if each.kind == SOURCE]
     promotions = {
@@ -151,7 +157,9 @@ def _words(line: replies.AuditData, summary: str | None) -> tuple[str, str]:
     """Describe the requested action twice: in the infinitive and in the past tense."""
     if line.action == "join":
         return "add a member", "added a member"
-    if summary is None:  # The action is an SQL statement, or a route of a later version.
+    # Show the action verbatim if it has no summary, because it is an SQL statement or a route of a
+    # later kingbus version.
+    if summary is None:
         return f"run {line.action}", f"ran {line.action}"
     verb, _, rest = summary.replace("this node", line.node).partition(" ")
     wish = f"{verb.lower()} {rest}".rstrip()

@@ -19,7 +19,9 @@ SENTENCES_MAX: Final = 3
 
 
 class Headline(TypedDict):
-    """A large `word` in the colour of `severity`, its `text`, and smaller lines below."""
+    """The headline of the status web page: a large `word` in the colour of `severity`, its
+    explaining `text`, and smaller `notes` below.
+    """
 
     word: str
     severity: str
@@ -28,8 +30,8 @@ class Headline(TypedDict):
 
 
 def headline_of(verdict: Verdict, sites: Sequence[Site]) -> Headline:
-    """Build the headline from the verdict if it is not OK, or else from the databases' most
-    important news.
+    """Build the status page's headline. It shows the cluster's health verdict if that is not OK,
+    and otherwise a recent failover, lost protection, or a database server with a problem.
     """
     failovers = [_of_channel(site, text) for site in sites if (text := site["recent_failover"])]
     risks = [_of_channel(site, text) for site in sites for text in _lost_protection(site)]
@@ -50,8 +52,8 @@ def headline_of(verdict: Verdict, sites: Sequence[Site]) -> Headline:
 
 
 def _lost_protection(site: Site) -> Iterator[str]:
-    # Worse states need no sentence here, because the verdict already says that commits wait or that
-    # there is no leader.
+    # Mention only reduced protection of commits, because in worse states the health verdict already
+    # says that commits wait or that there is no leader.
     if site["commits"]["severity"] in {"warning", "degraded"}:
         yield "Commits are not fully protected."
     if site["successor"]["severity"] != "ok":

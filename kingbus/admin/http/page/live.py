@@ -24,7 +24,9 @@ from kingbus.texts import shell_word
 
 EVERY_SECONDS: Final = 1.0
 REPLICAS_A_SECOND: Final = 400
-"""With more replicas the data is collected less often, which limits its cost per second."""
+"""The status page's data is refreshed at most once per (number of replicas / this value) seconds,
+so that many replicas do not make the page expensive.
+"""
 PAUSE_SECONDS_MAX: Final = 10.0
 _SOURCE_FIELDS: Final = (
     "status",
@@ -106,7 +108,8 @@ def shown(examination: Examination, now: float) -> dict[str, Any]:
     status, archive = report["cluster_status"], report["archive"]
     assert status is not None
     urls = {each["name"]: each["adminURLs"] for each in report["cluster"]}
-    # A copied command must reach this cluster, whichever one the viewer's shell is logged in to.
+    # Add this node's `--admin` URL to each suggested command, so that a copied command reaches this
+    # cluster even if the viewer's shell is logged in to another.
     own = urls.get(report["node"]["name"])
     options = {"admin": shell_word(own[0])} if own else {}
     findings = [each.with_options(**options) for each in group_findings(examination.findings)]
@@ -142,7 +145,9 @@ def _legacy_keys(status: ClusterStatusData, findings: Sequence[Finding]) -> dict
     return {
         "warnings": [each.text for each in group_findings(findings)],
         "away": [{**each, "name": names.of(each)} for each in sorted(status["away"], key=urgency)],
-        "left_out": 0,  # The lists are no longer truncated.
+        # Always report 0 omitted replicas; the key remains for scripts, although the lists are no
+        # longer truncated.
+        "left_out": 0,
     }
 
 

@@ -1,4 +1,6 @@
-"""How far back a channel's log and its archive reach."""
+"""Computes for the status page how far back in time the binlog files of a channel and of its
+archive go.
+"""
 
 from typing import TypedDict
 

@@ -31,7 +31,9 @@ class Row(TypedDict):
     severity: str
     seconds_until_cut_off: int | None
     instance: NotRequired[str]
-    """The address under which the replica is recorded as an instance."""
+    """The replica's address in the cluster's record of database servers, if the replica is recorded
+    there.
+    """
     node: NotRequired[str]
     server_id: NotRequired[int]
     lag_seconds: NotRequired[float | None]
@@ -45,15 +47,17 @@ class Row(TypedDict):
 def rows_of(
     status: ClusterStatusData, worst: Mapping[str, str], archive: ArchiveData | None
 ) -> Iterator[Row]:
-    """Yield a row for each replica, attached or away. `worst` maps each subject to its worst
-    severity.
+    """Yield a row of the status page for each connected or disconnected replica. `worst` maps each
+    replica, member or source to the severity of its worst problem.
     """
     names = ReplicaNames.in_cluster(status)
 
     def common(replica: ClusterReplicaData | SeenReplicaData, state: str) -> Any:
         name, left = names.of(replica), replica["seconds_until_cut_off"]
         return {
-            **replica,  # `/live` has always had these keys, although the page needs few of them.
+            # Include all of the replica's fields, because `/live` has always sent them, although
+            # the page needs only a few.
+            **replica,
             "name": name,
             "uuid": replica["uuid"],
             "channel": replica["channel"],
@@ -77,7 +81,8 @@ def rows_of(
         state = replica_states.of_absent(gone, archive)
         row = common(gone, state) | {"since": gone["last_seen"]}
         if gone["is_cut_off"] and state != "cut off":
-            row["seconds_until_cut_off"] = None  # The purge has not cut this replica off.
+            # Show no countdown, because the purged files have not actually cut this replica off.
+            row["seconds_until_cut_off"] = None
         yield row
 
 

@@ -98,7 +98,9 @@ class Page:
 
 
 class _Stream(LongReply):
-    """Sends an event each second for as long as the client listens."""
+    """Sends the status page's data as a server-sent event each second, for as long as the browser
+    listens.
+    """
 
     def __init__(self, live: LivePageData, first: bytes, viewers: trio.Semaphore) -> None:
         busy = UnavailableError(
@@ -121,7 +123,8 @@ class _Stream(LongReply):
         await self.begin(send)
         end = trio.current_time() + STREAM_SECONDS_MAX
         sent = b""
-        # The stream just ends, and the page's next request gets the error.
+        # End the stream silently if the viewer's credentials are no longer accepted; the page's
+        # next request gets the error.
         with suppress(UnauthorizedError, ForbiddenError):
             await send_event(b"data: " + self._first)
             while trio.current_time() < end:
