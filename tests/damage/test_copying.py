@@ -59,7 +59,7 @@ def test_a_log_copy_fetches_only_the_data_that_the_recipient_lacks(members: Memb
     assert new > away > no_index == 0
 
 
-def test_upcoming_lists_the_files_in_the_order_in_which_they_are_fetched(members: Members) -> None:
+def test_log_copy_prefetch_list_matches_the_actual_fetch_order(members: Members) -> None:
     machine = members.clone("new")
     with (
         running(members.clone("donor")) as node,
@@ -152,7 +152,7 @@ def flip(path: Path, offset: int) -> None:
     ("pattern", "offset", "error"),
     [("log/0*.segment", 3000, CorruptRecordError), ("state/*.sst", 10, DamagedDatabaseError)],
 )
-def test_the_donor_finds_the_reported_damage(
+def test_donor_verifies_its_log_and_confirms_corruption_reported_by_the_recipient(
     members: Members, pattern: str, offset: int, error: type[Exception]
 ) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
@@ -164,7 +164,7 @@ def test_the_donor_finds_the_reported_damage(
             donor.check(found.value.index)
 
 
-def test_copied_segments_can_be_repaired(members: Members) -> None:
+def test_corrupt_segments_from_a_log_copy_can_be_repaired_from_a_peer(members: Members) -> None:
     machine = members.clone("new")
     with running(members.clone("donor")) as node:
         with node.offer() as donor:
@@ -189,7 +189,7 @@ def rewrite(node: Running, peer: Running, number: int) -> None:
     repair_segment(node.log, segment, lambda lo, hi: peer.log.read(lo, hi, 1 << 20), len)
 
 
-def test_the_padding_of_a_repair_is_not_copied_as_an_entry(members: Members) -> None:
+def test_log_copy_detects_corruption_in_the_padding_of_a_repaired_segment(members: Members) -> None:
     with running(members.clone("donor")) as node, running(members.clone("other")) as peer:
         rewrite(node, peer, 1)
         with node.offer() as donor:
@@ -199,7 +199,7 @@ def test_the_padding_of_a_repair_is_not_copied_as_an_entry(members: Members) -> 
                 fetch(members.clone("new"), donor)
 
 
-def test_entries_that_one_donor_had_purged_come_from_the_next(members: Members) -> None:
+def test_interrupted_log_copy_fetches_purged_entries_from_a_second_donor(members: Members) -> None:
     machine = members.clone("new")
     with running(members.clone("donor")) as node, running(members.clone("other")) as peer:
         node.log.truncate_before(node.log.closed_segments()[1][1] - 1)
@@ -210,7 +210,9 @@ def test_entries_that_one_donor_had_purged_come_from_the_next(members: Members) 
             assert members.finish("new", machine, donor).outcome == "up"
 
 
-def test_a_copied_segment_never_supplies_the_vote(members: Members) -> None:
+def test_log_copy_missing_its_last_segment_refuses_to_start_with_the_donors_raft_vote(
+    members: Members,
+) -> None:
     machine = members.clone("new")
     with running(members.clone("donor")) as node, node.offer() as donor:
         fetch(machine, donor)
@@ -232,7 +234,9 @@ def grow(node: Running, entries: list[Entry], last: int, rng: random.Random) -> 
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_overlapping_segments_take_their_space_once(tmp_path: Path, seed: int) -> None:
+def test_resumed_log_copy_stores_overlapping_segments_without_duplicate_disk_usage(
+    tmp_path: Path, seed: int
+) -> None:
     """The donor's log also grows, and may be packed, between two attempts."""
     rng = random.Random(seed)
     entries = [Entry(1 + n // 900, n, data=rng.randbytes(20)) for n in range(1, 4000)]

@@ -12,12 +12,12 @@ from tests.failover_search.world import Rules
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda each: each.name)
-def test_no_two_faults_break_an_invariant(scenario):
+def test_failover_model_keeps_its_invariants_under_any_two_faults(scenario):
     violations = Search(scenario).run(faults=scenario.faults_in_test).violations
     assert not violations, "\n".join(map(str, violations.values()))
 
 
-def test_a_guard_that_never_opens_a_restarted_source_yields_a_short_counterexample():
+def test_model_checker_finds_short_counterexample_if_restarted_source_stays_read_only():
     def tend(*arguments):
         do = rule.tend(*arguments)
         return rule.Do.WATCH if do is rule.Do.OPEN else do
@@ -29,6 +29,6 @@ def test_a_guard_that_never_opens_a_restarted_source_yields_a_short_counterexamp
 
 
 @pytest.mark.parametrize("mutant", list(about_suspects()), ids=lambda each: each.text)
-def test_each_rule_about_suspect_servers_is_needed_for_an_invariant(mutant):
+def test_removing_any_suspect_server_rule_makes_the_model_checker_find_a_violation(mutant):
     scenarios = (replace(each, rules=mutant.rules) for each in SCENARIOS if each.has_sightings)
     assert any(Search(each, stops_at_first=True).run(faults=1).violations for each in scenarios)

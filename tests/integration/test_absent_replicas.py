@@ -42,7 +42,7 @@ def attach(replica: MySQLServer, node: KingbusNode) -> None:
     replica.start_replica()
 
 
-def test_a_refused_replica_is_shown_until_it_is_back_or_forgotten(
+def test_status_lists_a_refused_replica_until_it_reconnects_or_is_forgotten(
     world: World, modern: Installation
 ) -> None:
     """One that was never attached and lacks what is purged, then one that is ahead."""

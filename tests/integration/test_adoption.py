@@ -17,7 +17,9 @@ HOUR = 3600
 
 
 @both
-def test_a_delayed_replica_of_an_intermediate_keeps_its_only_channel(world: World, name: str):
+def test_adopting_delayed_replica_of_an_intermediate_primary_keeps_a_single_channel(
+    world: World, name: str
+):
     scene = Scene(world, name)
     middle = scene.replica_of(scene.source)
     replica = scene.replica_of(middle)
@@ -42,7 +44,9 @@ def test_a_delayed_replica_of_an_intermediate_keeps_its_only_channel(world: Worl
 
 
 @both
-def test_a_backlog_that_the_relay_cannot_send_is_kept(world: World, name: str):
+def test_adoption_is_refused_if_it_would_discard_relay_logs_the_relay_cannot_resend(
+    world: World, name: str
+):
     scene = Scene(world, name)
     replica = scene.replica_of(scene.source)
     scene.delay(replica, HOUR)
@@ -59,7 +63,9 @@ def test_a_backlog_that_the_relay_cannot_send_is_kept(world: World, name: str):
 
 
 @both
-def test_a_replica_with_other_transactions_is_attached_with_no_promote(world: World, name: str):
+def test_replica_with_foreign_gtids_can_be_adopted_with_the_no_promote_option(
+    world: World, name: str
+):
     scene = Scene(world, name, extra=["loose_gtid_strict_mode=OFF"])
     replica, other = scene.replica_of(scene.source), scene.server("loose_gtid_domain_id=5")
     other.execute("CREATE DATABASE crm")
@@ -96,7 +102,9 @@ def test_a_replica_with_other_transactions_is_attached_with_no_promote(world: Wo
 
 
 @both
-def test_an_intermediate_with_tables_of_its_own_is_not_cut_off(world: World, name: str):
+def test_adoption_is_refused_if_replica_depends_on_tables_of_an_intermediate_primary(
+    world: World, name: str
+):
     scene = Scene(world, name, extra=["loose_gtid_strict_mode=OFF"])
     middle = scene.replica_of(scene.source)
     replica = scene.replica_of(middle)
@@ -106,7 +114,7 @@ def test_an_intermediate_with_tables_of_its_own_is_not_cut_off(world: World, nam
     scene.refuses(replica, "--no-promote", because="would no longer be updated: bank.reports")
 
 
-def test_a_delayed_mariadb_replica_by_file_position_skips_nothing(world: World):
+def test_adopting_delayed_file_position_mariadb_replica_skips_no_transactions(world: World):
     """When its receiver connects, MariaDB sets `gtid_slave_pos` to what has been received."""
     scene = Scene(world, MARIADB)
     replica = scene.replica_of(
@@ -125,7 +133,7 @@ def test_a_delayed_mariadb_replica_by_file_position_skips_nothing(world: World):
     scene.await_balance(replica)
 
 
-def test_a_mysql_replica_by_file_position_is_moved_unless_its_gtids_have_holes(world: World):
+def test_file_position_mysql_replica_is_adopted_unless_its_gtid_set_has_holes(world: World):
     scene = Scene(world, MYSQL_9)
     replica = scene.replica_of(scene.source)
     scene.start_relay()
@@ -146,7 +154,9 @@ def test_a_mysql_replica_by_file_position_is_moved_unless_its_gtids_have_holes(w
 
 
 @pytest.mark.parametrize("by_gtid", [True, False])
-def test_mysql_5_7_with_only_one_channel_keeps_its_password_if_refused(world: World, by_gtid: bool):
+def test_refused_adoption_keeps_the_replication_password_of_a_mysql_5_7_replica(
+    world: World, by_gtid: bool
+):
     scene = Scene(world, MYSQL_57)
     place = {} if by_gtid else {"auto_position": False, "file": scene.source.binlog_files()[0]}
     files = ("master_info_repository=FILE", "relay_log_info_repository=FILE")
@@ -164,7 +174,7 @@ def test_mysql_5_7_with_only_one_channel_keeps_its_password_if_refused(world: Wo
 
 
 @both
-def test_an_account_that_may_not_record_the_server_changes_nothing(world: World, name: str):
+def test_instance_add_with_a_read_only_token_leaves_the_replica_unchanged(world: World, name: str):
     scene = Scene(world, name)
     replica = scene.replica_of(scene.source)
     scene.start_relay()
@@ -187,7 +197,7 @@ def test_an_account_that_may_not_record_the_server_changes_nothing(world: World,
     scene.await_balance(replica)
 
 
-def test_the_channel_is_pointed_back_if_the_applier_fails_after_the_move(world: World):
+def test_adoption_restores_the_original_source_if_the_sql_thread_fails(world: World):
     scene = Scene(world, MYSQL_9)
     replica = scene.replica_of(scene.source)
     scene.start_relay()
@@ -202,7 +212,9 @@ def test_the_channel_is_pointed_back_if_the_applier_fails_after_the_move(world: 
     scene.await_balance(replica)
 
 
-def test_two_channels_of_the_relay_have_replicas_with_the_same_server_id(world: World):
+def test_adoption_creates_a_new_user_if_another_channel_has_the_same_replica_server_id(
+    world: World,
+):
     scene = Scene(world, MARIADB)
     replica = scene.replica_of(scene.source)
     scene.start_relay()
@@ -218,7 +230,7 @@ def test_two_channels_of_the_relay_have_replicas_with_the_same_server_id(world: 
 
 
 @both
-def test_the_trial_login_does_not_break_the_channel_of_a_semi_sync_replica(world: World, name: str):
+def test_adoption_login_check_does_not_break_a_semi_sync_replica(world: World, name: str):
     plugins = ["plugin_load_add=semisync_source.so;semisync_replica.so"]
     scene = Scene(world, name, extra=[] if name == MARIADB else plugins)
     word = "slave" if scene.is_mariadb else "replica"
@@ -233,7 +245,7 @@ def test_the_trial_login_does_not_break_the_channel_of_a_semi_sync_replica(world
     scene.await_balance(replica)
 
 
-def test_a_local_transaction_is_refused_where_strict_mode_would_stop_the_applier(world: World):
+def test_adoption_refuses_mariadb_replica_with_local_transaction_in_gtid_strict_mode(world: World):
     scene = Scene(world, MARIADB)
     replica = scene.replica_of(scene.source)
     scene.start_relay()

@@ -26,7 +26,9 @@ LOGIN = {"user": LISTENER_USER, "password": LISTENER_PASSWORD}
 
 
 @mysql_56_is_thorough
-def test_a_new_replica_begins_with_the_archive(world: World, installation: Installation) -> None:
+def test_new_replica_reads_purged_binlogs_from_the_s3_archive(
+    world: World, installation: Installation
+) -> None:
     """From the oldest file on, which no disk has any more, through any member, and over a change of
     leader; the store was away for a while, and nothing of its keys is in a log."""
     compression = "none" if installation.version >= (8,) else "zstd"
@@ -156,7 +158,9 @@ def found_in(bucket: Path) -> dict[str, bytes]:
     }
 
 
-def test_the_open_file_is_archived_too(world: World, modern: Installation) -> None:
+def test_active_binlog_is_archived_within_seconds_despite_leader_failures(
+    world: World, modern: Installation
+) -> None:
     """Seconds after it was written, while leaders die and files close. So the loss of all nodes
     costs seconds; and a source that is quiet does not make the archive look old."""
     server = S3Server(world.directory).start()
@@ -209,7 +213,7 @@ def test_the_open_file_is_archived_too(world: World, modern: Installation) -> No
         assert_same_binlog(stored, source.binlog_path(name), is_open=name == list(found)[-1])
 
 
-def test_a_store_that_hangs_does_not_hold_up_the_stop(world: World) -> None:
+def test_unresponsive_s3_endpoint_does_not_block_node_shutdown(world: World) -> None:
     """It takes connections and never answers; a node with such an archive ends in time."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         archive = {

@@ -112,7 +112,7 @@ def test_plain_compressed_and_encrypted_members_serve_the_same_binlogs(
             assert secret.key.hex().encode() not in data, path
 
 
-def test_a_log_of_small_entries_is_compressed(
+def test_existing_raft_log_of_small_entries_is_compressed_in_the_background(
     world: World, modern: Installation, tmp_path: Path
 ) -> None:
     """In the background and with the present settings; the node then sends what the source does."""

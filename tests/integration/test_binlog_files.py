@@ -14,7 +14,9 @@ pytestmark = pytest.mark.mysql
 
 
 @mysql_56_is_thorough
-def test_files_are_identical_on_every_node(world: World, installation: Installation) -> None:
+def test_binlog_files_are_identical_on_all_nodes_after_restarts_and_crashes(
+    world: World, installation: Installation
+) -> None:
     """Files closed while the relay was down, while its leader died, by the source's restart and by
     its crash are all identical on all nodes, one that joined afterwards included."""
     source, cluster = world.relayed(installation)

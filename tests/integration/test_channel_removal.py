@@ -52,7 +52,9 @@ def assert_nothing_stored(cluster: KingbusCluster) -> None:
             store.close()
 
 
-def test_a_removed_channel_is_gone_on_every_member(world: World, modern: Installation) -> None:
+def test_channel_removal_deletes_the_channel_on_every_member(
+    world: World, modern: Installation
+) -> None:
     """Also on one that was down. Its replica is told why it stops, and the same name gives another
     channel at once, which the replica can follow."""
     source = world.server(modern, "source", server_id=1)
@@ -141,7 +143,7 @@ def change_while_one_dies(cluster: KingbusCluster, method: str, killed: KingbusN
 @pytest.mark.parametrize(
     "times", [3, pytest.param(100, marks=[pytest.mark.thorough, pytest.mark.timeout(1800)])]
 )
-def test_channels_come_and_go_while_nodes_die(
+def test_adding_and_removing_channels_during_node_crashes_leaves_no_data_behind(
     world: World, modern: Installation, times: int
 ) -> None:
     """Each time another node is killed, the leader too, while the channel is added or removed. Each

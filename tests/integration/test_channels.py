@@ -240,7 +240,7 @@ def test_a_failure_in_one_channel_does_not_affect_the_other(
     assert "no such channel: three" in unknown.stderr
 
 
-def test_a_configured_channel_is_there_at_the_first_start(
+def test_channel_from_the_config_file_is_created_at_first_start(
     world: World, modern: Installation
 ) -> None:
     """Source and listener too, and a port that is taken costs no other channel anything. Later the

@@ -156,7 +156,9 @@ def saved_keys(report: dict[str, Any], table: str) -> list[int]:
 
 
 @flavors
-def test_a_backfill_stops_both_commands_until_it_is_accepted(world: World, installed) -> None:
+def test_undo_and_recovery_refuse_a_dependent_backfill_without_accept_dependent(
+    world: World, installed
+) -> None:
     site, mistakes = Site(world, installed(), list(DEPENDENT)), []
     for table, (column, statements) in DEPENDENT.items():
         mistakes += [gtid := site.play(table, statements)]
@@ -175,7 +177,9 @@ def test_a_backfill_stops_both_commands_until_it_is_accepted(world: World, insta
 
 
 @flavors
-def test_only_a_bulk_update_makes_the_result_inexact(world: World, installed) -> None:
+def test_recovery_is_reported_inexact_after_a_bulk_update_but_not_a_harmless_one(
+    world: World, installed
+) -> None:
     site = Site(world, installed(), ["harmless", "bulk"])
     harmless = site.play("harmless", HARMLESS)
     end = last_gtid(site.source, site.source.gtid_executed())
@@ -203,7 +207,9 @@ def test_only_a_bulk_update_makes_the_result_inexact(world: World, installed) ->
 
 
 @flavors
-def test_a_swap_that_skips_or_fills_a_column_is_refused(world: World, installed) -> None:
+def test_undo_refuses_a_gh_ost_table_swap_that_skipped_or_backfilled_a_column(
+    world: World, installed
+) -> None:
     site = Site(world, installed(), ["whole", "skipped", "filled"])
     for table, columns, refusal in (
         ("whole", "id, total, note, 0", None),
@@ -222,7 +228,7 @@ def test_a_swap_that_skips_or_fills_a_column_is_refused(world: World, installed)
 
 
 @flavors
-def test_recovery_without_a_delete_on_a_keyless_table_is_reported_as_inexact(
+def test_recovery_that_skips_a_delete_on_a_keyless_table_is_reported_inexact(
     world: World, installed
 ) -> None:
     site = Site(world, installed(), [])
@@ -262,7 +268,7 @@ def test_a_trigger_on_the_checksum_table_stops_a_recovery_of_one_table(world: Wo
     assert "fires a trigger on percona.checksums" in report["refused"]
 
 
-def test_the_manual_copies_a_table_back_on_mariadb(world: World) -> None:
+def test_documented_dump_commands_copy_a_recovered_table_back_on_mariadb(world: World) -> None:
     source, restored = (
         world.server(mariadb(), name, server_id=at) for at, name in enumerate("ab", 1)
     )

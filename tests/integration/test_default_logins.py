@@ -32,7 +32,7 @@ def certificate_of(node: KingbusNode) -> bytes:
         return shown
 
 
-def test_all_nodes_show_one_certificate(world: World) -> None:
+def test_all_nodes_present_the_same_tls_certificate_to_replicas(world: World) -> None:
     """Who joins, too, and a node that comes up again and finds no leader."""
     cluster = world.cluster(count=3)
     cluster.start_listeners()

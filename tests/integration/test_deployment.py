@@ -25,7 +25,7 @@ def programs() -> None:
         skips.lacks(str(error))
 
 
-def test_compose_understands_its_file() -> None:
+def test_docker_compose_config_accepts_the_compose_file_and_requires_both_passwords() -> None:
     """With both passwords; without them it says which one is missing."""
     command = [installations.of_containers("docker-compose"), "-f", "conf/compose.yaml", "config"]
 
@@ -44,7 +44,7 @@ def test_compose_understands_its_file() -> None:
     assert "the password that replicas will use" in told(KINGBUS_SOURCE_PASSWORD="a").stderr
 
 
-def test_kubernetes_takes_the_manifest(tmp_path: Path) -> None:
+def test_kubernetes_api_server_accepts_the_manifest(tmp_path: Path) -> None:
     """By the commands of the page about installation, also where pods are restricted, and again."""
     page = block(text_of("install"), "In Kubernetes", "sh").replace("\\\n", " ")
     for name in ("source.password", "replica.password"):

@@ -45,7 +45,7 @@ class Guarded:
 
 
 @pytest.mark.parametrize(("name", "restarts_guard"), [(MYSQL_9, False), (MARIADB, True)])
-def test_a_guard_that_was_left_running_does_not_promote(
+def test_guard_does_not_fail_over_after_emergency_exit_disabled_semi_sync(
     world: World, name: str, restarts_guard: bool
 ) -> None:
     with ExitStack() as stack:
@@ -65,7 +65,9 @@ def test_a_guard_that_was_left_running_does_not_promote(
         assert not site.pair.write(site.candidate)
 
 
-def test_a_guard_promotes_after_an_outage_in_which_it_saw_the_source_die(world: World) -> None:
+def test_guard_fails_over_once_the_relay_returns_if_the_source_died_during_the_outage(
+    world: World,
+) -> None:
     with ExitStack() as stack:
         site = Guarded(world, MARIADB, stack)
         site.node.kill9()

@@ -84,7 +84,9 @@ def test_closed_and_open_binlogs_are_archived_encrypted(
         assert f"files/{names[-2]}: block 143 is not what was archived" in done.stdout
 
 
-def test_a_lost_former_key_costs_only_its_own_files(world: World, modern: Installation) -> None:
+def test_losing_an_old_archive_key_affects_only_files_encrypted_with_that_key(
+    world: World, modern: Installation
+) -> None:
     (place := world.directory / "archive").mkdir()
     old, new = ClusterSecret.generate(), ClusterSecret.generate()
     old.store(key_file := world.directory / "archive.key")

@@ -17,7 +17,9 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_replica_on_a_follower_equals_the_source(world: World, installation: Installation) -> None:
+def test_replica_of_a_follower_node_has_the_same_data_as_the_source(
+    world: World, installation: Installation
+) -> None:
     """Small, large and giant transactions reach a replica that asks a follower, all of them."""
     source, cluster = world.relayed(installation)
     replica = attach(world, installation, cluster.followers()[0], server_id=2)
@@ -115,7 +117,9 @@ def test_common_server_versions_replicate_through_a_leader_failure(world: World,
 
 
 @mysql_56_is_thorough
-def test_cluster_goes_on_after_a_full_stop(world: World, installation: Installation) -> None:
+def test_replication_resumes_automatically_after_a_full_cluster_restart(
+    world: World, installation: Installation
+) -> None:
     """All nodes stopped and started: receiver and listeners go on without being told."""
     source, cluster = world.relayed(installation)
     replica = attach(world, installation, cluster.nodes[1], server_id=2)

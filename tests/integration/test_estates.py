@@ -40,7 +40,7 @@ def pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
 @pytest.mark.parametrize(
     "seeds", [MARIADB_SEEDS, pytest.param(MYSQL_SEEDS, marks=pytest.mark.thorough)]
 )
-def test_replicas_end_equal_to_the_source(
+def test_replicas_match_the_source_after_random_failover_scenarios(
     pool: Pool, tmp_path: Path, seeds: tuple[int, ...]
 ) -> None:
     """Several seeds in one test share their servers, also when tests run side by side."""
@@ -51,7 +51,9 @@ def test_replicas_end_equal_to_the_source(
 
 @pytest.mark.mysql
 @pytest.mark.thorough
-def test_a_standby_with_an_empty_binary_log_takes_over(pool: Pool, tmp_path: Path) -> None:
+def test_failover_to_a_restored_standby_with_an_empty_binlog_succeeds(
+    pool: Pool, tmp_path: Path
+) -> None:
     outcome = perform(RESTORED_STANDBY, pool, tmp_path / "drill")
 
     assert not outcome.violation
@@ -94,7 +96,7 @@ def test_a_standby_with_both_histories_of_a_source_is_refused(pool: Pool, tmp_pa
 
 
 @pytest.mark.mysql
-def test_a_changed_row_behind_equal_gtids_is_a_violation(
+def test_drill_checker_detects_differing_rows_despite_equal_gtid_sets(
     pool: Pool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def change_row(fate: Fate, step: Step) -> None:
@@ -110,7 +112,7 @@ def test_a_changed_row_behind_equal_gtids_is_a_violation(
     assert perform(drill, pool, tmp_path / "drill").violation.startswith("OK, but")
 
 
-def test_advice_is_parsed_in_the_format_in_which_it_is_printed() -> None:
+def test_drill_parser_extracts_kingbus_commands_from_printed_advice() -> None:
     text = (
         "Wait: kingbus source failover --to 10.0.0.2:3306 --wait 120s. Or `kingbus source start`,"
         " (kingbus replica sql), or: kingbus source give-up 0-1-7..9. If they do no harm: kingbus"

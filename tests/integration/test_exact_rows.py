@@ -14,7 +14,7 @@ from tests.support.round_trips import Trips
 from tests.support.world import World
 
 
-def test_values_come_back_exactly(world: World, modern: Installation) -> None:
+def test_column_values_of_every_type_round_trip_exactly(world: World, modern: Installation) -> None:
     trips = Trips(world.server(modern, "server", server_id=1))
     for type_, values in _cases(trips):
         trips.check(type_, values)

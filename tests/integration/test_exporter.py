@@ -12,7 +12,9 @@ from tests.support.world import World
 pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
 
 
-def test_the_default_collectors_succeed(world: World, modern: Installation) -> None:
+def test_mysqld_exporter_default_collectors_succeed_against_the_relay(
+    world: World, modern: Installation
+) -> None:
     try:
         command = installations.mysqld_exporter()
     except installations.MissingServerError as error:

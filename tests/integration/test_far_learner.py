@@ -26,7 +26,7 @@ def may_make_links() -> bool:
     return made and Path("/dev/net/tun").exists()
 
 
-def test_a_far_learner_gets_everything_while_the_load_goes_on(modern: Installation) -> None:
+def test_learner_on_a_slow_lossy_link_catches_up_under_write_load(modern: Installation) -> None:
     """80 ms each way and every two hundredth packet lost, in either direction: it catches up with
     what was there before, follows what is written meanwhile, and the leader stays.
 

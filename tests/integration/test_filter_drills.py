@@ -9,9 +9,13 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_a_mysql_replica_gets_its_tables_and_no_more(world: World, modern: Installation) -> None:
+def test_filtered_mysql_replica_receives_only_the_selected_tables(
+    world: World, modern: Installation
+) -> None:
     drills.perform(world, modern, seed=2)
 
 
-def test_a_mariadb_replica_gets_its_tables_and_no_more(world: World, mariadb: Installation) -> None:
+def test_filtered_mariadb_replica_receives_only_the_selected_tables(
+    world: World, mariadb: Installation
+) -> None:
     drills.perform(world, mariadb, seed=2)

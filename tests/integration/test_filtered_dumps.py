@@ -176,7 +176,9 @@ def test_a_replica_keeps_its_place_and_gets_past_a_refusal(
 
 
 @pytest.mark.thorough
-def test_a_dump_knows_earlier_triggers_on_a_checksum_table(world: World) -> None:
+def test_filtered_dump_detects_a_checksum_table_trigger_created_before_the_dump(
+    world: World,
+) -> None:
     source = world.server(servers.mariadb(), "source", server_id=1, extra=("binlog_format=ROW",))
     replica = world.server(servers.mariadb(), "replica", server_id=2)
     node = _relay(world, source, "mariadb").nodes[0]
@@ -205,7 +207,7 @@ def test_a_dump_knows_earlier_triggers_on_a_checksum_table(world: World) -> None
 
 
 @pytest.mark.thorough
-def test_a_dump_starts_anywhere_in_a_transaction_of_many_batches(world: World) -> None:
+def test_filtered_dump_can_start_at_any_position_inside_a_large_transaction(world: World) -> None:
     source = world.server(servers.modern(), "source", server_id=1)
     for database in ("shop", "other"):
         source.execute(f"CREATE DATABASE {database}")
@@ -251,7 +253,7 @@ def test_a_dump_starts_anywhere_in_a_transaction_of_many_batches(world: World) -
 @pytest.mark.thorough
 @pytest.mark.parametrize("by_gtid", [True, False])
 @pytest.mark.parametrize("flavor", ["old", MYSQL_57, "mariadb"])
-def test_memory_tables_are_emptied_after_a_restart(
+def test_filtered_dump_forwards_the_memory_table_truncation_after_a_source_restart(
     world: World, flavor: str, by_gtid: bool
 ) -> None:
     """The same text from a client runs triggers, and so ends the dump."""

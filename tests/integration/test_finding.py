@@ -175,7 +175,9 @@ def test_find_lists_all_changes_of_a_table_from_a_node_or_the_archive(
 
 
 @mysql_56_is_thorough
-def test_no_transaction_is_missed(world: World, installation: Installation) -> None:
+def test_find_lists_every_kind_of_transaction_once_at_its_binlog_position(
+    world: World, installation: Installation
+) -> None:
     """Every kind that a source can log is found once, where SHOW BINLOG EVENTS has it."""
     source = world.server(installation, "source", server_id=1, extra=["local_infile=ON"])
     cluster = world.cluster(count=1)

@@ -22,7 +22,7 @@ TOO_LATE = "closes with attached replicas"
 @pytest.mark.parametrize(
     "count", [2, pytest.param(20, marks=[pytest.mark.thorough, pytest.mark.timeout(1800)])]
 )
-def test_replicas_follow_the_nodes_untouched(
+def test_replicas_switch_nodes_automatically_on_node_restart_removal_and_crash(
     world: World, modern: Installation, count: int
 ) -> None:
     """Under load, a rolling restart, a node that is removed and one that is killed."""
@@ -67,7 +67,9 @@ def test_replicas_follow_the_nodes_untouched(
         assert replica.checksums() == source.checksums()
 
 
-def test_replicas_get_what_is_stored_without_a_majority(world: World, modern: Installation) -> None:
+def test_last_surviving_node_serves_stored_binlogs_to_replicas_without_quorum(
+    world: World, modern: Installation
+) -> None:
     """The last node of three sends a replica on at first, and then serves it."""
     source, cluster = world.relayed(modern)
     replica = world.server(modern, "replica", server_id=10, extra=SMALL)

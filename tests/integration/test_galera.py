@@ -126,7 +126,9 @@ def test_the_relay_fails_over_to_another_galera_node(world: World, mariadb: Inst
     assert replica.replica_errors() == []
 
 
-def test_nodes_that_number_differently_are_not_joined(world: World, mariadb: Installation) -> None:
+def test_relay_refuses_failover_between_galera_nodes_with_different_gtid_numbering(
+    world: World, mariadb: Installation
+) -> None:
     """Without wsrep_gtid_mode, one local statement shifts a node's numbers. A direct replica would
     skip a transaction of the other node without an error."""
     galera = GaleraCluster(world, mariadb, gtid_mode=False)

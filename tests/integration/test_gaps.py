@@ -62,7 +62,7 @@ def test_gtids_added_to_gtid_purged_at_the_source_can_be_accepted_as_a_gap(
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_a_stray_transaction_is_shown_and_given_up(
+def test_transaction_only_on_the_old_source_is_reported_and_can_be_discarded(
     world: World, request: pytest.FixtureRequest, flavor: str
 ) -> None:
     """A replica that has it keeps it. A copy of the new source and a recovery do without it."""

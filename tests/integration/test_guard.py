@@ -56,7 +56,9 @@ def test_a_killed_source_is_replaced_and_rejoined_though_a_guard_dies(tmp_path: 
 
 
 @pytest.mark.thorough
-def test_only_a_source_that_a_majority_cannot_reach_is_replaced(tmp_path: Path) -> None:
+def test_guard_fails_over_only_if_a_majority_of_nodes_cannot_reach_the_source(
+    tmp_path: Path,
+) -> None:
     with _site("mysql", tmp_path) as site:
         # If one node still reached the source, it could take over as the leader instead.
         cut_off = Fault(flavor="mysql", kind=faults.MAJORITY, nodes=(0, 1, 2))

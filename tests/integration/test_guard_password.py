@@ -27,7 +27,7 @@ pytestmark = pytest.mark.mysql
 OPERATOR = ("ben", "of-the-operator")
 
 
-def test_a_guard_follows_approvals_and_priorities(world: World) -> None:
+def test_guard_chooses_failover_candidates_by_approval_and_priority(world: World) -> None:
     estate = Estate(world, servers.mariadb(), nodes=1)
     node, log = estate.cluster.leader(), world.directory / "guard.log"
     first, second = map(address, estate.replicas)
@@ -76,7 +76,7 @@ def test_a_guard_follows_approvals_and_priorities(world: World) -> None:
         assert not stranger.has(ADMIN_PASSWORD)
 
 
-def test_a_source_that_the_role_operate_names_is_not_approved(world: World) -> None:
+def test_source_set_by_an_operate_role_user_is_not_automatically_approved(world: World) -> None:
     cluster = world.cluster(count=1)
     node = cluster.leader()
     node.ask("POST", "/users", {"name": OPERATOR[0], "role": "operate", "password": OPERATOR[1]})
@@ -122,7 +122,7 @@ def test_no_command_sends_the_password_to_an_unverified_server(world: World, has
         assert not stranger.has(ADMIN_PASSWORD)
 
 
-def test_a_server_with_another_certificate_is_not_taken_for_dead(world: World) -> None:
+def test_guard_does_not_treat_a_tls_certificate_mismatch_as_a_dead_server(world: World) -> None:
     files = server_certificates.write(world.directory)
     other = server_certificates.write(world.directory, "other")
     tls = ("ssl", f"ssl_ca={files.ca}", f"ssl_cert={files.cert}", f"ssl_key={files.key}")

@@ -89,7 +89,9 @@ def test_guards_handle_servers_restarted_with_the_option_file_of_another_role(
         assert not source.value(f"SELECT @@{prefix}_enabled")
 
 
-def test_replicas_lose_their_only_node_and_then_the_source(world: World) -> None:
+def test_guard_fails_over_after_replicas_lose_their_relay_node_and_then_the_source(
+    world: World,
+) -> None:
     estate = Estate(world, servers.mariadb())
     old, (new, other), log = estate.source, estate.replicas, world.directory / "guard.log"
 

@@ -109,7 +109,9 @@ def test_a_cluster_is_restored_from_its_archive(world: World, modern: Installati
 @pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:'db' is deprecated")
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_the_printed_steps_bring_back_commits_and_every_replica(world: World, name: str) -> None:
+def test_printed_restore_steps_unblock_commits_and_reconnect_all_replicas(
+    world: World, name: str
+) -> None:
     """Nothing is in the configuration, commits wait, and readers are ahead of the archive."""
     pair = Pair(world, name)
     source, (node,), (verifying,) = pair.source, pair.cluster.nodes, pair.replicas

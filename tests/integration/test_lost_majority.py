@@ -21,7 +21,9 @@ def own_uuid(node: KingbusNode) -> object:
     return node.receiver_status()["syncer_uuid"]
 
 
-def test_a_survivor_goes_on_as_a_new_cluster(world: World, modern: Installation) -> None:
+def test_sole_surviving_member_can_be_recovered_as_a_new_cluster(
+    world: World, modern: Installation
+) -> None:
     """It keeps what it has, pulls on from there, serves under the same server uuid, and new members
     join it; a replica that was attached gets everything once, and an old member is refused."""
     source = world.server(modern, "source", server_id=1)

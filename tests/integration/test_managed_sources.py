@@ -45,7 +45,7 @@ def follow_fixed_list(replica: MySQLServer, cluster: KingbusCluster, first: King
     replica.start_replica()
 
 
-def test_a_replica_follows_nodes_that_die_join_and_leave(
+def test_replica_failover_source_list_tracks_nodes_that_die_join_and_leave(
     world: World, modern: Installation
 ) -> None:
     """It was told one node, by the statements that the command prints."""

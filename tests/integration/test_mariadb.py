@@ -99,7 +99,9 @@ def settled_end(source: MySQLServer) -> tuple[str, int]:
     return source.binlog_position()
 
 
-def test_replicas_of_both_kinds_equal_the_source(world: World, mariadb: Installation) -> None:
+def test_gtid_and_file_position_mariadb_replicas_match_source_after_leader_failure(
+    world: World, mariadb: Installation
+) -> None:
     """By GTID on one node, by file and position and with a certificate on another, while the leader
     is killed and comes back; files that were closed meanwhile are the source's on every node."""
     source, cluster = begin(world, mariadb)
@@ -151,7 +153,7 @@ def test_replicas_of_both_kinds_equal_the_source(world: World, mariadb: Installa
     assert_equal(by_gtid, source)
 
 
-def test_a_cluster_keeps_its_flavor(
+def test_cluster_refuses_to_mix_mysql_and_mariadb_sources(
     world: World, mariadb: Installation, modern: Installation
 ) -> None:
     """A source of the other flavor is refused with both named, before and after the first file."""
@@ -307,7 +309,7 @@ def assert_same(ours: list[bytes], theirs: list[bytes], what: object) -> None:
     assert len(ours) == len(theirs), what
 
 
-def test_older_clients_are_sent_what_a_source_sends_them(
+def test_mariadb_dump_matches_the_source_at_every_client_capability_level(
     world: World, mariadb: Installation
 ) -> None:
     """At each capability, with ANNOTATE_ROWS and without, by position and by GTID: byte for byte,

@@ -275,7 +275,9 @@ def test_out_of_order_mariadb_sequence_numbers_are_served_as_by_the_source(
     )
 
 
-def test_mariadb_binlog_reads_across_a_failover(world: World, mariadb: Installation) -> None:
+def test_mariadb_binlog_events_can_be_read_across_a_source_failover(
+    world: World, mariadb: Installation
+) -> None:
     """The new source's file has a gap where it holds what the relay had already."""
     old, cluster = relayed(world, mariadb, flavor="mariadb")
     node, first = cluster.leader(), old.binlog_files()[-1]

@@ -47,7 +47,7 @@ def grant(server: MySQLServer, unknown: dict[str, str]) -> None:
     server.execute(statement.replace("this user", REPLICATION_USER))
 
 
-def test_a_mysql_server_is_checked_before_it_is_stored(
+def test_source_check_reports_mysql_privileges_settings_and_binlog_retention(
     world: World, modern: Installation, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The user's right, the settings with what to do, and RDS's own retention."""
@@ -101,7 +101,7 @@ def test_a_mysql_server_is_checked_before_it_is_stored(
     assert (code, found["gtid_mode"]["value"]) == (1, "OFF_PERMISSIVE")
 
 
-def test_a_mariadb_server_is_checked_before_it_is_stored(
+def test_source_check_reports_mariadb_privileges_and_settings(
     world: World, mariadb: Installation, capsys: Captured
 ) -> None:
     server = world.server(mariadb, "source", server_id=11)
@@ -128,7 +128,7 @@ def candidates(node: KingbusNode) -> dict[str, dict[str, Any]]:
     return {each["mysql_addr"]: each for each in node.get("/binlog/syncer/candidates")}
 
 
-def test_a_replica_that_is_behind_becomes_the_source(
+def test_failover_waits_for_a_lagging_replica_to_catch_up_before_switching(
     world: World, modern: Installation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The source is lost while the replica is late. One command waits until the replica has
@@ -175,7 +175,7 @@ def test_a_replica_that_is_behind_becomes_the_source(
     cluster.wait_for_gtids(late.gtid_executed(), late)
 
 
-def test_a_direct_replica_a_minute_behind_becomes_the_source(
+def test_failover_catches_up_a_lagging_direct_replica_from_the_relay(
     world: World, modern: Installation
 ) -> None:
     """Only the relay has what it lacks. One command attaches it, waits and changes the source."""
@@ -214,7 +214,7 @@ def test_a_direct_replica_a_minute_behind_becomes_the_source(
 
 
 @pytest.mark.thorough
-def test_the_wait_goes_on_when_the_member_that_is_asked_dies(
+def test_failover_command_keeps_waiting_when_the_contacted_node_dies(
     world: World, modern: Installation, capsys: Captured
 ) -> None:
     """It is the leader, too."""

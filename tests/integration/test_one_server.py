@@ -195,7 +195,7 @@ def rows_of_the_manual() -> set[str]:
 
 
 @pytest.mark.parametrize("server", [modern, mariadb])
-def test_the_relay_acts_as_a_single_server_before_and_after_a_failover(
+def test_relay_looks_like_a_single_mysql_server_before_and_after_failover(
     world: World, server: Any
 ) -> None:
     installation: Installation = server()

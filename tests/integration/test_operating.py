@@ -61,7 +61,9 @@ def hand_over(cluster: KingbusCluster, node: KingbusNode) -> None:
     wait_for(leads, what=f"{node.name} to lead", explain=cluster.logs)
 
 
-def test_stopped_receiver_stays_stopped(world: World, modern: Installation) -> None:
+def test_stopped_receiver_stays_stopped_across_leader_change_and_restart(
+    world: World, modern: Installation
+) -> None:
     """A stop survives a change of the leader and a restart of all; a start then continues."""
     source = begin(world, modern)
     cluster = world.cluster()

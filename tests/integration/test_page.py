@@ -108,7 +108,9 @@ def purge_what_it_needs(page: Page, source: MySQLServer, node: KingbusNode) -> N
     page.see("1 cut off", "what it needs is purged")
 
 
-def test_a_token_is_asked_for(world: World, tmp_path) -> None:
+def test_status_page_requires_a_token_and_offers_only_permitted_actions(
+    world: World, tmp_path
+) -> None:
     """The page has no facts without it, and offers nothing that its holder may not do."""
     token, read_token = tmp_path / "token", tmp_path / "read-token"
     for file in (token, read_token):

@@ -52,7 +52,7 @@ def scene(
         world.end()
 
 
-def test_the_session_has_the_clients_settings(scene: Scene) -> None:
+def test_forwarded_queries_use_the_clients_session_settings(scene: Scene) -> None:
     with scene.connect(database="shop", charset="latin1", client_flag=CLIENT.FOUND_ROWS) as client:
         rows(client, "SET @mine = 7, wait_timeout = 777")
         rows(client, "SET @master_binlog_checksum = @@global.binlog_checksum")
@@ -72,7 +72,7 @@ def encoded(client: Any, sql: str) -> tuple[list[bytes], list[bytes]]:
 
 
 @pytest.mark.parametrize("name", ["utf16", "utf16le", "utf32", "ucs2", "latin1", "binary", "NULL"])
-def test_results_come_in_the_character_set_that_was_set(scene: Scene, name: str) -> None:
+def test_query_results_use_the_clients_character_set_results(scene: Scene, name: str) -> None:
     scene.wait_relayed()
     at_source = {"port": scene.source.port, "user": "reader", "password": SOURCE_PASSWORD}
     with (
@@ -120,7 +120,7 @@ def test_session_settings_are_deferred_until_the_source_accepts_the_login(scene:
         assert rows(client, query)[0] == ("é", 7, 777, 0, "CRC32")
 
 
-def test_the_relay_answers_for_its_connection_and_guards_the_log(scene: Scene) -> None:
+def test_query_forwarding_blocks_statements_that_modify_the_sources_binlog(scene: Scene) -> None:
     with scene.connect(local_infile=True, ssl_disabled=True) as client:
         assert rows(client, "SHOW SESSION STATUS LIKE 'Ssl_version'") == [("Ssl_version", "")]
         before = scene.source.binlog_files()
@@ -138,7 +138,7 @@ def test_the_relay_answers_for_its_connection_and_guards_the_log(scene: Scene) -
             client._read_packet()
 
 
-def test_answers_of_any_size_keep_their_order(scene: Scene) -> None:
+def test_pipelined_local_and_forwarded_queries_return_results_in_order(scene: Scene) -> None:
     size = 17 << 20
     statements = f"SELECT REPEAT('x', {size})", "SHOW REPLICAS", "SELECT MIN(id) FROM t"
     with scene.connect(database="shop") as client:
@@ -153,7 +153,9 @@ def test_answers_of_any_size_keep_their_order(scene: Scene) -> None:
         assert rows(client, f"SELECT LENGTH('{'x' * filling}')") == [(filling,)]
 
 
-def test_prepared_statements_cursors_and_field_lists(scene: Scene) -> None:
+def test_query_forwarding_supports_prepared_statements_cursors_and_field_lists(
+    scene: Scene,
+) -> None:
     with scene.connect(database="shop") as client:
         status = prepare(client, "SHOW MASTER STATUS")
         query = prepare(client, "SELECT id FROM t WHERE name = ?")
@@ -206,7 +208,9 @@ def test_a_chunk_is_bracketed_by_the_sources_positions(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("running", ["", "SELECT BENCHMARK(100000000000, SHA2(RAND(), 256))"])
-def test_a_dead_client_leaves_no_lock(scene: Scene, running: str) -> None:
+def test_client_disconnect_closes_its_source_session_and_releases_locks(
+    scene: Scene, running: str
+) -> None:
     client = scene.connect()
     rows(client, "FLUSH TABLES WITH READ LOCK")
     if running:
@@ -238,7 +242,7 @@ def test_kill_accepts_both_the_handshake_id_and_the_connection_id_at_the_source(
         wait_for(lambda: len(scene.sessions()) == 1, what="only the other session is left")
 
 
-def test_a_user_with_a_table_filter_is_shown_no_events(scene: Scene) -> None:
+def test_show_binlog_events_is_refused_for_a_user_with_a_table_filter(scene: Scene) -> None:
     scene.create_user("some", "--tables", "shop.t")
     with scene.connect("some") as client:
         rows(client, "PREPARE s FROM 'SELECT 1'")
@@ -246,7 +250,9 @@ def test_a_user_with_a_table_filter_is_shown_no_events(scene: Scene) -> None:
             assert "--tables" in refusal(client, sql)
 
 
-def test_queries_by_a_user_without_queries_as_are_refused_with_a_hint(scene: Scene) -> None:
+def test_query_forwarding_without_a_mapped_source_account_is_refused_with_a_hint(
+    scene: Scene,
+) -> None:
     with scene.connect_plainly() as client:
         for sql in (
             "SHOW DATABASES",
@@ -275,7 +281,7 @@ def test_the_mysql_client_gets_the_same_output_from_relay_and_source(
 
 
 @pytest.mark.thorough
-def test_a_relay_by_position_gives_no_gtids(world: World) -> None:
+def test_show_master_status_has_no_gtids_in_file_position_mode(world: World) -> None:
     scene = make_scene(world, modern(), mode="position")
     with scene.connect() as client:
         assert rows(client, "SHOW MASTER STATUS") == [(*scene.source.binlog_position(), "", "", "")]

@@ -33,7 +33,7 @@ def warnings(node: KingbusNode) -> str:
     return "\n".join(node.status()["warnings"])
 
 
-def test_changed_password_files_count_without_an_interruption(
+def test_changed_password_files_take_effect_without_interrupting_replication(
     world: World, modern: Installation
 ) -> None:
     """The steps of the manual, with the source's two passwords. What is typed later stays."""

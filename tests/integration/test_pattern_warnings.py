@@ -8,7 +8,7 @@ from tests.support.world import World
 pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
 
 
-def test_patterns_are_compared_with_the_log_or_the_source(
+def test_table_filter_patterns_that_match_no_known_table_cause_a_warning(
     world: World, installation: Installation
 ) -> None:
     source, cluster = world.relayed(installation, count=1)

@@ -260,7 +260,9 @@ def without_free_connections(server: MySQLServer) -> Iterator[None]:
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB, MYSQL_80, MYSQL_57])
-def test_a_switchover_away_from_a_busy_source(world: World, name: str) -> None:
+def test_switchover_kills_long_writes_only_on_request_and_moves_scheduled_events(
+    world: World, name: str
+) -> None:
     """It ends a long write only when told to, also at a full server. Scheduled events move."""
     estate = estate_of(world, name, nodes=1)
     old, new = estate.source, estate.replicas[0]
@@ -337,7 +339,9 @@ def test_promotion_needs_accept_loss_if_the_source_died_with_semi_sync_off(
 
 
 @thorough
-def test_a_source_outlasts_its_timeout_only_if_it_is_cut_off(world: World) -> None:
+def test_semi_sync_timeout_implies_possible_loss_after_a_partition_but_not_a_crash(
+    world: World,
+) -> None:
     """A crash is seen at once, however late the operator comes. Silence may hide commits."""
     estate = estate_of(world, MARIADB, nodes=1)
     node = estate.cluster.leader()
@@ -365,7 +369,9 @@ def test_a_source_outlasts_its_timeout_only_if_it_is_cut_off(world: World) -> No
     assert (refused.returncode, "--accept-loss" in refused.stderr) == (1, True), refused
 
 
-def test_a_fence_confirms_no_commit_whose_query_was_killed(world: World) -> None:
+def test_fencing_does_not_confirm_a_semi_sync_commit_interrupted_by_kill_query(
+    world: World,
+) -> None:
     """A driver's timeout sends KILL QUERY, which leaves the commit in its group."""
     server = world.server(servers.mariadb(), "db", server_id=1)
     server.execute("CREATE TABLE test.t (id INT PRIMARY KEY)")

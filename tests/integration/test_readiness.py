@@ -61,7 +61,9 @@ def state_of(server: MySQLServer) -> object:
 @pytest.mark.parametrize(
     "name", [MARIADB, *(pytest.param(e, marks=thorough) for e in (MYSQL_9, MYSQL_80, MYSQL_57))]
 )
-def test_the_printed_lines_and_grants_make_a_site_ready(world: World, name: str) -> None:
+def test_suggested_settings_and_grants_make_servers_pass_the_readiness_check(
+    world: World, name: str
+) -> None:
     named = {MYSQL_9: servers.modern, MARIADB: servers.mariadb}
     installation = named[name]() if name in named else servers.release(name)
     untidy = ["binlog_row_image=MINIMAL", "sync_binlog=0", "innodb_flush_log_at_trx_commit=2"]

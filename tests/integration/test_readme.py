@@ -30,7 +30,9 @@ def replaced(text: str, ports: dict[int, int]) -> str:
     return re.sub(r"(?<=[:=])\d{4}\b", lambda found: str(ports[int(found.group())]), text)
 
 
-def test_quick_start(world: World, modern: Installation) -> None:
+def test_readme_quick_start_replicates_a_row_through_three_nodes(
+    world: World, modern: Installation
+) -> None:
     """Three nodes, receiver and listener started as written; a row written arrives at a replica."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)

@@ -10,7 +10,9 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_temporary_tables_outlive_a_reconnection(world: World, modern: Installation) -> None:
+def test_replica_keeps_temporary_tables_when_the_relay_reconnects_to_the_source(
+    world: World, modern: Installation
+) -> None:
     """With statements in the log they are the replica's own until the source starts again."""
     source = world.server(modern, "source", server_id=1, extra=["binlog_format=STATEMENT"])
     cluster = world.cluster(count=1)
@@ -46,7 +48,7 @@ def test_temporary_tables_outlive_a_reconnection(world: World, modern: Installat
     )
 
 
-def test_a_replica_that_knows_all_nodes_moves_to_another(
+def test_mysql_connection_failover_moves_a_replica_to_another_relay_node(
     world: World, modern: Installation
 ) -> None:
     """By MySQL's own connection failover, as the quickstart sets it up."""

@@ -46,7 +46,7 @@ def facts(node: KingbusNode, recovery: dict[str, Any], *questions: str) -> list[
         return found
 
 
-def test_a_server_gets_all_before_the_mistake_and_nothing_after(
+def test_point_in_time_recovery_stops_exactly_before_the_bad_transaction(
     world: World, modern: Installation
 ) -> None:
     """The leader is killed under it, the source goes on, and every node starts again."""
@@ -103,7 +103,7 @@ def test_a_server_gets_all_before_the_mistake_and_nothing_after(
     assert leader.get("/recoveries") == []
 
 
-def test_recovery_of_a_mariadb_server_stops_before_the_mistake(
+def test_mariadb_point_in_time_recovery_stops_before_the_bad_transaction(
     world: World, mariadb: Installation
 ) -> None:
     """By its own GTID position."""

@@ -32,7 +32,7 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_a_dropped_table_is_left_out(world: World) -> None:
+def test_recovery_skips_a_drop_table_and_applies_all_later_transactions(world: World) -> None:
     """Everything after the mistake is there, and the table, too.
 
     The log begins in the archive, and the leader dies meanwhile. Servers that must not be touched
@@ -144,7 +144,7 @@ def test_a_backup_of_a_promoted_mariadb_needs_its_gtids_given_explicitly(
         checks.check(facts, names_backup=False)
 
 
-def test_old_binary_logs_are_not_taken_for_what_was_restored(
+def test_recovery_does_not_count_leftover_binlogs_as_restored_transactions(
     world: World, modern: Installation
 ) -> None:
     """MySQL counts everything in them as executed, and so a recovery would leave it out."""
@@ -165,7 +165,7 @@ def test_old_binary_logs_are_not_taken_for_what_was_restored(
         checks.check_matches_backup(facts, had, end=end, claimed=None)
 
 
-def test_mariadb_is_recovered_to_the_moment_before_the_mistake(world: World) -> None:
+def test_mariadb_backup_is_rolled_forward_to_just_before_the_bad_transaction(world: World) -> None:
     """From a backup by mariadb-backup, through listeners that require TLS."""
     perform(
         world,
@@ -182,7 +182,9 @@ def test_mariadb_is_recovered_to_the_moment_before_the_mistake(world: World) -> 
 
 
 @pytest.mark.parametrize("flavor", ["mariadb", pytest.param("mysql", marks=pytest.mark.thorough)])
-def test_applications_go_on_with_a_restored_server(world: World, flavor: str) -> None:
+def test_recovered_server_can_replace_the_source_and_skipped_gtids_stay_skipped(
+    world: World, flavor: str
+) -> None:
     """What depends on the mistake is refused, an XA transaction is named, and what was left out
     stays out of the next recovery."""
     installation = servers.mariadb() if flavor == "mariadb" else servers.modern()
@@ -236,7 +238,7 @@ def recovered(node: KingbusNode, server: MySQLServer, *options: str) -> str:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_a_job_is_left_out(world: World, flavor: str) -> None:
+def test_recovery_skips_thousands_of_transactions_of_a_batch_job(world: World, flavor: str) -> None:
     """Its set is packed. A second server leaves it out with the statements of `begin`."""
     is_mysql, runs = flavor == "mysql", 4000
     installation = servers.modern() if is_mysql else servers.mariadb()

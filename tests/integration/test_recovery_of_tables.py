@@ -107,7 +107,7 @@ def printed(pattern: str, text: str) -> str:
 
 
 @pytest.mark.parametrize("flavor", ["modern", pytest.param("mariadb", marks=pytest.mark.thorough)])
-def test_one_schema_comes_back_from_the_archive(world: World, flavor: str) -> None:
+def test_recovery_restores_a_single_schema_from_the_archive(world: World, flavor: str) -> None:
     scene = Scene(world, flavor)
     backup = scene.restore()
     scene.write(
@@ -131,7 +131,9 @@ def test_one_schema_comes_back_from_the_archive(world: World, flavor: str) -> No
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("flavor", ["modern", "mariadb"])
-def test_a_dropped_table_comes_back_in_one_run(world: World, flavor: str) -> None:
+def test_recovery_restores_a_dropped_table_with_cascading_parents_in_one_run(
+    world: World, flavor: str
+) -> None:
     scene = Scene(world, flavor)
     child = "CREATE TABLE shop.{} (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES {} (id) {})"
     for name, parent, rule in (
@@ -158,7 +160,7 @@ def test_a_dropped_table_comes_back_in_one_run(world: World, flavor: str) -> Non
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("flavor", "name"), [("modern", "sales"), ("mariadb", "orders")])
-def test_tables_are_followed_through_renames(world: World, flavor: str, name: str) -> None:
+def test_table_recovery_follows_table_renames(world: World, flavor: str, name: str) -> None:
     scene = Scene(world, flavor)
     child = (
         "CREATE TABLE shop.{} (id INT KEY, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)"
@@ -194,7 +196,7 @@ def test_tables_are_followed_through_renames(world: World, flavor: str, name: st
 
 
 @pytest.mark.thorough
-def test_a_table_is_followed_through_other_schemas(world: World) -> None:
+def test_table_recovery_follows_renames_across_schemas(world: World) -> None:
     """Its former name is another table's today, which the copy must leave alone."""
     scene = Scene(world, "modern")
     backup = scene.restore()
@@ -219,7 +221,7 @@ def test_a_table_is_followed_through_other_schemas(world: World) -> None:
 
 
 @pytest.mark.thorough
-def test_a_dropped_schema_comes_back_with_its_history(world: World) -> None:
+def test_recovery_restores_a_dropped_schema_including_system_versioned_rows(world: World) -> None:
     scene = Scene(world, "mariadb")
     scene.write(
         "ALTER DATABASE shop COLLATE latin1_bin",
@@ -239,7 +241,7 @@ def test_a_dropped_schema_comes_back_with_its_history(world: World) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("flavor", ["modern", "mariadb"])
-def test_the_advice_works_as_printed(world: World, flavor: str) -> None:
+def test_hints_printed_by_a_refused_table_recovery_work_verbatim(world: World, flavor: str) -> None:
     scene = Scene(world, flavor)
     child = "CREATE TABLE shop.{} (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES crm.t (id) {})"
     scene.write(child.format("notes", "ON DELETE CASCADE"), child.format("bills", ""))
@@ -295,7 +297,7 @@ def test_the_advice_works_as_printed(world: World, flavor: str) -> None:
     ("flavor", "archived"),
     [("modern", "all"), ("modern", "prepare"), ("modern", "none"), ("mariadb", "all")],
 )
-def test_a_recovery_that_failed_without_the_only_option_continues_with_the_option(
+def test_failed_full_recovery_can_be_resumed_with_a_table_filter(
     world: World, flavor: str, archived: str
 ) -> None:
     """With a compressed protocol, and an XA transaction that is open from one run to the next."""
@@ -327,7 +329,7 @@ def test_a_recovery_that_failed_without_the_only_option_continues_with_the_optio
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("flavor", ["old", "mariadb"])
-def test_case_is_ignored_if_the_source_ignores_it(world: World, flavor: str) -> None:
+def test_table_recovery_honors_lower_case_table_names(world: World, flavor: str) -> None:
     """From an empty server: the tables are all created on the way."""
     scene, backup = Scene(world, flavor, "lower_case_table_names=1"), "--backup-gtids ''"
     last = scene.write(
@@ -341,7 +343,7 @@ def test_case_is_ignored_if_the_source_ignores_it(world: World, flavor: str) -> 
 
 
 @pytest.mark.thorough
-def test_a_server_is_attached_by_hand(world: World) -> None:
+def test_recover_begin_serves_selected_tables_to_a_manually_attached_server(world: World) -> None:
     scene = Scene(world, "modern", "binlog_transaction_compression=ON")
     scene.write(
         "CREATE TABLE shop.child (id INT, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)"
@@ -374,7 +376,7 @@ def test_a_server_is_attached_by_hand(world: World) -> None:
 
 
 @pytest.mark.thorough
-def test_a_relay_that_was_restored_needs_no_source(world: World) -> None:
+def test_table_recovery_works_from_a_restored_relay_without_a_source(world: World) -> None:
     scene = Scene(world, "modern")
     backup = scene.restore()
     last = scene.write("UPDATE shop.t a JOIN crm.t b USING (id) SET a.v = 7, b.v = 8")
@@ -399,7 +401,9 @@ def test_a_relay_that_was_restored_needs_no_source(world: World) -> None:
 
 
 @pytest.mark.thorough
-def test_a_cascade_that_is_added_after_the_backup_needs_its_tables(world: World) -> None:
+def test_table_recovery_requires_parents_of_a_cascading_key_added_after_the_backup(
+    world: World,
+) -> None:
     """One of them is old, and one is created on the way with a key of its own."""
     scene = Scene(world, "mariadb")
     scene.write("CREATE TABLE crm.old (id INT PRIMARY KEY)", "INSERT INTO crm.old VALUES (1), (2)")

@@ -203,7 +203,9 @@ def test_hints_for_gtid_holes_reloaded_backups_and_memory_tables_work(world: Wor
     assert scene.restored.checksums() == scene.source.checksums()
 
 
-def test_a_hole_is_filled_only_if_rows_show_it(world: World) -> None:
+def test_recovery_fills_a_gtid_hole_only_if_rows_show_the_transaction_is_missing(
+    world: World,
+) -> None:
     """The server is like a parallel replica that has passed a transaction."""
     scene = Scene(world, "mysql")
     scene.write(
@@ -239,7 +241,9 @@ def test_a_hole_is_filled_only_if_rows_show_it(world: World) -> None:
 
 
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_tables_without_a_key_or_transactions_are_compared(world: World, flavor: str) -> None:
+def test_recovery_checks_backup_rows_of_keyless_and_myisam_tables(
+    world: World, flavor: str
+) -> None:
     scene = Scene(world, flavor)
     scene.write(
         "CREATE DATABASE shop",
@@ -273,7 +277,7 @@ def test_tables_without_a_key_or_transactions_are_compared(world: World, flavor:
     assert scene.restored.checksums() == scene.source.checksums()
 
 
-def test_the_empty_myisam_tables_of_a_clone_are_named(world: World) -> None:
+def test_recovery_warns_that_clone_left_myisam_tables_empty(world: World) -> None:
     scene = Scene(world, "mysql")
     scene.write(
         "CREATE DATABASE shop",
@@ -290,7 +294,9 @@ def test_the_empty_myisam_tables_of_a_clone_are_named(world: World) -> None:
     assert scene.restored.checksums() == scene.source.checksums() | {"shop.old": (0, 0)}
 
 
-def test_the_mistake_is_compared_with_the_result(world: World) -> None:
+def test_recovery_checks_the_restored_server_for_effects_of_the_bad_transaction(
+    world: World,
+) -> None:
     """Dumps that ran across DDL, and a change of keys that is left out."""
     scene, plain = Scene(world, "mysql"), world.directory / "plain"
     scene.write(
@@ -436,7 +442,7 @@ def test_recovery_makes_no_claim_about_rows_that_it_cannot_check(world: World) -
     assert "has reached" in scene.recover("--backup-gtids", end, "--without", mistake).stdout
 
 
-def test_mariadb_gets_past_the_lost_rows_of_a_memory_table(world: World) -> None:
+def test_mariadb_recovery_hint_resolves_lost_memory_table_rows(world: World) -> None:
     scene = Scene(world, "mariadb")
     scene.write(
         "CREATE DATABASE shop",

@@ -188,7 +188,9 @@ def rebuilds(pair: Pair, old: MySQLServer, printed: str) -> None:
 
 
 @pytest.mark.parametrize("name", [pytest.param(MYSQL_9, marks=thorough), MARIADB, *OTHERS])
-def test_a_rewind_is_exact_or_a_rebuild_is_printed(world: World, name: str) -> None:
+def test_rejoin_rewinds_the_old_source_exactly_or_prints_rebuild_steps(
+    world: World, name: str
+) -> None:
     pair = with_schema(world, name)
     old = pair.stray(*EXACT)
     with old.connect() as administrator:
@@ -207,7 +209,9 @@ def test_a_rewind_is_exact_or_a_rebuild_is_printed(world: World, name: str) -> N
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB, MYSQL_80, MYSQL_57])
-def test_nothing_changes_where_a_rewind_cannot_be_exact(world: World, name: str) -> None:
+def test_rejoin_refuses_an_inexact_rewind_and_leaves_the_server_unchanged(
+    world: World, name: str
+) -> None:
     pair = with_schema(world, name)
     for why, statements in INEXACT.items():
         old = pair.stray(*statements)
@@ -248,7 +252,7 @@ def dies(pair: Pair, old: MySQLServer, after: str) -> bool:
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_a_killed_rewind_is_repeated(world: World, name: str) -> None:
+def test_rewind_killed_at_any_step_can_be_rerun(world: World, name: str) -> None:
     pair = with_schema(world, name)
     own = ("UPDATE parent SET stock = stock + 1", "INSERT keyless VALUES (5, 'e')")
     for step in itertools.count(1):
@@ -269,7 +273,9 @@ def test_a_killed_rewind_is_repeated(world: World, name: str) -> None:
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_a_fence_confirms_no_commit_of_administrators(world: World, name: str) -> None:
+def test_fencing_does_not_confirm_waiting_semi_sync_commits_of_admin_sessions(
+    world: World, name: str
+) -> None:
     pair = Pair(world, name)
     pair.check()
     old = pair.source

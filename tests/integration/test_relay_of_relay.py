@@ -121,7 +121,7 @@ def tier_uuid(node: KingbusNode) -> str:
     return str(node.receiver_status()["source_uuid"])
 
 
-def test_a_whole_first_tier_that_restarts_is_pulled_from_again(
+def test_downstream_relay_resumes_after_all_upstream_relay_nodes_restart(
     world: World, modern: Installation
 ) -> None:
     """All its nodes killed at once: what comes back first may lack, for a moment, what was pulled

@@ -32,7 +32,9 @@ def flip(path: Path, at: int) -> None:
         file.write(bytes([byte ^ 4]))
 
 
-def test_damage_is_found_named_and_repaired(world: World, modern: Installation) -> None:
+def test_log_corruption_is_found_by_scrub_and_fixed_by_storage_repair(
+    world: World, modern: Installation
+) -> None:
     """`cluster scrub` on the running cluster, `storage verify` and `repair` on the stopped node."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)

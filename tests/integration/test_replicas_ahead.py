@@ -87,7 +87,7 @@ def test_replicas_moved_to_a_lagging_relay_wait_for_it(
 
 
 @pytest.mark.parametrize("unreceived", [pytest.param(0, marks=pytest.mark.thorough), 3])
-def test_a_former_mariadb_primary_is_attached_as_printed(
+def test_printed_statements_attach_a_former_mariadb_primary_as_a_replica(
     world: World, mariadb: Installation, unreceived: int
 ) -> None:
     """It goes on, or stops at what the relay never received. The same statements leave the position

@@ -38,7 +38,9 @@ def commits(node: KingbusNode, user: str, file: str = "", at: int = 4) -> list[t
         return [(stream.log_file, stream.log_pos) for _ in stream]
 
 
-def test_checkpoints_rise_and_stay_valid(world: World, modern: Installation) -> None:
+def test_binlog_file_names_keep_increasing_and_checkpoints_stay_valid_after_failover(
+    world: World, modern: Installation
+) -> None:
     (world.directory / "archive").mkdir()
     old, cluster = world.relayed(modern, count=1, archive={"to": str(world.directory / "archive")})
     node = cluster.leader()

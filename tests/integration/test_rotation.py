@@ -76,7 +76,7 @@ def never_refused(*logins: Callable[[], object]) -> Iterator[None]:
     assert [error for error in results if error is not None] == []
 
 
-def test_key_and_certificates_change_under_load(
+def test_key_and_certificate_rotation_under_load_does_not_interrupt_replication(
     world: World, modern: Installation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also for a member that was down meanwhile: no dump ends, no login is refused, no

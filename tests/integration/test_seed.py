@@ -129,7 +129,7 @@ def test_a_server_seeded_from_a_suspect_donor_is_suspect_too(world: World, name:
     assert (f"{address(pair.source)} to {address(new)}" in output, suspect) == (True, None)
 
 
-def test_no_candidate_is_copied_from_a_replica_that_lacks_a_table(world: World) -> None:
+def test_seed_refuses_a_donor_replica_that_is_missing_a_table(world: World) -> None:
     pair = Pair(world, MYSQL_9)
     write(pair.source, "CREATE TABLE customers (id INT PRIMARY KEY)", "INSERT customers VALUES (1)")
     pair.check()
@@ -152,7 +152,7 @@ def test_no_candidate_is_copied_from_a_replica_that_lacks_a_table(world: World) 
 
 
 @thorough
-def test_a_killed_seed_is_repeated(world: World) -> None:
+def test_seed_killed_at_any_step_can_be_rerun(world: World) -> None:
     pair = Pair(world, MYSQL_9)
     server = pair.stray("CREATE TABLE own (id INT PRIMARY KEY)")
     words = ["instance", "seed", address(server), *login(pair)]

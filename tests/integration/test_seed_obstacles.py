@@ -45,7 +45,7 @@ def setting(server: MySQLServer, name: str, value: object) -> Iterator[None]:
     server.execute(f"SET GLOBAL {name} = %s", before)
 
 
-def test_a_replica_that_cannot_clone_goes_on_replicating(world: World) -> None:
+def test_refused_seed_leaves_the_replica_replicating(world: World) -> None:
     pair = Pair(world, MYSQL_9)
     pair.check()
     (replica,) = pair.replicas
@@ -58,7 +58,7 @@ def test_a_replica_that_cannot_clone_goes_on_replicating(world: World) -> None:
 
 
 @pytest.mark.thorough
-def test_obstacles_that_clone_would_notice_too_late_are_found(world: World) -> None:
+def test_seed_detects_clone_incompatibilities_before_erasing_data(world: World) -> None:
     pair = Pair(world, MYSQL_9)
     pair.check()
     (replica,), source = pair.replicas, pair.source
@@ -78,7 +78,9 @@ def test_obstacles_that_clone_would_notice_too_late_are_found(world: World) -> N
     pair.check_replica(replica)
 
 
-def test_the_script_checks_first_and_ignores_other_logins_in_option_files(world: World) -> None:
+def test_mariadb_seed_script_runs_prechecks_and_ignores_option_file_credentials(
+    world: World,
+) -> None:
     pair = Pair(world, MARIADB)
     write(pair.source, *(f"CREATE TABLE t{number} (id INT PRIMARY KEY)" for number in range(70)))
     pair.check()

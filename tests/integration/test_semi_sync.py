@@ -151,7 +151,9 @@ def test_a_source_waiting_for_semi_sync_continues_with_the_next_leader(
     wait_acknowledging(cluster, spelling, source)
 
 
-def test_a_leader_that_stops_wakes_the_source_for_the_next_one(world: World) -> None:
+def test_stopping_leader_wakes_the_sources_semi_sync_thread_for_the_next_leader(
+    world: World,
+) -> None:
     """MySQL would read the next one's acknowledgements only a second after the connection ended."""
     spelling = new_names()
     source = world.server(
@@ -171,7 +173,9 @@ def test_a_leader_that_stops_wakes_the_source_for_the_next_one(world: World) -> 
     assert spelling.of_source(source, "no_tx") == "0"
 
 
-def test_without_a_majority_nothing_is_acknowledged(world: World, spelling: Spelling) -> None:
+def test_semi_sync_commits_are_not_acknowledged_without_raft_quorum(
+    world: World, spelling: Spelling
+) -> None:
     """The leader alone has the transaction: its commit does not return, as long as nobody else has
     it; it does once a majority is there again, and is in it."""
     # The transaction must reach the leader within this time after the followers' end.

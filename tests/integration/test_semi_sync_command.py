@@ -66,7 +66,7 @@ class Lone(Pair):
         *(pytest.param(each, marks=pytest.mark.thorough) for each in (MARIADB, MYSQL_80, MYSQL_57)),
     ],
 )
-def test_semi_sync_is_switched_while_applications_write(world: World, name: str) -> None:
+def test_semi_sync_can_be_enabled_and_disabled_under_write_load(world: World, name: str) -> None:
     estate = Lone(world, name)
     source, node = estate.source, estate.cluster.leader()
     estate.switch_under_writes("off")

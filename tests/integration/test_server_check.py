@@ -36,7 +36,9 @@ def failed_steps(report: Any) -> dict[str, str]:
     "kind",
     ["modern", *(pytest.param(each, marks=pytest.mark.thorough) for each in ("mariadb", "old"))],
 )
-def test_the_newest_transaction_is_read(world: World, kind: str) -> None:
+def test_server_check_reads_the_latest_transaction_through_the_listener(
+    world: World, kind: str
+) -> None:
     source = world.server(getattr(servers, kind)(), "source", server_id=1)
     cluster = world.cluster(count=1)
     node = cluster.leader()
@@ -70,7 +72,7 @@ def test_the_newest_transaction_is_read(world: World, kind: str) -> None:
 
 
 @pytest.mark.thorough
-def test_a_member_that_hangs_or_is_down_fails(world: World, modern: Installation) -> None:
+def test_server_check_fails_for_a_hung_or_dead_member(world: World, modern: Installation) -> None:
     source, cluster = world.relayed(modern, lasting_leader=True)
     cluster.wait_for_gtids(source.gtid_executed(), source)
     asked, lost = cluster.followers()
@@ -81,7 +83,9 @@ def test_a_member_that_hangs_or_is_down_fails(world: World, modern: Installation
     assert failed_steps(check(asked)) == {lost.name: "port"}
 
 
-def test_the_example_survives_the_loss_of_its_node(world: World, modern: Installation) -> None:
+def test_example_binlog_consumer_resumes_on_another_node_after_a_crash(
+    world: World, modern: Installation
+) -> None:
     source, cluster = world.relayed(modern, lasting_leader=True)
     source.execute("CREATE DATABASE crm")
     source.execute("CREATE TABLE crm.t (id INT PRIMARY KEY)")

@@ -71,7 +71,7 @@ def test_query_results_are_complete_despite_restrictive_global_settings(
         assert target.status().server_id == 5
 
 
-def test_a_server_without_grant_tables_hides_nothing(world: World) -> None:
+def test_server_status_is_readable_with_skip_grant_tables(world: World) -> None:
     """Operators start a restored server so when they lack its passwords."""
     server = world.server(mariadb(), "server", server_id=5)
     server.stop()
@@ -89,7 +89,7 @@ def promoting(port: int, user: str) -> "contextlib.closing[Server]":
     return contextlib.closing(server)
 
 
-def test_a_hidden_group_is_not_taken_for_none(world: World) -> None:
+def test_missing_privileges_do_not_hide_group_replication_membership(world: World) -> None:
     """Nor are persisted variables. The advice works at a sealed server, and logs nothing."""
     extra = ["plugin_load_add=group_replication.so"]
     extra.append(f"loose-group_replication_group_name={groups.GROUP}")
@@ -107,7 +107,7 @@ def test_a_hidden_group_is_not_taken_for_none(world: World) -> None:
     assert "super_read_only" in state.guards & state.persisted
 
 
-def test_a_server_with_old_tls_is_reached(world: World) -> None:
+def test_client_connects_to_a_server_that_supports_only_tls_1_1(world: World) -> None:
     certificate, key = world.directory / "cert.pem", world.directory / "key.pem"
     secret = rsa.generate_private_key(public_exponent=65537, key_size=2048)
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "old")])

@@ -17,7 +17,9 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_replica_follows_its_source_directly(world: World, installation: Installation) -> None:
+def test_replica_attached_directly_to_the_source_ends_with_the_same_data(
+    world: World, installation: Installation
+) -> None:
     """A replica attached to the source, with no relay between, ends equal to it."""
     source = world.server(installation, "source", server_id=1)
     workload.make_tables(source)
@@ -33,7 +35,9 @@ def test_replica_follows_its_source_directly(world: World, installation: Install
     assert replica.replica_errors() == []
 
 
-def test_raw_reader_finds_no_fault_in_a_source(world: World, installation: Installation) -> None:
+def test_raw_dump_reader_accepts_the_stream_of_a_real_mysql_source(
+    world: World, installation: Installation
+) -> None:
     """The reader's own rules hold for what a real source sends, in both kinds of dump."""
     source = world.server(installation, "source", server_id=1)
     workload.make_tables(source)
@@ -54,7 +58,9 @@ def test_raw_reader_finds_no_fault_in_a_source(world: World, installation: Insta
         assert one.join().transactions == [f"{uuid}:11"]
 
 
-def test_raw_reader_notices_half_a_transaction(world: World, modern: Installation) -> None:
+def test_raw_dump_reader_detects_a_truncated_transaction(
+    world: World, modern: Installation
+) -> None:
     """Cut inside a transaction that a source sends by itself, the reader holds a part of it."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
@@ -73,7 +79,9 @@ def test_raw_reader_notices_half_a_transaction(world: World, modern: Installatio
         assert giant in reader.join().transactions
 
 
-def test_raw_files_equal_the_sources(world: World, installation: Installation) -> None:
+def test_mysqlbinlog_raw_output_equals_the_source_binlog_files(
+    world: World, installation: Installation
+) -> None:
     """What `mysqlbinlog --raw` reads from a source is its file; a changed byte is noticed."""
     source = world.server(installation, "source", server_id=1)
     workload.make_tables(source)

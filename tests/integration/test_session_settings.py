@@ -90,7 +90,7 @@ async def ask_as_receiver(server: MySQLServer) -> SourceInfo:
         pytest.param(partial(release, MYSQL_80), marks=pytest.mark.thorough, id=MYSQL_80),
     ],
 )
-def test_sessions_do_not_inherit_the_defaults_for_applications(
+def test_relay_sessions_override_global_defaults_such_as_sql_mode(
     world: World, installed: Callable[[], Installation]
 ) -> None:
     server = world.server(installed(), "server", server_id=5)

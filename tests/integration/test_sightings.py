@@ -23,7 +23,9 @@ SERVERS = {
 
 
 @pytest.mark.parametrize("name", SERVERS)
-def test_a_crash_is_found_behind_rotations_and_a_later_orderly_restart(world: World, name: str):
+def test_source_crash_is_detected_despite_later_binlog_rotations_and_a_clean_restart(
+    world: World, name: str
+):
     installation, lines = SERVERS[name]
     server = world.server(installation(), "db", server_id=1, extra=("sync_binlog=0", *lines))
     account = Account(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
@@ -49,7 +51,7 @@ def test_a_crash_is_found_behind_rotations_and_a_later_orderly_restart(world: Wo
     assert sighting(sighting(None).binlog).shutdown == "unproven"
 
 
-def test_an_orderly_shutdown_is_found_after_a_rewind_has_reset_the_binary_log(world: World):
+def test_clean_shutdown_is_detected_after_reset_master(world: World):
     server = world.server(servers.mariadb(), "db", server_id=1, extra=("sync_binlog=0",))
     account = Account(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
 

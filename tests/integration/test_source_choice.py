@@ -44,7 +44,7 @@ def code_of(node: KingbusNode, server: MySQLServer) -> str:
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_only_a_promoted_server_takes_over_and_the_old_one_is_watched(
+def test_relay_switches_only_to_a_promoted_standby_and_reports_old_source_writes(
     world: World, flavor: str
 ) -> None:
     """Neither a writable standby that replicates nor a read-only one that is stopped is taken while
@@ -83,7 +83,7 @@ def test_only_a_promoted_server_takes_over_and_the_old_one_is_watched(
 
 
 @pytest.mark.parametrize("flavor", [pytest.param("mysql", marks=pytest.mark.thorough), "mariadb"])
-def test_errant_and_stray_transactions_stop_a_failover_until_they_are_accepted(
+def test_errant_or_unreplicated_transactions_block_failover_until_accepted(
     world: World, flavor: str
 ) -> None:
     """The candidate is promoted and written to, so only their order tells the errant one apart."""
@@ -248,7 +248,7 @@ def test_commits_count_as_unsafe_after_a_timeout_or_while_another_replica_acks(
 
 
 @pytest.mark.parametrize("is_away", [False, pytest.param(True, marks=pytest.mark.thorough)])
-def test_a_mariadb_standby_that_logs_nothing_of_its_source_takes_over(
+def test_failover_works_to_a_mariadb_standby_without_log_slave_updates(
     world: World, mariadb: Installation, is_away: bool
 ) -> None:
     """That is MariaDB's default. What it has applied while the relay was away is a gap."""

@@ -227,7 +227,7 @@ def begin_with_lag(
     return old, new, cluster
 
 
-def test_a_failover_is_made_though_the_leader_dies_under_it(
+def test_source_failover_completes_although_the_raft_leader_dies_during_it(
     world: World, modern: Installation
 ) -> None:
     """The receiver stands still for the candidate that lags; the leader is killed meanwhile, and
@@ -259,7 +259,7 @@ def test_a_failover_is_made_though_the_leader_dies_under_it(
     cluster.wait_for_gtids(new.gtid_executed(), new)
 
 
-def test_a_failover_that_dies_with_the_member_that_was_asked_leaves_a_receiver_that_pulls(
+def test_receiver_resumes_from_the_old_source_if_the_leader_dies_mid_failover(
     world: World, modern: Installation
 ) -> None:
     """It was the leader, and waited for a candidate that lags. Nobody is left to do it: the next
@@ -394,7 +394,7 @@ def test_a_failover_loses_no_acknowledged_commit(world: World) -> None:
 
 
 @pytest.mark.parametrize("names", [new_names, pytest.param(old_names, marks=pytest.mark.thorough)])
-def test_the_new_source_waits_for_the_relay_and_for_its_next_leader(
+def test_semi_sync_commits_on_the_new_source_survive_failover_and_leader_change(
     world: World, names: Callable[[], Spelling]
 ) -> None:
     """In its first file the relay goes on by set, so what the source waits for is not sent again:

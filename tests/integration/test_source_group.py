@@ -111,7 +111,9 @@ def test_a_server_that_restarts_outside_the_group_is_not_chosen_as_source(
 
 
 @pytest.mark.thorough
-def test_the_role_that_an_operator_chose_is_followed(world: World, modern: Installation) -> None:
+def test_relay_follows_the_configured_group_role_across_primary_elections(
+    world: World, modern: Installation
+) -> None:
     """Through planned changes of the primary under load; a replica gets every transaction."""
     members = first, second, third = group(world, modern, 3)
     node = follow(world, members)
@@ -155,7 +157,7 @@ def test_the_role_that_an_operator_chose_is_followed(world: World, modern: Insta
 
 
 @pytest.mark.thorough
-def test_a_new_primary_that_waits_for_the_relay_is_taken(
+def test_relay_switches_to_a_new_group_primary_blocked_on_semi_sync(
     world: World, modern: Installation
 ) -> None:
     """With semi-sync it has not executed what the relay already has from a secondary."""
@@ -190,7 +192,7 @@ def test_a_new_primary_that_waits_for_the_relay_is_taken(
 
 
 @pytest.mark.thorough
-def test_the_primary_is_killed_again_and_again_under_load(
+def test_relay_loses_no_transaction_when_group_primaries_are_repeatedly_killed(
     world: World, modern: Installation
 ) -> None:
     """Each time the relay pulls from it. It finds the next primary by itself, and a replica of the
@@ -236,7 +238,7 @@ def is_primary(member: MySQLServer) -> bool:
 
 
 @pytest.mark.thorough
-def test_a_group_that_is_bootstrapped_from_a_stale_member_is_not_joined(
+def test_relay_refuses_a_group_bootstrapped_from_a_stale_member(
     world: World, modern: Installation
 ) -> None:
     """It writes other transactions under the same GTIDs, so that its set fits again."""

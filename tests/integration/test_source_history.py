@@ -59,7 +59,9 @@ def test_the_receiver_refuses_a_source_restored_from_an_older_copy(
 
 
 @BOTH
-def test_a_reset_under_a_running_receiver_is_noticed(world: World, flavor: str) -> None:
+def test_receiver_detects_reset_master_on_the_source_during_a_dump(
+    world: World, flavor: str
+) -> None:
     """The source goes on with the dump of the old file and sends nothing more. All that it had is
     lost, although it has some of the numbers again."""
     story = Story(world, flavor, is_copied=False)
@@ -71,7 +73,7 @@ def test_a_reset_under_a_running_receiver_is_noticed(world: World, flavor: str) 
 
 
 @pytest.mark.parametrize("sees_end", [True, False])
-def test_a_reset_without_gtids_is_noticed(
+def test_receiver_detects_reset_master_in_file_position_mode(
     world: World, modern: Installation, *, sees_end: bool
 ) -> None:
     """A dump by position does not show it either. Some users may not ask where the log ends."""
@@ -233,7 +235,7 @@ def test_transactions_that_a_promoted_replica_lacks_can_be_accepted_as_lost(
 
 
 @pytest.mark.thorough
-def test_a_standby_with_the_history_that_was_lost_is_refused(world: World) -> None:
+def test_failover_refuses_a_standby_holding_transactions_accepted_as_lost(world: World) -> None:
     """It has every GTID, and the relay no longer has the files that would show the difference."""
     story = Story(world, "mysql")
     stale = built_from(story.source, world, server_id=4)

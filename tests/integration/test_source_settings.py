@@ -51,7 +51,9 @@ def wait_served(cluster: KingbusCluster, name: str, value: str) -> None:
         )
 
 
-def test_gtids_are_switched_on_online(world: World, modern: Installation) -> None:
+def test_relay_follows_an_online_change_of_gtid_mode_to_on(
+    world: World, modern: Installation
+) -> None:
     """By the manual's steps, at a source that is pulled from by position: every node tells each,
     replicas go on and come back, and in the end the relay changes to GTIDs with all its files."""
     source = world.server(modern, "source", server_id=1, gtid=False)
@@ -143,7 +145,7 @@ def test_gtids_are_switched_on_online(world: World, modern: Installation) -> Non
 
 
 @pytest.mark.thorough
-def test_files_from_before_the_change_stay_usable_in_the_archive(
+def test_archived_binlogs_from_before_gtids_were_enabled_stay_usable(
     world: World, modern: Installation
 ) -> None:
     """They are served by position and restored, and a restored cluster knows of the change."""

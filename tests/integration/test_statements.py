@@ -465,7 +465,7 @@ def test_table_copy_tools_get_an_error_that_explains_the_relay(
 @pytest.mark.parametrize(
     ("same", "shapes"), [(SAME, SHAPES), (TOOLS, SHAPES_OF_TOOLS)], ids=["readers", "tools"]
 )
-def test_a_relay_answers_as_its_source(
+def test_relay_returns_the_same_statement_results_as_its_source(
     world: World, modern: Installation, same: tuple[str, ...], shapes: tuple[str, ...]
 ) -> None:
     """Columns, their types, rows and errors, statement by statement on one connection each."""

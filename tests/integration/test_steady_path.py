@@ -24,7 +24,7 @@ IN_A_CLUSTER = (*ALONE, "append", "acknowledge")
 ROUND = 20
 
 
-def test_a_transaction_stays_within_its_budget_of_calls(world: World) -> None:
+def test_function_calls_per_transaction_stay_within_the_performance_budget(world: World) -> None:
     """`scripts/bench count-calls --trace leader` shows each call."""
     for role, count in count_calls(world, rounds_max=60).items():
         assert count.is_steady, report(role, count)

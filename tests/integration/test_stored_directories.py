@@ -127,7 +127,7 @@ def test_what_was_stored_opens_whole_and_goes_on(world: World, archive: Path) ->
     assert closed.items() <= after.items()
 
 
-def test_a_database_lost_after_a_purge_is_rebuilt(world: World, archive: Path) -> None:
+def test_lost_state_database_is_rebuilt_after_a_binlog_purge(world: World, archive: Path) -> None:
     """From the log, and from what was kept when that was cut: sets, files, users and channels."""
     stored = Stored.unpack(archive, world.directory / "stored")
     node = stored.node()

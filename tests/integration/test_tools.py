@@ -214,7 +214,9 @@ def test_percona_toolkit_finds_the_replicas_of_every_node(world: World, flavor: 
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_default_search_for_replicas_is_not_delayed(world: World, flavor: str) -> None:
+def test_pt_online_schema_change_replica_discovery_is_not_slowed_by_the_relay(
+    world: World, flavor: str
+) -> None:
     """pt-online-schema-change tries the source's account at the relay after every chunk."""
     program = toolkit("pt-online-schema-change")
     source, cluster = relayed_shop(world, installation_of(flavor), nodes=1)
@@ -235,7 +237,7 @@ def test_a_default_search_for_replicas_is_not_delayed(world: World, flavor: str)
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_gh_ost_waits_for_whole_and_filtered_replicas(world: World, flavor: str) -> None:
+def test_gh_ost_throttles_on_lag_of_full_and_filtered_replicas(world: World, flavor: str) -> None:
     if not (program := os.environ.get("GH_OST")):
         skips.lacks("GH_OST does not name the program gh-ost")
     source, cluster = relayed_shop(world, installation_of(flavor), nodes=3)
@@ -282,7 +284,7 @@ def test_only_replicas_get_the_heartbeats_of_their_tables(
     assert "_ghc" not in log
 
 
-def test_a_relay_that_is_cut_off_shows_in_its_status_and_not_at_the_replica(
+def test_lost_source_connection_shows_in_relay_status_but_not_in_replica_status(
     world: World, modern: Installation
 ) -> None:
     source = world.server(modern, "source", server_id=1)
@@ -315,7 +317,9 @@ def test_a_relay_that_is_cut_off_shows_in_its_status_and_not_at_the_replica(
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_pt_heartbeat_shows_lag_while_the_relay_gets_nothing(world: World, flavor: str) -> None:
+def test_pt_heartbeat_shows_lag_while_the_relay_is_disconnected_from_the_source(
+    world: World, flavor: str
+) -> None:
     program = toolkit("pt-heartbeat")
     source, cluster = relayed_shop(world, installation_of(flavor), nodes=1)
     node = cluster.nodes[0]

@@ -32,7 +32,7 @@ def can_log_in(node: KingbusNode, user: str, password: str, *statements: str) ->
 @pytest.mark.parametrize(
     ("plugin", "is_own"), [("", False), ("", True), ("WITH caching_sha2_password", False)]
 )
-def test_the_old_password_is_valid_until_it_is_discarded(
+def test_old_password_stays_valid_until_discard_old_password(
     world: World, plugin: str, is_own: bool
 ) -> None:
     """For both plugins, for fast and full logins, and after a restart. Also for a user with which

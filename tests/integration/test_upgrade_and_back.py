@@ -25,7 +25,9 @@ OLD_VERSION = "3e3abc7"
 """A commit whose members know no TLS, tokens or new keys."""
 
 
-def test_one_member_is_upgraded_and_goes_back(world: World, modern: Installation) -> None:
+def test_single_member_can_be_upgraded_and_downgraded_under_load(
+    world: World, modern: Installation
+) -> None:
     """It leads meanwhile. What an older member would not understand is refused, with the reason,
     and leaves nothing behind.
     """
@@ -60,7 +62,7 @@ def test_one_member_is_upgraded_and_goes_back(world: World, modern: Installation
     cluster.wait_equal()
 
 
-def test_a_released_cluster_is_upgraded_as_the_manual_says(
+def test_documented_rolling_upgrade_works_from_the_previous_release(
     world: World, modern: Installation
 ) -> None:
     """In the order of `cluster upgrade-check`, under load, with a replica at each node. The first

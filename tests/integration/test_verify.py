@@ -122,7 +122,9 @@ def writing(scene: Comparison, *scripts: list[str]) -> Iterator[None]:
 
 
 @releases
-def test_the_smallest_difference_of_each_type_is_found(world: World, name: str, newer: str):
+def test_verify_detects_the_smallest_value_difference_in_each_column_type(
+    world: World, name: str, newer: str
+):
     scene = Comparison(world, name, newer=newer)
     values = VALUES + (VALUES_OF_MARIADB if scene.is_mariadb else VALUES_OF_MYSQL)
     for number, (kind, value, _) in enumerate(values):
@@ -158,7 +160,9 @@ def test_the_smallest_difference_of_each_type_is_found(world: World, name: str, 
 
 
 @releases
-def test_chunks_cover_every_key_of_either_server(world: World, name: str, newer: str):
+def test_verify_chunks_cover_keys_that_exist_on_only_one_server(
+    world: World, name: str, newer: str
+):
     scene = Comparison(world, name, newer=newer)
     for table, key in KEYS.items():
         scene.write(
@@ -191,7 +195,9 @@ def test_chunks_cover_every_key_of_either_server(world: World, name: str, newer:
 @pytest.mark.parametrize(
     ("name", "log_format"), [(MYSQL_9, "ROW"), (MARIADB, "ROW"), (MARIADB, "MIXED")]
 )
-def test_rows_that_keep_changing_get_a_verdict(world: World, name: str, log_format: str):
+def test_verify_reaches_a_result_for_rows_under_constant_updates(
+    world: World, name: str, log_format: str
+):
     scene = Comparison(world, name, extra=[f"binlog_format={log_format}"])
     scene.write(
         "CREATE TABLE shop.counter (id INT PRIMARY KEY, n INT, cold INT)",
@@ -239,7 +245,7 @@ def test_rows_that_keep_changing_get_a_verdict(world: World, name: str, log_form
 
 
 @both
-def test_the_steps_of_the_manual_find_equal_and_different_rows(world: World, name: str):
+def test_documented_verify_commands_report_equal_and_differing_rows(world: World, name: str):
     ((_, grants),) = typed_parts(text_of("verify"))
     export, command, again = re.findall(r"^ *\$ (.*)", text_of("verify"), re.MULTILINE)
     assert again == command
@@ -324,7 +330,7 @@ def test_data_that_cannot_be_compared_is_not_reported_as_equal(world: World, nam
 
 
 @both
-def test_two_replicas_are_compared_while_one_lags_and_without_a_source(world: World, name: str):
+def test_verify_compares_two_replicas_despite_lag_or_a_dead_source(world: World, name: str):
     scene = Comparison(world, name)
     other = scene.replica_of(scene.source)
     scene.delay(other, 1)
@@ -339,7 +345,7 @@ def test_two_replicas_are_compared_while_one_lags_and_without_a_source(world: Wo
     ]
 
 
-def test_history_rows_and_sequences_of_mariadb_are_compared(world: World):
+def test_verify_compares_mariadb_system_versioned_rows_and_sequences(world: World):
     scene = Comparison(world, MARIADB)
     scene.write(
         "CREATE TABLE shop.prices (id INT PRIMARY KEY, v INT) WITH SYSTEM VERSIONING",
@@ -355,7 +361,7 @@ def test_history_rows_and_sequences_of_mariadb_are_compared(world: World):
     assert set(scene.unequal()) == {"prices", "tickets"}
 
 
-def test_a_long_read_gives_way_to_ddl_and_swapped_tables_are_read_again(world: World):
+def test_verify_yields_to_ddl_during_a_long_read_and_rereads_swapped_tables(world: World):
     scene = Comparison(world, MYSQL_9)
     slow = "SHA2(REPEAT(id, 1000000), 512)"
     scene.write(
@@ -378,7 +384,7 @@ def test_a_long_read_gives_way_to_ddl_and_swapped_tables_are_read_again(world: W
         assert set(running.result()) == {"early"}
 
 
-def test_a_json_document_that_the_server_cannot_print_is_not_called_equal(world: World):
+def test_verify_does_not_report_unprintable_json_documents_as_equal(world: World):
     scene = Comparison(world, MYSQL_9)
     scene.write(
         "CREATE TABLE shop.large (id INT PRIMARY KEY, v JSON)",

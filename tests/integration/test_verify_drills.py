@@ -12,7 +12,9 @@ pytestmark = pytest.mark.mysql
 
 
 @pytest.mark.parametrize("server", [MARIADB, MYSQL_9])
-def test_a_difference_in_a_hot_row_is_found_and_none_is_invented(world: World, server: str) -> None:
+def test_verify_finds_a_difference_in_a_hot_row_without_false_positives(
+    world: World, server: str
+) -> None:
     site = Site(world, Versions(server, server))
     (change,) = (each for each in CHANGES if each.name == "a cold column of a hot row")
 

@@ -65,7 +65,7 @@ def test_broken_files_are_refused(text: str) -> None:
         parse(text)
 
 
-def test_a_difference_is_shown(tmp_path: Path) -> None:
+def test_output_mismatch_reports_file_line_and_diff(tmp_path: Path) -> None:
     """With file, line and a diff."""
     path = tmp_path / "file.txt"
     path.write_text(FILE)
@@ -73,7 +73,7 @@ def test_a_difference_is_shown(tmp_path: Path) -> None:
         run_file(path, lambda _: "other")
 
 
-def test_rewriting_makes_a_file_pass(tmp_path: Path) -> None:
+def test_rewrite_mode_updates_only_the_expected_outputs(tmp_path: Path) -> None:
     """And changes nothing but outputs; a file that passes stays as it is."""
 
     def handler(directive: Directive) -> str:

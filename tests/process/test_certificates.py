@@ -42,7 +42,7 @@ def status(node: KingbusNode, authority: Authority) -> dict[str, Any]:
         return api.get("/status").raise_for_status().json()["data"]
 
 
-def test_replicas_that_will_be_refused_are_named() -> None:
+def test_expiring_replica_client_certificates_cause_a_warning() -> None:
     """From two weeks before: the first one by its name, the others as a number."""
     now, day = int(time.time()), 86400
     shown = [(now + 300 * day, "db1")]
@@ -80,7 +80,9 @@ def test_https_works_with_the_cluster_ca_and_no_certificate_file(
     assert node.stop() == 0
 
 
-def test_clients_go_on_when_the_authority_changes(node: KingbusNode) -> None:
+def test_clients_with_the_old_ca_file_still_verify_nodes_after_ca_rotation(
+    node: KingbusNode,
+) -> None:
     """The node shows a certificate of the new one; what clients had in a file still verifies it."""
     node.start()
     open_client = httpx.Client(base_url=node.admin_url, verify=False, trust_env=False)
@@ -116,7 +118,9 @@ def test_clients_go_on_when_the_authority_changes(node: KingbusNode) -> None:
         assert len(told["former"]) == 2
 
 
-def test_a_revoked_client_stays_out(node: KingbusNode, tmp_path: Path) -> None:
+def test_revoked_client_certificate_is_refused_by_admin_api_and_metrics(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     """Of the admin API and the metrics, though the file for them goes on naming its authority."""
     secret = ClusterSecret.generate()
     secret.store(tmp_path / "cluster.key")
@@ -144,7 +148,9 @@ def test_a_revoked_client_stays_out(node: KingbusNode, tmp_path: Path) -> None:
         assert ana.get(metrics).is_success
 
 
-def test_a_certificate_of_the_cluster_is_a_login(node: KingbusNode, tmp_path: Path) -> None:
+def test_cluster_issued_client_certificate_authenticates_the_account_it_names(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     """Of the account of its name, without any setting. Nobody is asked for one before."""
     secret = ClusterSecret.generate()
     secret.store(tmp_path / "cluster.key")
@@ -245,7 +251,7 @@ def test_members_verify_each_other_by_the_cluster_key(node: KingbusNode, tmp_pat
 
 
 @pytest.mark.thorough
-def test_commands_on_a_member_follow_many_rotations(
+def test_local_cli_commands_still_verify_the_node_after_many_ca_rotations(
     node: KingbusNode,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,

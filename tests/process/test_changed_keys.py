@@ -72,7 +72,9 @@ def test_the_next_leader_completes_a_request_once_if_the_leader_freezes(
     assert [each["name"] for each in cluster.leader().get("/users")] == ["ana"]
 
 
-def test_an_old_copy_of_a_directory_is_refused(cluster: KingbusCluster, tmp_path: Path) -> None:
+def test_node_refuses_to_start_from_a_stale_copy_of_its_data_directory(
+    cluster: KingbusCluster, tmp_path: Path
+) -> None:
     """Whatever has changed since: the member has promised more than the copy knows."""
     node, copy = cluster.followers()[0], tmp_path / "copy"
     node.kill9()

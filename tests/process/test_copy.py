@@ -74,7 +74,7 @@ def wait_held(node: KingbusNode) -> str:
     return str(node.status()["copying"]["donor"])
 
 
-def test_a_copy_survives_kills_and_heals_an_index(tmp_path: Path) -> None:
+def test_log_copy_to_a_new_member_survives_kills_and_repairs_an_index(tmp_path: Path) -> None:
     with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:
         leader = cluster.leader()
         wait_serving(leader)
@@ -120,7 +120,9 @@ def test_a_copy_survives_kills_and_heals_an_index(tmp_path: Path) -> None:
         cluster.wait_equal()
 
 
-def test_a_newcomer_copies_from_the_near_leader_and_not_from_a_far_follower(tmp_path: Path) -> None:
+def test_new_member_copies_the_log_from_a_near_leader_rather_than_a_distant_follower(
+    tmp_path: Path,
+) -> None:
     with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:
         leader = cluster.leader()
         wait_serving(leader)

@@ -46,7 +46,9 @@ def interrupted(cluster: KingbusCluster, where: str, *, token: str = "") -> King
 
 
 @pytest.mark.parametrize("where", [BEFORE_THE_KEY, BEFORE_THE_IDENTITY])
-def test_run_starts_no_second_cluster(cluster: KingbusCluster, where: str) -> None:
+def test_run_after_an_interrupted_join_does_not_bootstrap_a_second_cluster(
+    cluster: KingbusCluster, where: str
+) -> None:
     node = interrupted(cluster, where)
     assert "Repeat kingbus join" in refused(node, via="")
 
@@ -54,13 +56,15 @@ def test_run_starts_no_second_cluster(cluster: KingbusCluster, where: str) -> No
     cluster.wait_equal()
 
 
-def test_a_refused_repetition_does_not_free_the_directory(cluster: KingbusCluster) -> None:
+def test_refused_join_retry_keeps_the_data_directory_marked_as_joining(
+    cluster: KingbusCluster,
+) -> None:
     node = interrupted(cluster, BEFORE_THE_KEY)
     assert "is already a learner" in refused(node, via=cluster.nodes[0].admin_url)
     assert "Repeat kingbus join" in refused(node, via="")
 
 
-def test_a_refused_join_leaves_no_directory(cluster: KingbusCluster) -> None:
+def test_refused_join_leaves_no_data_directory(cluster: KingbusCluster) -> None:
     node = KingbusNode("n1", cluster.nodes[0].directory.parent / "namesake", settings=SMALL)
     assert "n1" in refused(node, via=cluster.nodes[0].admin_url)
     assert not node.data_dir.exists()
@@ -83,7 +87,7 @@ class Vanishing(BaseHTTPRequestHandler):
         self.wfile.write(json.dumps(content).encode())
 
 
-def test_a_join_without_an_answer_keeps_the_directory(tmp_path: Path) -> None:
+def test_unanswered_join_keeps_the_data_directory_for_a_retry(tmp_path: Path) -> None:
     """The node cannot know whether it was added."""
     node = KingbusNode("n2", tmp_path / "n2", settings=SMALL)
     with HTTPServer(("127.0.0.1", 0), Vanishing) as server:
@@ -96,7 +100,9 @@ def test_a_join_without_an_answer_keeps_the_directory(tmp_path: Path) -> None:
             node.kill9()
 
 
-def test_an_admitted_node_no_longer_needs_its_token(cluster: KingbusCluster) -> None:
+def test_admitted_node_completes_its_join_after_the_token_is_deleted(
+    cluster: KingbusCluster,
+) -> None:
     """A service repeats the same command at every start."""
     leader = cluster.nodes[0]
     created = leader.ask("POST", "/tokens", {})
@@ -107,7 +113,9 @@ def test_an_admitted_node_no_longer_needs_its_token(cluster: KingbusCluster) -> 
     cluster.wait_equal()
 
 
-def test_a_node_that_left_is_not_added_again(cluster: KingbusCluster) -> None:
+def test_interrupted_join_cannot_be_resumed_after_the_node_was_removed(
+    cluster: KingbusCluster,
+) -> None:
     """Its directory has the old id, so it could not start as the new member."""
     node, via = interrupted(cluster, BEFORE_THE_LOG), cluster.nodes[0].admin_url
     left = run_kingbus("leave", "--config", str(node.config_file), "--via", via)
@@ -117,7 +125,9 @@ def test_a_node_that_left_is_not_added_again(cluster: KingbusCluster) -> None:
     assert member_names(cluster) == ["n1"]
 
 
-def test_a_directory_without_a_log_is_not_repaired(cluster: KingbusCluster) -> None:
+def test_storage_repair_refuses_a_data_directory_without_a_raft_log(
+    cluster: KingbusCluster,
+) -> None:
     node, via = interrupted(cluster, BEFORE_THE_LOG), cluster.nodes[0].admin_url
     repair = run_kingbus("storage", "repair", "--data-dir", str(node.data_dir), "--from", via)
     assert (repair.returncode, "has no log" in repair.stderr) == (1, True), repair

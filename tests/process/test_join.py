@@ -48,7 +48,7 @@ def other_key(directory: Path) -> str:
 
 
 @pytest.mark.parametrize("configured", [False, True])
-def test_a_joiner_with_another_key_is_not_added(tmp_path: Path, configured: bool) -> None:
+def test_join_with_a_different_cluster_key_is_refused(tmp_path: Path, configured: bool) -> None:
     """Whether the cluster made its key or was given it; with the right one the node joins."""
     key = tmp_path / "cluster.key"
     ClusterSecret.generate().store(key)
@@ -66,7 +66,7 @@ def test_a_joiner_with_another_key_is_not_added(tmp_path: Path, configured: bool
         cluster.wait_voter("n2")
 
 
-def test_an_added_member_with_another_key_does_not_start(tmp_path: Path) -> None:
+def test_added_member_with_a_different_cluster_key_refuses_to_start(tmp_path: Path) -> None:
     """One that was added beforehand finds out before it takes part, so it is never promoted."""
     with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:
         leader = cluster.leader()
@@ -176,7 +176,7 @@ def _of_another_cluster(node: KingbusNode, _directory: Path, _taken: int) -> Non
         (_of_another_cluster, 1, "belongs to a member of cluster 7"),
     ],
 )
-def test_local_errors_are_found_before_the_cluster_is_contacted(
+def test_join_reports_local_errors_before_contacting_the_cluster(
     one: KingbusCluster,
     newcomer: KingbusNode,
     tmp_path: Path,
@@ -338,7 +338,7 @@ def test_an_original_voter_that_lost_its_log_exits_when_its_peers_start(tmp_path
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_while_the_cluster_is_asked_is_a_clean_stop(
+def test_signal_during_a_pending_join_request_exits_cleanly(
     newcomer: KingbusNode, number: signal.Signals
 ) -> None:
     """A member that hangs does not keep a join from stopping, with 0 and without a traceback."""

@@ -10,7 +10,9 @@ from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.waiting import wait_for
 
 
-def test_a_configured_key_is_replaced(tmp_path: Path) -> None:
+def test_cluster_key_from_a_key_file_can_be_rotated_and_the_old_log_stays_readable(
+    tmp_path: Path,
+) -> None:
     """The log that the former key sealed stays readable as long as the file has that key."""
     file = tmp_path / "cluster.key"
     former, new = ClusterSecret.generate(), ClusterSecret.generate()
@@ -51,7 +53,9 @@ def test_a_configured_key_is_replaced(tmp_path: Path) -> None:
         node.kill9()
 
 
-def test_members_start_after_a_rotation_without_their_index(tmp_path: Path) -> None:
+def test_members_rebuild_a_lost_state_database_at_each_stage_of_key_rotation(
+    tmp_path: Path,
+) -> None:
     """One member is down during the rotation, and has to rebuild its index at each stage."""
     file = tmp_path / "cluster.key"
     former, new = ClusterSecret.generate(), ClusterSecret.generate()

@@ -118,7 +118,7 @@ def test_stored_values_survive_leader_failure_and_a_restart(store: Store) -> Non
         assert {key: store.get(name, key) for key in values} == values
 
 
-def test_a_read_sees_what_another_member_acknowledged(store: Store) -> None:
+def test_read_returns_a_write_acknowledged_by_another_member(store: Store) -> None:
     """Whoever is asked: the read index covers a put that was answered a moment ago elsewhere."""
     store.wait_leader()
     ring = itertools.cycle(NAMES)
@@ -131,7 +131,7 @@ def test_a_read_sees_what_another_member_acknowledged(store: Store) -> None:
     assert store.get(writer, "other") is None
 
 
-def test_without_a_majority_nothing_is_answered(store: Store) -> None:
+def test_kvstore_answers_no_requests_without_quorum(store: Store) -> None:
     """The survivor of three, though it led, neither takes a value nor shows one."""
     leader = store.wait_leader()
     assert store.put(leader, "key", b"old") == 200
@@ -147,7 +147,7 @@ def test_without_a_majority_nothing_is_answered(store: Store) -> None:
     assert store.get(leader, "key") in {b"old", b"new"}
 
 
-def test_bad_requests_are_refused(store: Store) -> None:
+def test_kvstore_rejects_malformed_requests(store: Store) -> None:
     """No key, no length, or too much: 400, and the member goes on."""
     member = store.wait_leader()
     assert store.put(member, "", b"x") == 400

@@ -130,7 +130,7 @@ def test_a_join_that_is_refused_changes_nothing(cluster: KingbusCluster, tmp_pat
     assert len(cluster.leader().get("/members")) == 3
 
 
-def test_a_member_is_replaced_in_one_step(cluster: KingbusCluster, tmp_path: Path) -> None:
+def test_member_replace_swaps_a_member_in_one_step(cluster: KingbusCluster, tmp_path: Path) -> None:
     """The leader itself, by a learner that has caught up: it hands over, stops and stays out."""
     node = cluster.newcomer("n4")
     old = cluster.leader()
@@ -151,7 +151,7 @@ def test_a_member_is_replaced_in_one_step(cluster: KingbusCluster, tmp_path: Pat
     cluster.wait_equal()
 
 
-def test_members_move_one_after_the_other(cluster: KingbusCluster) -> None:
+def test_member_peer_urls_can_be_updated_only_one_at_a_time(cluster: KingbusCluster) -> None:
     """Told at the member itself, the leader among them: it is told, then restarted at its new URL.
 
     While one is away no other moves, and at its old URL it does not start again unnoticed.
@@ -367,7 +367,7 @@ def test_several_nodes_join_and_leave_concurrently(tmp_path: Path) -> None:
         assert cluster.leader() is first
 
 
-def test_a_directory_of_another_cluster_does_not_join(
+def test_join_refuses_a_data_directory_from_another_cluster(
     cluster: KingbusCluster, tmp_path: Path
 ) -> None:
     """Refused by naming both clusters; where nobody answers it goes on as the member that it is."""

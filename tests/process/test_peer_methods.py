@@ -61,7 +61,7 @@ FOR_MEMBERS = {
 Caller = Callable[[str], Awaitable[CallReply]]
 
 
-def test_every_method_is_listed() -> None:
+def test_authorization_test_table_lists_every_peer_rpc_method() -> None:
     """A new one needs a line above."""
     package = Path(kingbus.__file__).parent
     registered = sum(

@@ -105,7 +105,9 @@ def test_a_node_with_a_shared_configuration_rejoins_after_member_replace(tmp_pat
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("order", ["started-first", "replaced-first", "restarted-alone"])
-def test_an_attempt_while_nobody_answered_blocks_nothing(tmp_path: Path, order: str) -> None:
+def test_start_attempt_while_peers_were_down_does_not_block_member_replacement(
+    tmp_path: Path, order: str
+) -> None:
     """It began a log under the old id. Nobody has to delete that."""
     with KingbusCluster(tmp_path, settings=SMALL) as cluster:
         node, *others = cluster.nodes

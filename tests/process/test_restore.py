@@ -38,7 +38,9 @@ def restore(node: KingbusNode, place: Path, *more: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr
 
 
-def test_a_node_starts_on_a_restored_directory(tmp_path: Path, place: Path) -> None:
+def test_node_starts_on_a_restored_data_directory_only_after_restore_completes(
+    tmp_path: Path, place: Path
+) -> None:
     """An interrupted restore is no directory of a node: it is repeated first."""
     node = KingbusNode("n1", tmp_path / "n1", settings=SMALL)
     missing = place / "files/binlog.000003"

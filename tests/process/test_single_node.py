@@ -75,7 +75,9 @@ def test_clusters_with_the_same_configuration_have_distinct_identities_at_the_so
     assert not set(identity()) & set(first)
 
 
-def test_configured_settings_are_stored_only_once(node: KingbusNode, tmp_path: Path) -> None:
+def test_source_and_listener_config_is_stored_only_at_first_start(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     """Listener and source go into the log at the first start; later a difference is only told.
 
     No password is in any file.
@@ -108,7 +110,7 @@ def test_configured_settings_are_stored_only_once(node: KingbusNode, tmp_path: P
     assert "hunter2" not in node.output()
 
 
-def test_dump_workers_are_accepted_and_have_no_effect(node: KingbusNode) -> None:
+def test_server_workers_setting_is_accepted_with_a_no_effect_warning(node: KingbusNode) -> None:
     """The log and `config check` say so; the node is not the worse for it."""
     node.configure(server={"workers": 2})
     node.start()
@@ -146,7 +148,9 @@ def test_a_wrong_cluster_key_is_refused_at_the_start(node: KingbusNode, tmp_path
     node.start()
 
 
-def test_a_sealed_directory_needs_its_key_at_the_start(node: KingbusNode, tmp_path: Path) -> None:
+def test_encrypted_data_directory_requires_its_key_at_startup(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     """Also where nothing is to be sealed any more: refused, with segment and key id named."""
     right, wrong = tmp_path / "right.key", tmp_path / "wrong.key"
     secret = ClusterSecret.generate()
@@ -181,7 +185,7 @@ def test_a_sealed_directory_needs_its_key_at_the_start(node: KingbusNode, tmp_pa
     assert node.stop() == 0
 
 
-def test_a_node_without_a_peer_port_stays_alone(tmp_path: Path) -> None:
+def test_node_without_a_peer_port_refuses_new_members(tmp_path: Path) -> None:
     """Whoever would join it, be added or take its place is refused: it could not be reached."""
     log = tmp_path / "log"
     admin_url, metrics = f"http://127.0.0.1:{processes.free_port()}", processes.free_port()
@@ -229,7 +233,9 @@ def test_a_node_without_a_peer_port_stays_alone(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("option", "key"), [("--listen", "--listen"), ("--metrics-addr", "metrics-addr")]
 )
-def test_a_taken_port_leaves_no_directory(tmp_path: Path, option: str, key: str) -> None:
+def test_startup_failure_on_a_port_in_use_leaves_no_data_directory(
+    tmp_path: Path, option: str, key: str
+) -> None:
     """So the command can be repeated with another one, or with other arguments."""
     data, log = tmp_path / "data", tmp_path / "log"
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -247,7 +253,7 @@ def test_a_taken_port_leaves_no_directory(tmp_path: Path, option: str, key: str)
     assert not data.exists()
 
 
-def test_a_node_moves_away_from_a_port_that_was_taken_meanwhile(tmp_path: Path) -> None:
+def test_listen_option_overrides_a_stored_address_whose_port_is_in_use(tmp_path: Path) -> None:
     """The error advises another `--listen`, so the address in the log must not be needed."""
     admin_url = f"http://127.0.0.1:{free_port()}"
     words = [
@@ -278,7 +284,7 @@ def test_a_node_moves_away_from_a_port_that_was_taken_meanwhile(tmp_path: Path) 
         run_until_stored(free_port())
 
 
-def test_a_stored_listener_whose_port_is_taken_is_named(node: KingbusNode) -> None:
+def test_startup_error_names_the_stored_listener_address_that_is_in_use(node: KingbusNode) -> None:
     """Its address is in no configuration file."""
     node.start()
     wait_for(node.is_leader, what="leadership")
@@ -293,7 +299,9 @@ def test_a_stored_listener_whose_port_is_taken_is_named(node: KingbusNode) -> No
     assert node.listener_status()["addr"] == node.listen_address
 
 
-def test_tokens_are_asked_for(node: KingbusNode, tmp_path: Path) -> None:
+def test_admin_api_requires_the_token_when_a_token_file_is_configured(
+    node: KingbusNode, tmp_path: Path
+) -> None:
     """With a token file the API wants the token, and the command sends it."""
     token = tmp_path / "token"
     token.write_text("token-of-the-test\n")
@@ -346,7 +354,7 @@ main()
 """
 
 
-def test_garbage_is_collected_once_all_is_imported(tmp_path: Path) -> None:
+def test_garbage_collection_is_deferred_until_imports_finish(tmp_path: Path) -> None:
     """Not before: that would be a tenth of the time that a start takes."""
     python = tmp_path / "python"
     command = shlex.join([sys.executable, "-c", _TELLING_COLLECTIONS])
@@ -363,7 +371,7 @@ def test_garbage_is_collected_once_all_is_imported(tmp_path: Path) -> None:
         node.kill9()
 
 
-def test_a_signal_while_starting_is_a_clean_stop(node: KingbusNode) -> None:
+def test_signal_during_startup_exits_cleanly(node: KingbusNode) -> None:
     """A node that still looks for the cluster to join stops at once, with 0."""
     node.configure(
         initial_cluster=f"n1={node.peer_url},n2=http://127.0.0.1:{free_port()}",

@@ -95,7 +95,9 @@ def refused(node: KingbusNode, guarded: Guarded, token: str, *, code: int = 1) -
     return line
 
 
-def test_a_node_joins_with_one_line(guarded: Guarded, tmp_path: Path) -> None:
+def test_node_joins_with_a_token_and_receives_the_cluster_key(
+    guarded: Guarded, tmp_path: Path
+) -> None:
     """It gets the cluster key, readable by itself alone, also where the log is sealed with it, and
     is known at the address that it was seen at. The line is of no use to anybody else.
     """
@@ -188,7 +190,7 @@ def test_an_interrupted_join_is_repeated_with_the_same_token(
     assert guarded.command("member", "remove", "n5")[0] == 0
 
 
-def test_a_cluster_that_does_not_encrypt_takes_no_token(tmp_path: Path) -> None:
+def test_token_create_is_refused_when_peer_tls_is_disabled(tmp_path: Path) -> None:
     """It would send its key plainly. Without one a node joins there as ever."""
     settings = {**SMALL, "tls": {"peer": {"mode": "disabled"}}}
     with KingbusCluster(tmp_path, count=1, settings=settings) as cluster:

@@ -16,7 +16,9 @@ def describe(name: str, *version: int) -> Installation:
 VERSIONS = (describe(MYSQL_9, 9, 7, 0), describe(MYSQL_57, 5, 7, 20), describe(MARIADB, 10, 11, 0))
 
 
-def test_the_defaults_leave_tidy_settings_out_and_keep_gtids(tmp_path: Path) -> None:
+def test_untouched_defaults_configuration_drops_tuning_options_but_keeps_gtid_mode(
+    tmp_path: Path,
+) -> None:
     tidy = ["gtid_mode=ON", "skip_replica_start=ON", "relay_log_recovery=ON", "sync_binlog=0"]
     configuration = catalogue.named("autocommit-off", "untouched-defaults")
 
@@ -25,7 +27,7 @@ def test_the_defaults_leave_tidy_settings_out_and_keep_gtids(tmp_path: Path) -> 
     assert lines == ["gtid_mode=ON", "autocommit=0"]
 
 
-def test_draws_reach_every_entry_and_never_contradict_themselves() -> None:
+def test_random_server_configurations_cover_every_entry_without_conflicts() -> None:
     seen = set()
     for installation in VERSIONS:
         for seed in range(200):
@@ -40,6 +42,6 @@ def test_draws_reach_every_entry_and_never_contradict_themselves() -> None:
     assert seen == set(catalogue.ENTRIES)
 
 
-def test_an_unknown_name_is_refused_with_the_known_ones() -> None:
+def test_unknown_catalogue_entry_error_lists_the_known_names() -> None:
     with pytest.raises(ValueError, match=r"no entry 'ansi'.*ansi-mode"):
         catalogue.named("ansi")

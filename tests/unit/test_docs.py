@@ -24,7 +24,7 @@ def test_the_generated_reference_is_current() -> None:
     assert [path.name for path in pages.stale()] == []
 
 
-def test_the_example_can_be_uncommented() -> None:
+def test_example_config_has_all_top_level_keys_when_uncommented() -> None:
     """Its commented keys are valid YAML once the comment signs are removed."""
     lines = keys.EXAMPLE.read_text(encoding="utf-8").partition("\n\n")[2].splitlines()
     example = yaml.safe_load("\n".join(line.removeprefix("# ") for line in lines))
@@ -43,7 +43,7 @@ def test_the_sql_reference_lists_every_privilege_and_accepted_option() -> None:
         assert f"`{option}" in page, option
 
 
-def test_the_examples_have_no_problems() -> None:
+def test_example_config_files_pass_validation() -> None:
     """All configurations in conf/ pass the checks, and nothing in them is unknown."""
     files = [ROOT / "conf/kingbus.yaml", *sorted((ROOT / "conf").glob("*/*.yaml"))]
     assert len(files) >= 7
@@ -51,7 +51,7 @@ def test_the_examples_have_no_problems() -> None:
         config.load(file)
 
 
-def test_the_manual_shows_configurations_without_problems() -> None:
+def test_yaml_configs_in_the_manual_pass_validation() -> None:
     """Each with what every node needs besides; some blocks are Prometheus' own."""
     needed = {"name": "n1", "peer-url": "http://10.0.0.1:9590", "data-dir": "/var/lib/kingbus"}
     blocks = [
@@ -65,7 +65,7 @@ def test_the_manual_shows_configurations_without_problems() -> None:
         config.parse(needed | block)
 
 
-def test_the_quickstart_of_several_machines_can_be_followed() -> None:
+def test_multi_machine_quickstart_has_a_valid_config_and_matching_addresses() -> None:
     """Its file has no problems, its admin API listens where `join --via` and the commands ask."""
     page = text_of("quickstart")
     (file,) = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)

@@ -30,7 +30,7 @@ def run(*words: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
-def test_a_seed_that_raises_is_a_violation_and_the_others_still_run() -> None:
+def test_drill_counts_a_crashing_seed_as_a_violation_and_runs_the_other_seeds() -> None:
     answer = run("-c", DRILL, "--first", "3", "--seeds", "4", "--jobs", "2")
 
     *_, totals, repeat, last = answer.stdout.splitlines()
@@ -39,14 +39,14 @@ def test_a_seed_that_raises_is_a_violation_and_the_others_still_run() -> None:
     assert (last, answer.returncode) == ("4 seeds, 2 violations", 1)
 
 
-def test_a_drill_runs_by_its_name() -> None:
+def test_drill_script_runs_the_named_drill_with_the_given_seed() -> None:
     answer = run("scripts/drill", "simulate", "--seed", "17", "--seed", "17")
 
     assert "digest" in answer.stdout, answer.stderr
     assert (answer.stdout.splitlines()[-1], answer.returncode) == ("1 seed, 0 violations", 0)
 
 
-def test_every_name_can_be_started() -> None:
+def test_every_script_subcommand_module_can_be_imported() -> None:
     """Nothing else imports most of these modules, so a move in the tree would go unnoticed."""
     names = [
         f"scripts.{folder}.{path.stem}"

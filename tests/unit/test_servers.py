@@ -33,7 +33,7 @@ def test_a_missing_conda_is_reported_with_what_to_install(tmp_path: Path) -> Non
 
 
 @pytest.mark.process
-def test_a_server_that_does_not_start_is_not_kept(tmp_path: Path) -> None:
+def test_downloaded_mysql_server_that_fails_to_start_is_not_cached(tmp_path: Path) -> None:
     """Its tests would fail instead of being skipped."""
     conda = tmp_path / "micromamba"
     conda.write_text('#!/bin/sh\nmkdir -p "$4/bin" && ln -s /bin/false "$4/bin/mysqld"\n')
@@ -51,7 +51,7 @@ def test_a_server_that_does_not_start_is_not_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-def test_scripts_ask_for_servers_that_can_be_fetched() -> None:
+def test_scripts_request_only_server_versions_known_to_the_download_script() -> None:
     """`environment.fetch` passes the names on, but only in a script that was started by hand."""
     answer = subprocess.run(
         [sys.executable, REPOSITORY / "scripts/servers", "--only", "none"],

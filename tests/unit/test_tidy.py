@@ -55,7 +55,7 @@ def test_docstrings_do_not_count_towards_a_limit_on_size(tidy):
     assert tidy.count_statements(ast.parse('"""A module."""\nLIMIT = 1\n"""A limit."""')) == 1
 
 
-def test_a_circle_between_subfolders_is_refused(tidy):
+def test_import_cycle_between_subpackages_is_refused(tidy):
     """Also if no single module is part of one."""
     edges = [("kingbus.admin.keys.a", "kingbus.admin.users.b")]
     assert not list(tidy.circles(edges))

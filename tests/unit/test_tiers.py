@@ -4,7 +4,7 @@ from tests.support import tiers
 from tests.support.installations import REPOSITORY
 
 
-def test_each_chapter_has_a_test():
+def test_each_manual_chapter_has_a_test_in_the_core_tier():
     assert set(tiers.CHAPTERS) == {page.stem for page in REPOSITORY.glob("docs/operating/*.md")}
 
 

@@ -20,5 +20,5 @@ RELEASED = {"away": [], "replicas": [{"host": "a", "tls": {"mode": None}}]}
         ({"away": None, "replicas": []}, [], [".replicas[]"]),
     ],
 )
-def test_lost_keys_and_changed_types_are_noticed(now, gone, hidden):
+def test_upgrade_check_detects_removed_keys_and_changed_types(now, gone, hidden):
     assert lost(set(paths_of(RELEASED)), set(paths_of(now))) == (gone, hidden)

@@ -19,7 +19,7 @@ def test_a_relay_answers_as_the_captured_server_did(captures: Captures, dialog: 
     assert report.packets == sum(line.kind == "server" for line in due.lines), "all compared"
 
 
-def test_the_captured_servers_number_packets_as_the_player_counts(
+def test_captured_server_sequence_ids_follow_the_replay_numbering_rule(
     captures: Captures, dialog: str
 ) -> None:
     """So that a relay's numbers may be held against the rule where a difference moves them."""
@@ -67,7 +67,9 @@ def _with_one_wrong_bit(dialog: Dialog, wrong: Line) -> Dialog:
 
 
 @pytest.mark.parametrize("name", ["m97_payload", "m97_semi_noplugin", "pmrmdb"])
-def test_one_wrong_bit_in_any_packet_is_noticed(captures: Captures, name: str) -> None:
+def test_replay_detects_a_single_flipped_bit_in_any_server_packet(
+    captures: Captures, name: str
+) -> None:
     """Of a greeting, a login, results, errors, events: the line that is wrong is named."""
     due = expected_of(captures.dialogs[name])[0]
     for line in due.lines:
@@ -78,7 +80,7 @@ def test_one_wrong_bit_in_any_packet_is_noticed(captures: Captures, name: str) -
 
 
 @pytest.mark.parametrize("name", ["m97_semi", "mdb_gtid"])
-def test_a_packet_too_many_and_one_too_few_are_noticed(captures: Captures, name: str) -> None:
+def test_replay_detects_an_extra_or_missing_packet(captures: Captures, name: str) -> None:
     """A packet that the relay does not send, and one that nobody captured.
 
     But for a heartbeat that repeats another: how many of those come is a matter of time.

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.thorough
 
 @drills("queries-refused")
 @pytest.mark.parametrize("kind", ["modern", "mariadb"])
-def test_a_query_account_that_the_source_refuses_is_reported_with_a_working_fix(
+def test_status_reports_a_query_account_rejected_by_the_source_and_suggests_a_fix(
     world: World, kind: str
 ) -> None:
     scene = make_scene(world, getattr(servers, kind)())

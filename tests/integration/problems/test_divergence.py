@@ -159,7 +159,7 @@ def test_an_errant_transaction_on_a_promoted_server_is_reported_with_a_working_f
 
 
 @drills("stray")
-def test_a_transaction_missing_on_a_promoted_server_is_reported_and_can_be_given_up(
+def test_transaction_missing_on_promoted_server_is_reported_and_can_be_discarded(
     world: World,
 ) -> None:
     takeover = Takeover(world, "mysql")

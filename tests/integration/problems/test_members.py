@@ -133,7 +133,7 @@ def test_dead_and_frozen_members_are_reported_until_restarted(
 
 @pytest.mark.thorough
 @drills("no-majority", "no-redundancy")
-def test_a_permanently_lost_majority_is_fixed_by_the_advised_storage_recover(world: World) -> None:
+def test_storage_recover_restores_service_after_permanent_quorum_loss(world: World) -> None:
     cluster = world.cluster()
     left, *lost = cluster.nodes
     operator = Operator(left)

@@ -71,7 +71,7 @@ def requests(source: MySQLServer) -> Iterator[list[int]]:
 
 
 @pytest.mark.parametrize("name", SERVERS)
-def test_the_relay_gets_back_into_a_source_that_waiting_commits_have_filled(
+def test_relay_reconnects_when_semi_sync_waiters_exhaust_source_max_connections(
     world: World, name: str
 ) -> None:
     """A firewall resets all of the relay's connections, including the spare ones."""
@@ -100,7 +100,7 @@ def test_the_relay_gets_back_into_a_source_that_waiting_commits_have_filled(
 
 @drills("lockout-risk")
 @pytest.mark.parametrize("name", SERVERS)
-def test_an_account_without_grant_option_is_shown_the_statements_to_run(
+def test_semi_sync_on_prints_grant_statements_if_the_admin_lacks_grant_option(
     world: World, name: str
 ) -> None:
     """The statements reach the replicas, and do not stop one that lacks the relay's account."""
@@ -127,7 +127,7 @@ def test_an_account_without_grant_option_is_shown_the_statements_to_run(
     assert privilege in str(replica.execute(shown))
 
 
-def test_the_dump_bypasses_a_thread_pool_once_the_source_has_an_extra_port(world: World) -> None:
+def test_binlog_dump_uses_the_sources_extra_port_to_bypass_its_thread_pool(world: World) -> None:
     """The pool has a single group, and adds no worker for a minute once a commit blocks it."""
     pool = "thread_handling=pool-of-threads", "max_connections=20"
     source = primary(world, servers.mariadb(), *pool)

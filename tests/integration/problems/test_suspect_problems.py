@@ -39,7 +39,9 @@ def crash(server: MySQLServer) -> None:
 
 @drills("instance-suspect")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_without_a_guard_the_leader_remembers_a_crash_and_a_filter(world: World, flavor: str):
+def test_leader_marks_crashed_or_filtered_replicas_as_suspect_without_a_guard(
+    world: World, flavor: str
+):
     estate = Estate(world, FLAVORS[flavor](), nodes=1)
     estate.replicas.pop().kill9()
     (replica,) = estate.replicas

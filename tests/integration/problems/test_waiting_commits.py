@@ -124,7 +124,7 @@ def test_commits_blocked_by_a_full_binlog_disk_are_reported_with_the_cause(
         wait_received(node, source)
 
 
-def test_semi_sync_is_switched_off_as_the_leader_steps_down(world: World) -> None:
+def test_semi_sync_can_be_disabled_while_the_raft_leader_steps_down(world: World) -> None:
     """The source commits again, so the command succeeds, and says that the relay was not told."""
     spelling = old_names()
     source = primary(world, spelling.installation, *spelling.source_settings)
@@ -149,7 +149,7 @@ def test_semi_sync_is_switched_off_as_the_leader_steps_down(world: World) -> Non
 
 
 @drills("takeover-unready")
-def test_voters_whose_account_prevents_a_takeover_are_reported_with_a_working_fix(
+def test_status_reports_voters_whose_source_account_would_fail_after_leader_change(
     world: World,
 ) -> None:
     """The account has too few connections, and then only a role."""

@@ -71,7 +71,7 @@ def test_random_seeds_violate_no_invariant(runner: ProcessPoolExecutor) -> None:
 
 
 @pytest.mark.process
-def test_a_seed_gives_the_same_run_twice(runner: ProcessPoolExecutor) -> None:
+def test_simulation_is_deterministic_for_a_given_seed(runner: ProcessPoolExecutor) -> None:
     """Each line of the trace is the same again, in this process and in another one."""
     elsewhere = dict(attempts(runner, NODES, REPEATED, 5.0))
     for seed in REPEATED:

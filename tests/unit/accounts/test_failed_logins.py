@@ -12,7 +12,9 @@ from kingbus.accounts.users import FREE_FAILURES, HOSTS_MAX, REPETITION_SECONDS,
         ("2001:db8::1", "2001:db8::ffff:2", "2001:db8:0:1::1"),
     ],
 )
-def test_only_the_guessing_client_is_delayed(guesser: str, same: str, other: str) -> None:
+def test_failed_login_delay_applies_only_to_the_offending_client_address(
+    guesser: str, same: str, other: str
+) -> None:
     """An IPv6 client can take another address for each guess."""
     logins = FailedLogins()
     assert [logins.failed(guesser) for _ in range(FREE_FAILURES)] == [0.0] * FREE_FAILURES
@@ -22,7 +24,7 @@ def test_only_the_guessing_client_is_delayed(guesser: str, same: str, other: str
     assert logins.succeeded(same) == 0
 
 
-def test_only_the_same_process_with_the_same_user_repeats_a_login() -> None:
+def test_repeated_login_is_recognized_only_for_the_same_host_user_and_process() -> None:
     logins = FailedLogins()
     logins.note_refused_tool("10.0.0.1", "dba", "pt-heartbeat 7", now=0)
     assert logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 7", now=1)
@@ -32,7 +34,7 @@ def test_only_the_same_process_with_the_same_user_repeats_a_login() -> None:
     assert not logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 7", now=REPETITION_SECONDS)
 
 
-def test_the_oldest_refused_tool_is_forgotten() -> None:
+def test_refused_client_cache_evicts_its_oldest_entry_when_full() -> None:
     logins = FailedLogins()
     for pid in range(HOSTS_MAX + 1):
         logins.note_refused_tool("10.0.0.1", "dba", f"pt-heartbeat {pid}", now=0)

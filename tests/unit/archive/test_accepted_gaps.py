@@ -146,7 +146,7 @@ def go_on_with(node: RelayNode, file: MariaDBFile) -> None:
         node.commit(encode(Command(event_batch=batch.meta), batch.packets))
 
 
-async def test_a_mariadb_position_crosses_only_from_the_end_of_the_gap() -> None:
+async def test_mariadb_dump_passes_an_accepted_gap_only_if_it_starts_at_the_gaps_end() -> None:
     node = holding(MariaDBFile().begin().insert(1).insert(2))
     missing = GtidSet.parse("0-1-3..4")
     accept(node, missing)
@@ -163,7 +163,7 @@ async def test_a_mariadb_position_crosses_only_from_the_end_of_the_gap() -> None
         assert is_stopped(replica, missing) if stops else replica.finished
 
 
-async def test_the_archive_has_every_file_and_names_the_gap(tmp_path: Path) -> None:
+async def test_archive_stores_all_binlogs_and_records_the_accepted_gap(tmp_path: Path) -> None:
     """Also in pieces, while the gap is accepted and no file follows it yet."""
     node = before_gap()
     archive = ArchivedNode(node, open_every=0)

@@ -23,7 +23,7 @@ from tests.support.relay_logs import gtids
 from tests.support.relay_node import RelayNode
 
 
-async def test_closed_files_are_archived_as_they_are() -> None:
+async def test_closed_binlog_files_are_archived_byte_for_byte() -> None:
     """Byte for byte, oldest first, each before its entry; the open one is not touched."""
     node, files = archived()
     await node.archive_all()
@@ -39,7 +39,7 @@ async def test_closed_files_are_archived_as_they_are() -> None:
     assert (status.files, status.files_behind, status.newest) == (2, 0, "binlog.000002")
 
 
-async def test_a_catalogue_entry_describes_its_file() -> None:
+async def test_catalogue_entry_records_name_size_checksum_and_gtids_of_its_binlog() -> None:
     """Name, epoch, ordinal, sums, sets and times; another node reads the same from it."""
     node, files = archived()
     await node.archive_all()
@@ -88,7 +88,7 @@ async def test_concurrent_calls_read_the_catalogue_once(autojump_clock: object) 
         await other.archiver.refresh()
 
 
-async def test_compressed_files_can_be_unpacked_by_anybody(
+async def test_compressed_archive_files_can_be_unpacked_without_kingbus(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """They are ordinary zstd files, of several frames, and each chunk can be had by itself."""
@@ -164,7 +164,7 @@ async def test_an_identical_object_without_a_catalogue_entry_gets_an_entry() -> 
         await node.archiver.step()
 
 
-async def test_an_entry_of_another_file_is_a_conflict() -> None:
+async def test_archiving_over_another_clusters_catalogue_entry_raises_conflict_error() -> None:
     """Two clusters that count alike must not share an archive."""
     node, _ = archived()
     await node.archive_all()
@@ -178,7 +178,7 @@ async def test_an_entry_of_another_file_is_a_conflict() -> None:
     assert node.store.objects == before
 
 
-async def test_only_the_leader_archives() -> None:
+async def test_only_the_leader_uploads_binlogs_to_the_archive() -> None:
     """The others read what it puts there; one that is deposed in the middle stops."""
     node, _ = archived()
     node.leads = False
@@ -225,13 +225,15 @@ async def is_overtaken(calls: int, compression: str) -> bool:
 
 
 @pytest.mark.parametrize("compression", ["none", "zstd"])
-async def test_a_leader_that_is_overtaken_sees_no_other_cluster(compression: str) -> None:
+async def test_archiver_overtaken_by_a_new_leader_reports_no_false_conflict(
+    compression: str,
+) -> None:
     calls = 0
     while await is_overtaken(calls, compression):
         calls += 1
 
 
-async def test_another_object_that_appears_during_the_upload_is_a_conflict() -> None:
+async def test_different_object_written_during_the_upload_raises_conflict_error() -> None:
     other, files = archived()
     foreign = bytearray(FILE_MAGIC + files[0].bytes())
     foreign[-5] ^= 1
@@ -246,7 +248,7 @@ async def test_another_object_that_appears_during_the_upload_is_a_conflict() -> 
     assert not other.store.names("catalogue/")
 
 
-async def test_a_damaged_entry_is_reported_and_not_used() -> None:
+async def test_damaged_catalogue_entry_is_reported_and_not_used() -> None:
     """By its name; the others are read all the same, and it is, too, once it is whole."""
     node, _ = archived()
     await node.archive_all()
@@ -276,7 +278,7 @@ async def test_a_damaged_entry_is_reported_and_not_used() -> None:
         {"ordinal": "first"},
     ],
 )
-async def test_malformed_entries_are_refused(change: dict[str, object]) -> None:
+async def test_malformed_catalogue_entries_are_rejected(change: dict[str, object]) -> None:
     """Every field that is used is looked at."""
     node, _ = archived()
     await node.archive_all()
@@ -295,7 +297,7 @@ async def test_files_purged_before_being_archived_are_counted() -> None:
     assert node.archiver.status().files_missing == 2
 
 
-async def test_a_file_with_gaps_is_archived_with_its_gaps() -> None:
+async def test_incomplete_binlog_is_archived_with_its_gaps_listed_in_the_catalogue() -> None:
     """Its entry says so, and where."""
     from tests.support.relay_logs import packets_of
 
@@ -314,7 +316,9 @@ async def test_a_file_with_gaps_is_archived_with_its_gaps() -> None:
     assert node.catalogue.files()[0].row.gaps == relay.relay.state.files[0].gaps
 
 
-async def test_an_unavailable_store_is_retried(autojump_clock: object) -> None:
+async def test_archiver_retries_while_the_object_store_is_unavailable(
+    autojump_clock: object,
+) -> None:
     """With patience, without an end; the status says what is wrong until it is right again."""
     import trio
 
@@ -335,7 +339,7 @@ async def test_an_unavailable_store_is_retried(autojump_clock: object) -> None:
         nursery.cancel_scope.cancel()
 
 
-def test_the_status_names_no_secrets() -> None:
+def test_archive_status_contains_no_secrets() -> None:
     """What a store is called is shown."""
     node, _ = archived()
     assert isinstance(node.archiver, Archiver)

@@ -10,7 +10,9 @@ from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 
 
-async def test_a_backlog_is_not_walked_for_each_file(autojump_clock: object) -> None:
+async def test_archiver_does_not_recompute_the_backlog_for_every_uploaded_file(
+    autojump_clock: object,
+) -> None:
     node, _ = archived(count=61)
     node.archiver.behind = behind = Mock(wraps=node.archiver.behind)
     node.catalogue.load = load = Mock(wraps=node.catalogue.load)
@@ -30,7 +32,7 @@ async def test_files_archived_by_another_leader_are_not_uploaded_again() -> None
     assert "files/binlog.000002" not in node.store.objects
 
 
-async def test_an_archive_that_is_suddenly_empty_is_not_written_to() -> None:
+async def test_archiver_raises_store_error_if_the_archive_suddenly_becomes_empty() -> None:
     node, _ = archived(count=5)
     await node.archiver.step()
     await node.archiver.step()
@@ -40,7 +42,7 @@ async def test_an_archive_that_is_suddenly_empty_is_not_written_to() -> None:
     assert not node.store.objects
 
 
-async def test_an_older_file_that_was_deleted_comes_first() -> None:
+async def test_archiver_restores_a_deleted_catalogue_entry_before_archiving_newer_files() -> None:
     node, _ = archived(count=6)
     for _ in range(3):
         await node.archiver.step()
@@ -50,7 +52,7 @@ async def test_an_older_file_that_was_deleted_comes_first() -> None:
     assert [file.row.ordinal for file in node.catalogue.entries()] == [1, 2, 3]
 
 
-async def test_a_leader_that_is_deposed_leaves_the_backlog() -> None:
+async def test_deposed_leader_stops_archiving_pending_files() -> None:
     node, _ = archived(count=5)
     await node.archiver.step()
     node.leads = False

@@ -32,7 +32,7 @@ def planned(kept: Kept) -> Plan:
     return plan_restore(kept.node.catalogue, room=1 << 30)
 
 
-async def test_a_restore_brings_the_backups_back(tmp_path: Path) -> None:
+async def test_archive_restore_recovers_the_recorded_backups(tmp_path: Path) -> None:
     kept = await kept_archive()
     await kept.mirror.refresh()
     assert not planned(kept).backups
@@ -46,7 +46,7 @@ async def test_a_restore_brings_the_backups_back(tmp_path: Path) -> None:
     assert restored.relay.state.backups == {"monthly": Backup(gtids("a:1-5"), 1)}
 
 
-async def test_a_restore_brings_the_filtered_replicas_back(tmp_path: Path) -> None:
+async def test_archive_restore_recovers_the_list_of_filtered_replicas(tmp_path: Path) -> None:
     kept = await kept_archive()
     filtered = [
         FilteredReplica(server_uuid="mariadb-server-2", user="shop"),
@@ -62,7 +62,7 @@ async def test_a_restore_brings_the_filtered_replicas_back(tmp_path: Path) -> No
     assert restored.relay.state.choice == SourceChoice(number=1, filtered=filtered)
 
 
-async def test_filtered_replicas_are_unknown_only_if_a_list_was_lost() -> None:
+async def test_restore_plan_marks_filtered_replicas_unknown_only_if_the_list_is_damaged() -> None:
     kept = await kept_archive()
     assert planned(kept).filtered == ()  # as version 0.2.0 leaves it
     kept.node.store.put("backups/0000000001.json", b"damaged")
@@ -80,7 +80,7 @@ def test_filtered_replicas_do_not_affect_the_first_source_after_a_restore(addres
     assert choice_for_config(restored, gtids("a:1"), None, config, source) == expected
 
 
-async def test_a_forgotten_backup_stays_forgotten_where_nothing_may_be_deleted(
+async def test_forgotten_backup_is_not_restored_even_if_the_store_denies_deletes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def refuse(_key: str) -> None:
@@ -124,7 +124,7 @@ async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_o
     assert set(planned(kept).backups) == {"monthly"}
 
 
-async def test_every_file_stays_until_the_unknown_backups_are_forgotten() -> None:
+async def test_retention_deletes_no_file_while_the_unknown_backups_marker_exists() -> None:
     kept = await kept_archive()
     note(kept, UNKNOWN_BACKUPS_NAME)
     await kept.keeper.step()
@@ -134,7 +134,7 @@ async def test_every_file_stays_until_the_unknown_backups_are_forgotten() -> Non
     assert kept.left() == (3, 5)
 
 
-async def test_a_late_list_of_the_former_leader_is_replaced(
+async def test_backup_list_written_late_by_the_former_leader_is_replaced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     kept = await kept_archive()
@@ -152,7 +152,7 @@ async def test_a_late_list_of_the_former_leader_is_replaced(
     assert set(planned(kept).backups) == {"monthly"}
 
 
-async def test_the_backups_of_another_cluster_are_respected() -> None:
+async def test_backup_list_of_another_cluster_raises_conflict_error_and_blocks_deletion() -> None:
     kept = await kept_archive()
     foreign = BackupList(backups={}, identity=7, is_kept_current=True)
     kept.node.store.put("backups/0000000001.json", foreign.encode())

@@ -103,7 +103,7 @@ async def test_files_still_in_the_log_are_served_without_the_archive() -> None:
     assert node.dumps_of_log == 2
 
 
-async def test_the_oldest_available_file_comes_from_the_archive() -> None:
+async def test_dump_from_the_oldest_available_file_is_served_from_the_archive() -> None:
     """For who asks for none by name, and in what replicas are told is there."""
     node, files = archived(count=4)
     await node.archive_all()
@@ -115,7 +115,7 @@ async def test_the_oldest_available_file_comes_from_the_archive() -> None:
     assert not node.dumper.state.purged
 
 
-async def test_another_node_serves_what_the_leader_archived() -> None:
+async def test_follower_serves_dumps_from_files_that_the_leader_archived() -> None:
     """It reads the catalogue when a dump asks for what it does not hold."""
     node, _ = archived(count=4)
     await node.archive_all()
@@ -219,7 +219,9 @@ async def test_a_brief_store_outage_does_not_interrupt_a_dump(autojump_clock: ob
     assert len(replica.stored) == sum(len(file.events) for file in files)
 
 
-async def test_a_replica_is_not_kept_waiting_until_it_gives_up(autojump_clock: object) -> None:
+async def test_dump_fails_within_one_heartbeat_period_during_a_store_outage(
+    autojump_clock: object,
+) -> None:
     """It hears nothing while the store is asked, so that lasts for one heartbeat at most."""
     node, _ = archived(count=4, retry_for_seconds=30)
     await node.archive_all()
@@ -261,7 +263,7 @@ async def test_heartbeats_are_sent_during_a_long_search_in_an_archived_file(
 
 
 @pytest.mark.parametrize("crc", [True, False])
-async def test_damage_in_the_archive_is_never_served(crc: bool) -> None:
+async def test_corrupt_archive_data_is_never_sent_to_a_replica(crc: bool) -> None:
     """A wrong byte is found, whether its event has a checksum or not, and told."""
     files = files_of(3, crc=crc)
     relay = RelayNode()
@@ -281,7 +283,7 @@ async def test_damage_in_the_archive_is_never_served(crc: bool) -> None:
     assert replica.stored == sound[: len(replica.stored)]
 
 
-async def test_a_dump_goes_on_when_files_are_purged_under_it() -> None:
+async def test_dump_continues_when_binlog_files_are_purged_during_the_dump() -> None:
     """What it was to read from the log next it finds in the archive."""
     node, files = archived(count=6)
     await node.archive_all()
@@ -334,7 +336,7 @@ async def test_a_purge_at_any_point_of_a_dump_never_duplicates_or_skips_events(
         assert "archive" in replica.refusal.message
 
 
-async def test_a_dump_of_the_log_that_is_overtaken_is_sent_to_the_archive() -> None:
+async def test_dump_overtaken_by_a_purge_gets_error_1105_and_succeeds_on_reconnect() -> None:
     """It ends with an error after which a replica comes back."""
     node, _ = archived(count=6)
     await node.archive_all()
@@ -387,7 +389,9 @@ async def test_the_archive_serves_the_same_events_whatever_the_batch_size_of_the
     assert after.events == before.events
 
 
-async def test_no_file_is_read_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_archive_dump_never_reads_a_whole_file_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The store is asked for a chunk at a time, and a waiting replica holds back the reading."""
     small_chunks(monkeypatch, 2000)
     files = files_of(2, transactions=400, size=500)

@@ -44,7 +44,7 @@ def test_every_byte_range_of_an_encrypted_object_can_be_read(
             assert store.get(NAME, start, count) == content[start : start + count]
 
 
-def test_the_format_is_as_documented(tmp_path: Path) -> None:
+def test_encrypted_object_format_matches_the_documentation(tmp_path: Path) -> None:
     opened(tmp_path).put(NAME, CONTENT[:70_000])
     stored = (tmp_path / NAME).read_bytes()
     assert stored[:16].hex() == "894b42415243310a" + OLD.key_id
@@ -53,7 +53,9 @@ def test_the_format_is_as_documented(tmp_path: Path) -> None:
     assert last == b"\1" + CONTENT[65536:70_000]
 
 
-def test_any_changed_byte_is_damage_and_not_a_wrong_key(tmp_path: Path) -> None:
+def test_modified_ciphertext_is_reported_as_corruption_and_not_as_a_wrong_key(
+    tmp_path: Path,
+) -> None:
     (store := opened(tmp_path)).put(NAME, b"rows")
     stored = (tmp_path / NAME).read_bytes()
     for at, byte in enumerate(stored):
@@ -85,7 +87,7 @@ def test_truncated_reordered_or_swapped_blocks_are_detected_as_damage(
         store.get(NAME, 2 * BLOCK_BYTES, BLOCK_BYTES)
 
 
-def test_an_interrupted_upload_goes_on(tmp_path: Path) -> None:
+def test_interrupted_encrypted_upload_resumes_without_resending_parts(tmp_path: Path) -> None:
     assert opened(tmp_path).upload(NAME).put(bytes(PART_BYTES))
     upload = opened(tmp_path).upload(NAME)
     assert [upload.put(bytes(PART_BYTES)), upload.put(b"end")] == [False, True]
@@ -133,20 +135,20 @@ def test_removing_a_key_that_objects_still_need_is_an_error(tmp_path: Path) -> N
     opened(tmp_path, NEW).check_keys()
 
 
-def test_a_clear_upload_is_not_finished_in_an_encrypted_archive(tmp_path: Path) -> None:
+def test_plaintext_upload_cannot_finish_once_the_archive_is_encrypted(tmp_path: Path) -> None:
     (upload := opened(tmp_path, None).upload(NAME)).put(b"rows")
     opened(tmp_path).key_for_writing()
     with pytest.raises(ArchiveKeyError):
         upload.finish()
 
 
-def test_clear_objects_can_be_refused(tmp_path: Path) -> None:
+def test_reading_a_plaintext_object_fails_when_plaintext_reads_are_disabled(tmp_path: Path) -> None:
     opened(tmp_path, None).put(NAME, b"rows")
     with pytest.raises(ArchiveKeyError, match="is not encrypted"):
         opened(tmp_path, reads_clear=False).get(NAME, 0, 4)
 
 
-def test_an_archive_that_began_encrypted_takes_no_clear_object(tmp_path: Path) -> None:
+def test_archive_encrypted_from_the_start_rejects_plaintext_objects(tmp_path: Path) -> None:
     (store := opened(tmp_path)).put(NAME, b"rows")
     store.check_keys()
     (tmp_path / NAME).write_bytes(b"fake")
@@ -164,6 +166,6 @@ def test_an_archive_that_began_in_clear_text_stays_readable(tmp_path: Path) -> N
     assert opened(tmp_path).get(NAME, 0, 4) == b"rows"
 
 
-def test_an_empty_section_does_not_mean_clear_text() -> None:
+def test_empty_encrypt_config_section_is_a_validation_error() -> None:
     with pytest.raises(ValidationError, match="key-file"):
         ArchiveSection.model_validate({"to": "/archive", "encrypt": None})

@@ -43,7 +43,9 @@ async def searched(node: ArchivedNode, **criteria) -> tuple[list[int], list[int]
 
 
 @pytest.mark.parametrize(("is_noted", "size"), [(True, 0), (False, 0), (True, 3)])
-async def test_only_files_that_can_match_are_fetched(is_noted: bool, size: int) -> None:
+async def test_archive_search_fetches_only_files_whose_table_notes_can_match(
+    is_noted: bool, size: int
+) -> None:
     node, users = await archive_of(is_noted=is_noted, size=size), Table("shop", "users")
     assert await searched(node, tables=(users,)) == ([30, 50], [2, 3])
     assert await searched(node, text="drop table shop.users") == ([50], [3])
@@ -52,7 +54,9 @@ async def test_only_files_that_can_match_are_fetched(is_noted: bool, size: int) 
 
 
 @pytest.mark.parametrize("notes", [None, "not base64!", "AAAA"])
-async def test_a_file_without_usable_notes_is_read(notes: str | None) -> None:
+async def test_archive_search_scans_files_whose_table_notes_are_missing_or_invalid(
+    notes: str | None,
+) -> None:
     node = await archive_of(is_noted=True)
     read_before = ArchiveInStore(node.store)
     assert not verified(read_before)["faults"]

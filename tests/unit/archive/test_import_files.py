@@ -20,11 +20,11 @@ from kingbus.archive.imports.files import FoundFile, find_files
         ("", "binlog.000003f"),
     ],
 )
-def test_a_name_ends_with_the_servers_number(name: str, rest: str) -> None:
+def test_imported_binlog_name_ends_at_its_sequence_number(name: str, rest: str) -> None:
     assert FoundFile(path=Path(name + rest), shown="").name == name
 
 
-def test_tar_and_zip_files_are_named_in_a_note(tmp_path: Path) -> None:
+def test_import_reports_tar_and_zip_files_in_a_note(tmp_path: Path) -> None:
     for name in ("monday.tar.gz", "tuesday.ZIP", "shop.sql.gz"):
         (tmp_path / name).touch()
     (note,) = find_files(tmp_path).notes

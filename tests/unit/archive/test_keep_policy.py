@@ -76,7 +76,7 @@ async def test_files_being_read_or_needed_by_a_backup_are_not_deleted() -> None:
     assert gone("b:1-9") == []
 
 
-async def test_the_backup_that_keeps_the_oldest_file_is_named() -> None:
+async def test_retention_report_names_the_backup_that_blocks_deleting_the_oldest_file() -> None:
     """Such as one of a server that is gone, which nobody remembers."""
     _, files = await archive()
     backups = {name: Backup(gtids(had), 1) for name, had in (("new", "a:1-30"), ("old", "b:1-9"))}
@@ -93,7 +93,7 @@ async def test_the_backup_that_keeps_the_oldest_file_is_named() -> None:
 
 
 @pytest.mark.parametrize("changes_leader", [False, True])
-async def test_further_deletions_do_not_postpone_freeing_a_file(
+async def test_later_deletions_do_not_extend_the_grace_period_of_an_expired_file(
     autojump_clock: object, changes_leader: bool
 ) -> None:
     """A file is purged every 10 s. Each object stays for its own grace period, and little more."""
@@ -128,7 +128,7 @@ async def test_further_deletions_do_not_postpone_freeing_a_file(
     ],
 )
 @pytest.mark.parametrize("keep", [RetentionLimits(size=1), RetentionLimits(seconds=DAY)])
-async def test_an_archive_that_stays_over_its_limit_is_reported(
+async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_with_the_reason(
     autojump_clock: object, keep: RetentionLimits, reason: str, words: str
 ) -> None:
     node, _ = await archive(held=4 if reason == "log" else 2)
@@ -207,7 +207,9 @@ async def test_a_recorded_backup_keeps_the_files_it_needs(autojump_clock: object
     assert kept.left() == (3, 5)
 
 
-async def test_a_recovery_keeps_the_files_before_its_end(autojump_clock: object) -> None:
+async def test_active_recovery_prevents_deletion_of_the_archived_files_it_needs(
+    autojump_clock: object,
+) -> None:
     """Its server may still be being restored."""
     kept = await kept_archive()
     node = kept.node.node
@@ -220,7 +222,7 @@ async def test_a_recovery_keeps_the_files_before_its_end(autojump_clock: object)
     assert kept.left() == (3, 5)
 
 
-async def test_only_the_leader_deletes_and_the_next_one_finds_what_is_left(
+async def test_only_the_leader_deletes_orphaned_objects_and_resumes_after_reelection(
     autojump_clock: object,
 ) -> None:
     """The objects of entries that are gone; what it does not know stays."""
@@ -240,7 +242,9 @@ async def test_only_the_leader_deletes_and_the_next_one_finds_what_is_left(
     assert "files/binlog.000099" in kept.node.store.objects
 
 
-async def test_the_object_of_a_damaged_entry_stays(autojump_clock: object) -> None:
+async def test_retention_keeps_a_file_whose_catalogue_entry_is_damaged(
+    autojump_clock: object,
+) -> None:
     """The entry may be of a later version."""
     kept = await kept_archive()
     kept.node.store.objects["catalogue/0000000001-binlog.000001.json"] = b"{}"
@@ -253,7 +257,7 @@ async def test_the_object_of_a_damaged_entry_stays(autojump_clock: object) -> No
     assert keeper.left() == (5, 5)
 
 
-async def test_the_object_of_an_entry_that_is_not_listed_stays(
+async def test_retention_keeps_a_file_whose_catalogue_entry_is_missing_from_a_listing(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Some stores list a new object late, and nothing brings a deleted file back."""
@@ -292,7 +296,9 @@ async def test_a_store_outage_during_deletion_never_leaves_an_entry_without_its_
     assert kept.left() == (3, 3)
 
 
-async def test_without_a_limit_only_unfinished_uploads_are_deleted(autojump_clock: object) -> None:
+async def test_without_retention_limits_cleanup_deletes_only_unfinished_uploads(
+    autojump_clock: object,
+) -> None:
     kept = await kept_archive()
     for key in ("files/binlog.000009", "open/0000000009-binlog.000009", "catalogue/9.json"):
         kept.node.store.parts[key] = [b"x"]
@@ -302,7 +308,9 @@ async def test_without_a_limit_only_unfinished_uploads_are_deleted(autojump_cloc
     assert not kept.node.store.parts
 
 
-async def test_the_status_says_that_nothing_can_be_deleted(autojump_clock: object) -> None:
+async def test_archive_status_shows_an_error_while_the_store_denies_deletes(
+    autojump_clock: object,
+) -> None:
     """As where the policy lacks s3:DeleteObject; archiving goes on."""
     kept = await kept_archive()
 

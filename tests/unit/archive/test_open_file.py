@@ -178,7 +178,9 @@ async def test_the_store_is_not_contacted_while_nothing_is_written(autojump_cloc
     assert calls - growing.node.store.calls_left <= 4
 
 
-async def test_pieces_are_checked_like_files(autojump_clock: object) -> None:
+async def test_archive_verify_detects_corruption_in_pieces_of_an_open_binlog(
+    autojump_clock: object,
+) -> None:
     """`kingbus archive verify` reads them, of a closed file that has no entry yet, too."""
     files = files_of(2)
     growing = Growing(files)
@@ -255,7 +257,9 @@ async def test_the_recoverable_time_and_gtids_cover_only_archived_transactions(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_closed_file_replaces_its_pieces(autojump_clock: object) -> None:
+async def test_archiving_a_closed_binlog_replaces_its_partial_uploads(
+    autojump_clock: object,
+) -> None:
     """They are removed later, when nobody reads them any more. Until then nothing is missing, and
     nothing is there twice."""
     files = files_of(3)
@@ -281,7 +285,9 @@ async def test_a_closed_file_replaces_its_pieces(autojump_clock: object) -> None
         assert content(file, store) == FILE_MAGIC + source.bytes()
 
 
-async def test_the_next_file_does_not_wait_for_the_closed_one(autojump_clock: object) -> None:
+async def test_next_binlog_is_uploaded_in_pieces_before_the_closed_binlog_is_archived(
+    autojump_clock: object,
+) -> None:
     """Archiving a large file may take minutes; its last piece and the next file's come at once, and
     replicas could read it from its pieces."""
     files = files_of(3)
@@ -325,7 +331,7 @@ class SlowStore(MemoryStore):
         return super().upload(key)
 
 
-async def test_the_open_file_does_not_wait_for_a_slow_upload(
+async def test_open_binlog_is_archived_while_a_slow_upload_is_still_running(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The threads of a node are enough for both."""
@@ -380,7 +386,7 @@ async def test_a_partly_archived_file_is_not_served_to_replicas(
 
 
 @pytest.mark.parametrize("is_archived", [True, False])
-async def test_an_open_file_truncated_in_the_log_is_completed_only_if_its_start_is_archived(
+async def test_binlog_purged_while_open_is_archived_whole_only_if_its_start_was_uploaded(
     is_archived: bool, autojump_clock: object
 ) -> None:
     """The log may drop the beginning of the open file. If the archive has that, it has the whole
@@ -413,7 +419,7 @@ async def test_an_open_file_truncated_in_the_log_is_completed_only_if_its_start_
 
 
 @pytest.mark.parametrize("compression", ["none", "zstd"])
-async def test_a_large_transaction_comes_in_parts(
+async def test_large_transaction_is_uploaded_in_parts_and_visible_only_when_complete(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object, compression: str
 ) -> None:
     """None of it is visible before its last part is there, wherever a leader dies; the next one
@@ -444,7 +450,9 @@ async def test_a_large_transaction_comes_in_parts(
     assert sent.items() <= growing.node.store.objects.items()
 
 
-async def test_two_leaders_at_once_do_no_harm(autojump_clock: object) -> None:
+async def test_two_leaders_uploading_the_same_open_binlog_keep_the_archive_consistent(
+    autojump_clock: object,
+) -> None:
     """They write different pieces of the same bytes."""
     file = files_of(1, transactions=20)[0]
     growing = Growing([file])
@@ -464,7 +472,9 @@ async def test_two_leaders_at_once_do_no_harm(autojump_clock: object) -> None:
     assert content(found, growing.node.store) == (FILE_MAGIC + file.bytes())[: found.size]
 
 
-async def test_pieces_of_another_history_are_a_conflict(autojump_clock: object) -> None:
+async def test_uploaded_pieces_of_a_different_binlog_raise_conflict_error(
+    autojump_clock: object,
+) -> None:
     """They are named and left as they are, and closed files are archived all the same."""
     growing = Growing(files_of(2))
     growing.receive(10)
@@ -478,7 +488,9 @@ async def test_pieces_of_another_history_are_a_conflict(autojump_clock: object) 
     assert await others.node.archiver.step()
 
 
-async def test_a_log_that_lost_its_end_waits_until_it_has_it_again(autojump_clock: object) -> None:
+async def test_node_behind_the_archive_uploads_nothing_until_it_has_caught_up(
+    autojump_clock: object,
+) -> None:
     """The archive may know more than a survivor of a lost majority; it takes no part in that."""
     files = files_of(1, transactions=10)
     growing = Growing(files)
@@ -496,7 +508,7 @@ async def test_a_log_that_lost_its_end_waits_until_it_has_it_again(autojump_cloc
     assert content(found, growing.node.store) == FILE_MAGIC + files[0].bytes()
 
 
-async def test_many_small_pieces_are_joined(autojump_clock: object) -> None:
+async def test_small_uploaded_pieces_of_an_open_binlog_are_merged(autojump_clock: object) -> None:
     """So a file that is open for weeks does not become thousands of objects."""
     file = files_of(1, transactions=100)[0]
     growing = Growing([file])
@@ -513,7 +525,9 @@ async def test_many_small_pieces_are_joined(autojump_clock: object) -> None:
     assert content(found, growing.node.store) == FILE_MAGIC + file.bytes()
 
 
-async def test_pieces_that_somebody_removed_are_written_again(autojump_clock: object) -> None:
+async def test_pieces_deleted_from_the_object_store_are_uploaded_again(
+    autojump_clock: object,
+) -> None:
     """A lifecycle rule may be shorter than a file is open."""
     file = files_of(1, transactions=10)[0]
     growing = Growing([file])
@@ -529,7 +543,7 @@ async def test_pieces_that_somebody_removed_are_written_again(autojump_clock: ob
     assert content(found, growing.node.store) == FILE_MAGIC + file.bytes()
 
 
-async def test_a_store_that_removes_nothing_is_no_error(
+async def test_archiving_an_open_binlog_continues_if_the_store_denies_deletes(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     """A policy or a lock may forbid it."""

@@ -16,7 +16,7 @@ from tests.support.relay_logs import UUID_B
 from tests.support.relay_node import RelayNode
 
 
-async def test_an_entry_names_its_source_and_the_files_before() -> None:
+async def test_catalogue_entry_records_the_source_server_and_preceding_binlog_names() -> None:
     """Of a source that was replaced meanwhile nothing is told, rather than the other one's."""
     node = RelayNode()
     files = files_of(4)
@@ -34,7 +34,7 @@ async def test_an_entry_names_its_source_and_the_files_before() -> None:
     assert unpacked(second.origin.names) == [("binlog.000001", 1)]
 
 
-async def test_two_leaders_may_describe_the_source_differently() -> None:
+async def test_catalogue_entries_differing_only_in_source_settings_do_not_conflict() -> None:
     """Its settings change at any time; the second leader takes the entry of the first."""
     node = RelayNode()
     node.hold(*files_of(2), size=4)
@@ -58,7 +58,9 @@ async def test_two_leaders_may_describe_the_source_differently() -> None:
         {"names_before": [["binlog.000001", 1 << 60, 1]]},
     ],
 )
-async def test_a_damaged_origin_is_refused(change: dict[str, object]) -> None:
+async def test_corrupt_origin_metadata_in_a_catalogue_entry_is_rejected(
+    change: dict[str, object],
+) -> None:
     """As every other field; entries of earlier versions have none."""
     node = RelayNode()
     node.hold(*files_of(2), size=4)

@@ -70,7 +70,7 @@ def test_pieces_are_reconstructed_from_their_object_names() -> None:
     assert [key > after_file(9) for key in sorted(keys)] == [False, False, False, True]
 
 
-def test_an_empty_piece_says_that_the_file_has_ended() -> None:
+def test_empty_last_piece_marks_the_end_of_a_binlog_file() -> None:
     """It is the last one, and nothing of it is read."""
     pieces = Pieces(1, "f", {Piece(0, 4), Piece(4, 9), Piece(9, 9)})
     assert pieces.last == Piece(9, 9)
@@ -78,7 +78,7 @@ def test_an_empty_piece_says_that_the_file_has_ended() -> None:
     assert not pieces.superseded()
 
 
-def test_small_pieces_are_joined_and_each_byte_is_sent_rarely() -> None:
+def test_merging_small_pieces_uploads_each_byte_only_a_few_times() -> None:
     """A thousand pieces leave a few dozen, and no byte was in more than three of them."""
     pieces, sent = Pieces(1, "f"), 0
     for at in range(1000):

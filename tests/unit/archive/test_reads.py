@@ -72,7 +72,7 @@ async def test_files_in_use_are_collected_from_all_members(autojump_clock: objec
     assert await asking.everywhere() == {"binlog.000003", "binlog.000009"}
 
 
-async def test_a_malformed_reply_counts_as_no_reply(autojump_clock: object) -> None:
+async def test_malformed_files_in_use_reply_is_treated_as_no_reply(autojump_clock: object) -> None:
     members = Members()
     asking = ArchiveReads(
         store=ReadTrackingStore(MemoryStore()), dumped=tuple, transport=members, others=lambda: [2]

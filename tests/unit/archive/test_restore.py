@@ -22,7 +22,7 @@ from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position
 
 
 @pytest.mark.parametrize("sources", [1, 2])
-async def test_replicas_get_what_they_got_before(
+async def test_restored_relay_serves_the_same_dumps_as_the_original_relay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sources: int
 ) -> None:
     """By file and position and by GTID set, from any file on; also after a change of the source.
@@ -57,7 +57,9 @@ async def test_replicas_get_what_they_got_before(
     restored.close()
 
 
-async def test_a_restore_loads_the_newest_files_that_fit_the_reserve(tmp_path: Path) -> None:
+async def test_restore_loads_only_the_newest_binlogs_that_fit_the_reserved_disk_space(
+    tmp_path: Path,
+) -> None:
     """The others stay in the archive, which goes on with them and with what is new."""
     archive, _ = await archive_of(5)
     files = archive.catalogue.files()
@@ -78,7 +80,7 @@ async def test_a_restore_loads_the_newest_files_that_fit_the_reserve(tmp_path: P
     restored.close()
 
 
-async def test_gaps_are_reported_with_a_remedy() -> None:
+async def test_restore_reports_archive_gaps_with_a_remedy() -> None:
     """A file that was never archived, one whose entry is damaged, and transactions between two."""
     archive, _ = await archive_of(5)
     store, key = archive.store, "catalogue/0000000003-binlog.000003.json"
@@ -250,7 +252,7 @@ async def test_a_restore_preserves_gaps_and_large_transactions(
     restored.close()
 
 
-async def test_the_open_file_comes_with_its_last_transaction(
+async def test_restore_includes_the_open_binlog_up_to_its_last_archived_transaction(
     tmp_path: Path, autojump_clock: object
 ) -> None:
     """It stays open, so that the source continues it, and what is written to it is archived."""
@@ -278,7 +280,7 @@ async def test_the_open_file_comes_with_its_last_transaction(
     restored.close()
 
 
-async def test_a_living_cluster_goes_on_archiving_meanwhile(
+async def test_restore_succeeds_if_the_open_binlog_is_archived_whole_after_planning(
     tmp_path: Path, autojump_clock: object
 ) -> None:
     """The pieces of the open file are gone when its turn comes, and it is there as a whole."""
@@ -306,7 +308,9 @@ async def test_a_living_cluster_goes_on_archiving_meanwhile(
     restored.close()
 
 
-async def test_replicas_that_are_ahead_are_kept_until_a_source_comes(tmp_path: Path) -> None:
+async def test_restored_relay_spares_replicas_ahead_of_it_error_1236_until_it_has_a_source(
+    tmp_path: Path,
+) -> None:
     """They had more than the archive, and error 1236 would stop them for good."""
     archive, node = await archive_of(2)
     restored = Restored(tmp_path / "data", planned(archive.store), archive.store)

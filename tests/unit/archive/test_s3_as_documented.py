@@ -104,7 +104,7 @@ def test_a_403_for_a_missing_object_is_resolved_by_listing(proxy: S3Proxy, prefi
         store.size("files/one")
 
 
-def test_an_answer_that_breaks_off_is_continued(proxy: S3Proxy, prefix: str) -> None:
+def test_interrupted_s3_download_is_resumed(proxy: S3Proxy, prefix: str) -> None:
     """From where it ended, a few times; then it is an error of the store."""
     content = bytes(range(256)) * 1000
     store = store_at(proxy, prefix)
@@ -119,7 +119,7 @@ def test_an_answer_that_breaks_off_is_continued(proxy: S3Proxy, prefix: str) -> 
     assert store.get("files/one", 0, 100) == content[:100]
 
 
-def test_an_answer_that_stalls_is_continued(
+def test_stalled_s3_download_is_resumed(
     proxy: S3Proxy, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The connection stays open, and nothing more comes."""
@@ -172,7 +172,7 @@ def test_an_upload_aborted_by_a_lifecycle_rule_is_restarted(proxy: S3Proxy, pref
     assert send(store, "files/large", b"a" * PART, b"end") == [True, True]
 
 
-def test_only_old_uploads_are_aborted(proxy: S3Proxy, prefix: str) -> None:
+def test_cleanup_aborts_only_old_multipart_uploads(proxy: S3Proxy, prefix: str) -> None:
     """And only those in the folder that was named."""
     store = store_at(proxy, prefix)
     store.upload("files/large").put(b"a" * PART)
@@ -183,7 +183,9 @@ def test_only_old_uploads_are_aborted(proxy: S3Proxy, prefix: str) -> None:
     assert store.drop_unfinished("other/", -60) == 1
 
 
-def test_an_empty_object_has_no_bytes(proxy: S3Proxy, prefix: str) -> None:
+def test_range_read_of_an_empty_s3_object_returns_no_bytes_despite_http_416(
+    proxy: S3Proxy, prefix: str
+) -> None:
     """Amazon answers every range of it with 416."""
     store = store_at(proxy, prefix)
     store.put("catalogue/1.json", b"")

@@ -59,7 +59,7 @@ def test_small_objects_can_be_written_listed_and_read_by_range(store: Store) -> 
         store.get("catalogue/9.json", 0, 10)
 
 
-def test_an_object_can_be_deleted(store: Store) -> None:
+def test_store_delete_is_idempotent_and_removes_the_object_from_listings(store: Store) -> None:
     """Also one that is gone; names can be listed from one on, whether that exists or not."""
     for number in range(5):
         store.put(f"open/{number}", b"x")
@@ -71,7 +71,7 @@ def test_an_object_can_be_deleted(store: Store) -> None:
     assert store.names("open/", after="open/2") == ["open/4"]
 
 
-def test_an_object_is_never_replaced(store: Store) -> None:
+def test_store_never_overwrites_an_existing_object(store: Store) -> None:
     """Neither a small one nor a large one."""
     store.put("files/one", b"first")
     with pytest.raises(ConflictError, match="files/one"):
@@ -83,7 +83,7 @@ def test_an_object_is_never_replaced(store: Store) -> None:
     assert store.get("files/one", 0, 100) == b"first"
 
 
-def test_a_large_object_appears_whole(store: Store) -> None:
+def test_multipart_upload_becomes_visible_atomically(store: Store) -> None:
     """Not before its end; its parts are in order."""
     parts = [b"a" * PART, b"b" * PART, b"the rest"]
     upload = store.upload("files/large")
@@ -98,7 +98,7 @@ def test_a_large_object_appears_whole(store: Store) -> None:
     assert store.get("files/large", len(whole) - 4, 10) == b"rest"
 
 
-def test_an_upload_is_resumed(store: Store) -> None:
+def test_interrupted_multipart_upload_is_resumed(store: Store) -> None:
     """Parts that are there are not sent again."""
     first = store.upload("files/large")
     assert first.put(b"a" * PART)
@@ -112,7 +112,7 @@ def test_an_upload_is_resumed(store: Store) -> None:
     assert store.names("files/") == ["files/large"]
 
 
-def test_abandoned_uploads_can_be_removed(store: Store) -> None:
+def test_drop_unfinished_removes_only_old_incomplete_uploads(store: Store) -> None:
     """If it is old enough; what is complete stays."""
     store.upload("files/large").put(b"a" * PART)
     store.put("files/one", b"one")
@@ -122,7 +122,7 @@ def test_abandoned_uploads_can_be_removed(store: Store) -> None:
     assert store.names("files/") == ["files/one"]
 
 
-def test_an_upload_of_other_content_is_not_resumed(store: Store) -> None:
+def test_resumed_upload_does_not_reuse_parts_with_different_content(store: Store) -> None:
     """What is right in the end is what came last, at the latest with the next try."""
     first = store.upload("files/large")
     first.put(b"a" * PART)
@@ -146,7 +146,7 @@ def test_an_upload_of_other_content_is_not_resumed(store: Store) -> None:
     assert store.get("files/large", 0, 3 * PART) == b"".join(parts)
 
 
-def test_a_directory_that_is_not_there_is_not_made(tmp_path: Path) -> None:
+def test_directory_store_does_not_create_a_missing_root_directory(tmp_path: Path) -> None:
     """It is a mount that is missing."""
     store = DirectoryStore(tmp_path / "archive", owner="n1")
     for call in (
@@ -159,7 +159,7 @@ def test_a_directory_that_is_not_there_is_not_made(tmp_path: Path) -> None:
     assert not (tmp_path / "archive").exists()
 
 
-def test_a_directory_that_is_no_longer_mounted_is_not_written_to(tmp_path: Path) -> None:
+def test_directory_store_raises_store_error_after_its_volume_is_unmounted(tmp_path: Path) -> None:
     """Its mount point is there, and empty: neither is it taken for an archive without files."""
     store = DirectoryStore(tmp_path / "mounted", owner="n1")
     (tmp_path / "mounted").mkdir()
@@ -209,7 +209,7 @@ def test_a_part_whose_sync_failed_is_written_again(
     assert synced == [10]
 
 
-def test_two_owners_do_not_write_into_one_file(tmp_path: Path) -> None:
+def test_concurrent_uploads_of_one_file_by_two_nodes_do_not_mix_their_data(tmp_path: Path) -> None:
     """A deposed leader may go on for a moment; who is first wins, and nothing is mixed."""
     one = DirectoryStore(tmp_path, owner="n1").upload("files/one")
     other = DirectoryStore(tmp_path, owner="n2").upload("files/one")
@@ -222,7 +222,7 @@ def test_two_owners_do_not_write_into_one_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-def test_a_wrong_key_is_reported_without_revealing_it(server: S3Server) -> None:
+def test_wrong_store_credentials_are_reported_without_revealing_the_key(server: S3Server) -> None:
     """In the store's own words, with the object; and so is a bucket that is not there."""
     wrong = "wrong-secret-8kJ"
     with pytest.raises(StoreError) as caught:

@@ -109,7 +109,7 @@ def test_a_truncated_response_is_a_store_error(store: S3Store, how: str) -> None
     assert store.get("files/one", len(CONTENT) - 10, 50_000) == CONTENT[-10:]
 
 
-def test_an_upload_may_pause_for_longer_than_connecting_may_take(
+def test_upload_survives_a_pause_longer_than_the_connect_timeout(
     store: S3Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(s3_connection, "CONNECT_SECONDS_MAX", PAUSE_SECONDS / 2)

@@ -34,7 +34,9 @@ def problems(store: MemoryStore) -> list[tuple[str, str]]:
     return [(each["file"], each["problem"]) for each in verified(ArchiveInStore(store))["faults"]]
 
 
-async def test_a_whole_archive_has_no_faults(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_verify_reports_no_faults_for_an_intact_archive(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Every byte was read, a chunk at a time."""
     node = await whole(monkeypatch)
     found = verified(ArchiveInStore(node.store))
@@ -73,7 +75,7 @@ def _flip(objects: dict[str, bytes], key: str, at: int) -> None:
     ],
     ids=["flipped", "end-flipped", "no-object", "no-entry", "longer", "shorter"],
 )
-async def test_a_fault_is_found_and_named(
+async def test_verify_detects_and_describes_each_kind_of_archive_corruption(
     monkeypatch: pytest.MonkeyPatch,
     harm: Callable[[dict[str, bytes]], object],
     file: str,
@@ -85,7 +87,9 @@ async def test_a_fault_is_found_and_named(
     assert (named, told in problem) == (file, True), problem
 
 
-async def test_an_unreadable_entry_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_verify_reports_an_unreadable_catalogue_entry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     node = await whole(monkeypatch)
     key = "catalogue/0000000003-binlog.000003.json"
     node.store.objects[key] = b""
@@ -93,7 +97,9 @@ async def test_an_unreadable_entry_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     assert (named, problem) == (key, "is not a catalogue entry: it is empty")
 
 
-async def test_an_entry_of_another_cluster_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_verify_reports_a_catalogue_entry_of_another_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Its numbers fit, but not its transactions."""
     node = await whole(monkeypatch)
     catalogue = Catalogue(node.store)
@@ -104,7 +110,7 @@ async def test_an_entry_of_another_cluster_is_named(monkeypatch: pytest.MonkeyPa
     assert "another cluster" in fault.problem
 
 
-async def test_a_file_that_is_deleted_meanwhile_is_no_fault(
+async def test_file_deleted_during_verify_is_not_reported_as_a_fault(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Housekeeping goes on while an archive is checked."""
@@ -125,7 +131,7 @@ async def test_a_store_outage_is_not_reported_as_damage(monkeypatch: pytest.Monk
         archive.check("binlog.000001", lambda _size: None)
 
 
-async def test_a_node_checks_part_by_part(
+async def test_incremental_verify_on_a_node_detects_a_wrong_file_checksum(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     """And finds a wrong sum of the whole file also over several questions."""
@@ -190,7 +196,7 @@ def test_archive_verify_works_without_a_running_node(
     assert "--config" in capsys.readouterr().err
 
 
-async def test_an_object_that_cannot_be_read_does_not_end_the_check(
+async def test_verify_continues_after_an_unreadable_object(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Such as one in a storage class that has to be restored first. A busy store is asked again."""
@@ -212,7 +218,9 @@ async def test_an_object_that_cannot_be_read_does_not_end_the_check(
     ]
 
 
-async def test_files_in_pieces_are_checked_too(autojump_clock: object) -> None:
+async def test_verify_detects_corruption_in_partially_uploaded_binlogs(
+    autojump_clock: object,
+) -> None:
     """The open one, and a closed one that is not there as a whole yet."""
     growing = Growing(files_of(2))
     while len(growing.left) > 3:

@@ -8,7 +8,7 @@ import pytest
 from kingbus.durable_files import make_directory, replace_file
 
 
-def test_a_file_is_replaced_with_its_mode(tmp_path: Path) -> None:
+def test_replace_file_sets_the_mode_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     """What an interrupted write left next to it does not matter."""
     path = tmp_path / "key"
     (tmp_path / "key.new").write_bytes(b"half")
@@ -19,7 +19,7 @@ def test_a_file_is_replaced_with_its_mode(tmp_path: Path) -> None:
         assert [each.name for each in tmp_path.iterdir()] == ["key"]
 
 
-def test_every_new_directory_is_synced_by_name(
+def test_make_directory_fsyncs_the_parent_of_each_new_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a crash could take it with all synced files in it."""

@@ -22,7 +22,7 @@ def log_file(tmp_path: Path) -> Iterator[Path]:
     logging.getLogger("kingbus.audit").setLevel(logging.NOTSET)
 
 
-def test_a_line_is_key_value_and_hides_passwords(tmp_path: Path, log_file: Path) -> None:
+def test_log_lines_use_key_value_format_and_hide_passwords(tmp_path: Path, log_file: Path) -> None:
     """Keys named like a password are masked, nested ones too; their neighbours are not."""
     log.configure(level="info", directory=tmp_path)
     log.get_logger("test").info(
@@ -48,7 +48,7 @@ def test_levels_below_the_configured_one_are_dropped(tmp_path: Path, log_file: P
     assert "loud" in log_file.read_text()
 
 
-def test_no_level_drops_audit_lines(tmp_path: Path, log_file: Path) -> None:
+def test_audit_lines_are_logged_at_every_log_level(tmp_path: Path, log_file: Path) -> None:
     """Those that are not replicated are nowhere else."""
     log.configure(level="error", directory=tmp_path)
     log.get_logger("audit").info("change refused")
@@ -56,7 +56,7 @@ def test_no_level_drops_audit_lines(tmp_path: Path, log_file: Path) -> None:
     assert "layer=audit" in log_file.read_text()
 
 
-def test_an_exception_stays_on_one_line(tmp_path: Path, log_file: Path) -> None:
+def test_exception_is_logged_on_a_single_line(tmp_path: Path, log_file: Path) -> None:
     """A traceback is escaped, so that one fact is one line."""
     log.configure(level="info", directory=tmp_path)
     try:

@@ -29,7 +29,7 @@ def test_read_cached_gives_the_same_result_without_rwf_nowait(
         assert [outcome(*each) for each in reads] == expected
 
 
-def test_a_memory_file_is_not_inherited() -> None:
+def test_memory_file_descriptor_is_not_inheritable() -> None:
     with os.fdopen(memory_file("test"), "wb") as file:
         assert not os.get_inheritable(file.fileno())
 

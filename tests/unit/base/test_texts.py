@@ -18,14 +18,14 @@ def test_it_is_printable_and_bounded(text: str, longest: int) -> None:
         assert shown == text
 
 
-def test_escape_codes_are_shown() -> None:
+def test_plain_escapes_control_characters_and_truncates_long_text() -> None:
     """So that an operator sees who sent them."""
     assert plain("a\x1b[2Jb\udc80\u202e\n") == r"a\x1b[2Jb\udc80\u202e\n"
     assert plain("a\nb\x07", keep="\n") == "a\nb\\x07"
     assert plain("x" * 300) == "x" * 252 + "..."
 
 
-def test_errors_are_one_line() -> None:
+def test_error_messages_are_formatted_as_a_single_line() -> None:
     """They quote what a source answered."""
     error = KingbusError("the source says: \x1b]0;x\x07\nno", hint="ask it again")
     assert error.explain() == r"the source says: \x1b]0;x\x07\nno (ask it again)"

@@ -30,7 +30,7 @@ def test_threads_compress_and_decompress_at_once() -> None:
         assert all(threads.map(round_trips, range(THREADS)))
 
 
-def test_a_damaged_frame_does_not_affect_the_next_one() -> None:
+def test_corrupt_zstd_frame_does_not_break_the_next_decompression() -> None:
     data = compressible(0)
     frame = zstd.compress(data, 1)
     with pytest.raises(zstandard.ZstdError):
@@ -69,7 +69,7 @@ def kept_contexts(source: str) -> list[int]:
     return lines
 
 
-def test_no_module_or_object_keeps_a_context() -> None:
+def test_no_module_or_object_stores_a_shareable_zstd_context() -> None:
     """Whatever keeps a context may be given to a second thread one day."""
     assert kept_contexts("def f(self):\n self.pack = ZstdCompressor().compress") == [2]
     assert kept_contexts("_CONTEXT = zstandard.ZstdDecompressor()") == [1]

@@ -28,7 +28,7 @@ def test_packets_arrive_in_order_each_after_the_delay(moments):
     assert link.next_at is None
 
 
-def test_about_as_many_packets_are_lost_as_were_asked_for():
+def test_simulated_link_drops_packets_at_the_configured_loss_rate():
     """Of ten thousand with one in two hundred; the dice are seeded."""
     link = way(loss=0.005)
     for _ in range(10_000):
@@ -36,7 +36,7 @@ def test_about_as_many_packets_are_lost_as_were_asked_for():
     assert 9920 < len(list(link.due(1.0))) < 9980
 
 
-def test_a_slow_link_makes_packets_wait_and_drops_what_would_wait_long():
+def test_simulated_slow_link_queues_packets_and_drops_them_when_the_queue_is_long():
     """1 MB/s: a packet of 1000 bytes takes a millisecond; a tenth of a second may be queued."""
     link = way(mb_per_second=1.0)
     for _ in range(300):
@@ -51,7 +51,7 @@ def packet(kind: int, size: int) -> bytes:
     return (len(event) + 1).to_bytes(3, "little") + b"\x07\x00" + event
 
 
-def test_transactions_end_with_their_xid():
+def test_stream_is_split_into_transactions_at_xid_events():
     """Whatever events come before; what is not whole yet does not end."""
     stream = packet(33, 40) + packet(2, 30) + packet(16, 26)
     whole = stream + packet(33, 40)

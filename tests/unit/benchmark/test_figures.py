@@ -84,13 +84,15 @@ def test_the_reported_ratio_is_the_median_of_the_ratios_of_each_round():
     ("how", "reads", "expected"),
     [(How.SPEED, 1, [0.5]), (How.SPEED, 10, [5.0]), (How.FACTOR, 1, [2.0]), (How.ADDED, 1, [4.0])],
 )
-def test_a_value_is_compared_with_its_reference_by_the_method_of_its_row(how, reads, expected):
+def test_measurement_is_compared_with_its_reference_using_the_rows_comparison_method(
+    how, reads, expected
+):
     """Twice as slow, ten times as much, twice as long, and four more."""
     row = Row(name="it", how=how, reference="other", reads=reads)
     assert against(row, [8.0], [4.0]) == expected
 
 
-def test_values_without_a_partner_have_no_ratio():
+def test_measurements_without_a_reference_value_have_no_ratio():
     """Pairs of different turns would compare different minutes of the machine."""
     row = Row(name="it", how=How.SPEED, reference="other")
     with pytest.raises(ValueError, match="it: 2 values, 1 of other"):
@@ -111,7 +113,7 @@ def test_a_speed_target_is_a_minimum_and_a_limit_target_is_a_maximum():
     assert [is_met(limit, each) for each in (1.9, 2.0, 2.1)] == [True, True, False]
 
 
-def test_a_report_keeps_the_meaning_of_its_older_keys():
+def test_summary_keeps_the_meaning_of_legacy_report_keys():
     """Rates come from the median, memory is the highest of all turns, CPU is told for each MB."""
     result = summarize("small", throughput(), LOAD, turns=3)
     assert result["workload"] == "small"
@@ -199,14 +201,14 @@ def test_an_outage_ends_when_a_transaction_sent_after_the_leader_died_arrives():
     assert silence(sent, early | {4: 12.5, 3: 12.0}, killed=10.0, dead=10.1) == 2.0
 
 
-def test_the_number_of_a_gtid_is_that_of_its_last_transaction():
+def test_gtid_set_is_reduced_to_the_number_of_its_last_transaction():
     """One GTID, or a set of one interval."""
     uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
     assert number_of(f"{uuid}:23") == 23
     assert number_of(f"{uuid}:1-4711") == 4711
 
 
-def test_every_reference_and_floor_names_a_row_of_its_part():
+def test_every_reference_and_minimum_rate_names_an_existing_benchmark_row():
     """A name that is mistyped would silently drop a target from the report."""
     for part in [*catalogue.PARTS, catalogue.WHOLE_RUN]:
         names = [row.name for row in catalogue.rows_of(part)]

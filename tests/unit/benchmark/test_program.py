@@ -39,7 +39,7 @@ def test_a_report_ends_with_the_memory_of_the_whole_run():
     assert memory["measurements"][0]["value"] == 90.0
 
 
-def test_a_written_report_can_be_shown(tmp_path, capsys):
+def test_saved_benchmark_report_can_be_displayed(tmp_path, capsys):
     """The table, and exit status 0."""
     assert program.main(["--read", write(tmp_path / "one", report(2.0, 2.0, 2.0))]) == 0
     shown = capsys.readouterr().out
@@ -47,7 +47,7 @@ def test_a_written_report_can_be_shown(tmp_path, capsys):
     assert "anonymous memory of a node (MB)" in shown
 
 
-def test_two_written_reports_are_compared(tmp_path, capsys):
+def test_two_saved_benchmark_reports_can_be_compared(tmp_path, capsys):
     """They were not taken side by side: their values must not overlap to differ."""
     fast = write(tmp_path / "fast", report(2.0, 2.1, 2.2))
     slow = write(tmp_path / "slow", report(3.0, 3.1, 3.2))
@@ -86,7 +86,7 @@ def test_invalid_arguments_are_refused_before_the_benchmark_starts(words, told, 
     assert told in capsys.readouterr().err
 
 
-def test_the_help_of_a_part_has_its_method_and_targets(capsys):
+def test_help_of_each_benchmark_part_shows_its_method_and_targets(capsys):
     with pytest.raises(SystemExit) as ended:
         program.arguments([*(f"--only={part}" for part in PARTS), "--help"])
     shown = capsys.readouterr().out
@@ -96,7 +96,7 @@ def test_the_help_of_a_part_has_its_method_and_targets(capsys):
     assert 'latency p50 at a follower (ms): compared with "latency p50 at the source"' in shown
 
 
-def test_parts_are_run_once_in_the_order_given():
+def test_only_option_runs_each_benchmark_part_once_in_the_given_order():
     """And all of them where none is named."""
     given = program.arguments(["--only", "idle", "--only", "small", "--only", "idle"])
     assert given.only == ["idle", "small"]
@@ -113,6 +113,6 @@ def test_parts_are_run_once_in_the_order_given():
         ("'--enable-optimizations' '--with-lto=no'", ["PGO"]),
     ],
 )
-def test_an_optimised_interpreter_is_known_by_its_configuration(configured, found):
+def test_interpreter_optimisations_are_detected_from_configure_arguments(configured, found):
     """As pyenv, conda-forge and a build with an explicit `no` record it."""
     assert optimisations(configured) == found

@@ -67,7 +67,7 @@ def test_the_fitted_model_predicts_cpu_and_disk_use_for_other_workloads(model, t
     assert model.written_mb(traffic) == pytest.approx(exact.written_mb, rel=0.001)
 
 
-def test_noise_never_makes_more_load_cheaper():
+def test_measurement_noise_never_makes_the_model_predict_lower_cost_for_more_load():
     model = Model([replace(sample(each), leader_percent=30 - each.rate / 1000) for each in FITTED])
     assert model.leader_percent(Traffic(rate=9000)) >= model.leader_percent(Traffic(rate=500))
 
@@ -94,7 +94,7 @@ def test_a_sample_with_a_low_rate_or_high_latency_does_not_count_as_keeping_up()
 
 
 @pytest.mark.parametrize("prefix", [b"\0", b"\0\xef\0"])
-def test_a_transaction_arrives_with_its_last_byte(prefix):
+def test_transaction_arrival_time_is_the_time_of_its_last_byte(prefix):
     def packet(kind, number=0):
         payload = prefix + struct.pack("<4xB31xQ17xQ", kind, number, 500_000)
         return struct.pack("<I", len(payload)) + payload
@@ -145,7 +145,7 @@ def test_the_committed_calibration_predicts_two_independent_measurements(figures
     assert checks_table(replace(figures, checks=wrong)).count("| no |") == 2
 
 
-def test_the_manual_shows_the_committed_figures(figures):
+def test_manual_matches_the_committed_scaling_figures(figures):
     """`scripts/bench scaling --write` rewrites the tables."""
     pages = REFERENCE / "capacity.md", REFERENCE.parent / "benchmark.md"
     text = "".join(page.read_text(encoding="utf-8") for page in pages)

@@ -29,7 +29,7 @@ def test_process_memory_is_split_into_anonymous_and_file_backed_memory():
     assert watching.memory_of("Name:\tkthreadd\n") == (0, 0)
 
 
-def test_cpu_time_is_found_behind_any_program_name():
+def test_cpu_time_is_parsed_from_proc_stat_whatever_the_process_name():
     """User and system time, and those of children that ended; a name may look like fields."""
     fields = "S 1 2 3 4 5 6 7 8 9 10 100 50 7 3 20 0 1 0"
     ticks = os.sysconf("SC_CLK_TCK")
@@ -108,7 +108,7 @@ def test_leader_kills_are_distributed_evenly_over_the_rounds(count, turns):
 
 
 @pytest.mark.parametrize("scale", [1.0, 0.01, 0.00123])
-def test_a_workload_writes_as_many_transactions_as_it_says(scale):
+def test_workload_writes_its_declared_number_of_transactions(scale):
     """Whatever its pattern and size; the plain ones have five events in each."""
     found = {workload.name: workload for workload in workloads(scale)}
     for workload in found.values():
@@ -196,7 +196,7 @@ def test_a_checked_out_commit_imports_its_own_package_and_is_removed_afterwards(
 
 
 @pytest.mark.process
-def test_a_commit_whose_package_would_not_be_run_is_refused(tmp_path):
+def test_benchmark_refuses_a_commit_whose_own_package_would_not_be_imported(tmp_path):
     """Nothing is as misleading as a comparison of a tree with itself."""
     repository = make_repository(tmp_path / "repository")
     git(repository, "mv", "kingbus", "elsewhere")
@@ -209,7 +209,7 @@ def test_a_commit_whose_package_would_not_be_run_is_refused(tmp_path):
 
 
 @pytest.mark.process
-def test_a_commit_that_is_not_there_is_refused_by_name(tmp_path):
+def test_unknown_git_commit_is_rejected_with_its_name(tmp_path):
     """Before anything is measured, and leaving nothing behind."""
     with pytest.raises(RevisionError, match="no-such-commit"), commit("no-such-commit", tmp_path):
         pass

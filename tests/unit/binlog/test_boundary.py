@@ -154,7 +154,7 @@ def test_the_rules_and_the_parser_refuse_the_same(codes, cut):
 
 
 @pytest.mark.parametrize("length", [99, 101, 1, 150, 300, -5])
-def test_a_wrong_length_is_refused(length):
+def test_transaction_length_that_does_not_match_event_boundaries_is_rejected(length):
     """A length that ends inside an event, before the last or behind the next GTID is an error."""
     codes = np.array([C.GTID, C.BEGIN, C.END, C.GTID, C.STATEMENT], dtype=np.uint8)
     ends = np.array([50, 80, 100, 150, 200])
@@ -198,7 +198,7 @@ def test_a_transaction_open_from_the_previous_batch_must_end_at_its_declared_pos
         (b"", C.STATEMENT),
     ],
 )
-def test_statements_are_classified_as_the_server_does(text, code):
+def test_statements_are_classified_like_mysqls_transaction_boundary_parser(text, code):
     """The texts that begin and end transactions, and those that look alike."""
     assert classify_query(text) is code
 

@@ -99,7 +99,7 @@ def test_damaged_events_fail_as_in_the_single_event_parser(made, data):
 
 
 @pytest.mark.parametrize("length", [b"\xfb", b"\xfc\xfd", b"\xfd\1\2", b"\xfe\1\2\3", b"\xff"])
-def test_a_length_that_is_cut_short_is_refused(length):
+def test_truncated_transaction_length_in_a_gtid_event_is_malformed(length):
     """And not read on in the checksum after it."""
     type_, body = BinlogFile("bin.1").gtid_event(A, 1, "", 0)
     whole = bytes(4) + bytes((type_,)) + bytes(14) + body

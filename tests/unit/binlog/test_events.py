@@ -83,7 +83,7 @@ def test_format_descriptions_of_real_servers_are_read():
     assert FormatDescription.decode(FDE_56_START).server_version == "5.6.24-log"
 
 
-def test_an_old_server_without_checksums_is_read():
+def test_format_description_of_an_old_server_without_checksums_is_parsed():
     """Before 5.6.1 the table goes up to the end of the event."""
     body = b"\4\0" + b"5.5.62".ljust(50, b"\0") + bytes(4) + b"\x13" + bytes(27)
     event = artificial.build_event(EventType.FORMAT_DESCRIPTION, body, server_id=1, crc=False)
@@ -188,7 +188,7 @@ def test_previous_gtids_of_an_empty_server_are_the_empty_set():
     assert not decode_previous_gtids(PREVIOUS_EMPTY_56, crc_bytes=4)
 
 
-def test_the_statement_of_a_query_event_is_found():
+def test_sql_text_is_extracted_from_a_query_event():
     """It lies behind schema and status variables; a part of the event gives a part of it."""
     body = bytes(8) + b"\4" + bytes(2) + b"\3\0" + b"abc" + b"test\0" + b"INSERT INTO t VALUES (1)"
     event = artificial.build_event(EventType.QUERY, body, server_id=1, crc=True)
@@ -299,7 +299,7 @@ def test_the_number_of_a_data_definition_is_found(
     assert (missed.schema, missed.ddl_xid) == (b"", None)
 
 
-def test_the_collation_of_a_statement_is_found() -> None:
+def test_collation_is_extracted_from_a_query_event() -> None:
     """Behind other variables; 0 where it is not told, or not whole."""
     told = b"\x00" + bytes(4) + b"\x04" + (8).to_bytes(2, "little") + bytes(4)
     assert QueryHead.decode(query(told), crc_bytes=0).collation == 8

@@ -120,7 +120,7 @@ def thousand_uuids():
     return many, model
 
 
-def test_a_thousand_uuids_round_trip():
+def test_gtid_set_with_a_thousand_uuids_round_trips():
     """As bytes and as text."""
     many, _ = thousand_uuids()
     assert GtidSet.decode(many.encode()) == many == GtidSet.parse(str(many))
@@ -248,7 +248,7 @@ def test_gtid_sets_captured_from_a_real_server_decode_and_encode_identically():
         (",,", ""),
     ],
 )
-def test_text_is_read_as_the_server_reads_it(text, same):
+def test_gtid_set_text_is_parsed_as_mysql_parses_it(text, same):
     """Case, white space, order, line breaks and empty parts make no difference."""
     assert str(GtidSet.parse(text)) == same
 
@@ -269,7 +269,7 @@ def test_text_is_read_as_the_server_reads_it(text, same):
         "50b5308f-e4f4-11f1-a9f2-02fc0000001:5",
     ],
 )
-def test_wrong_text_is_refused(text):
+def test_invalid_gtid_set_text_is_rejected(text):
     """A text that is no set is refused and the message names the part."""
     with pytest.raises(MalformedGtidSetError, match="GTID set"):
         GtidSet.parse(text)
@@ -299,7 +299,7 @@ def test_many_intervals_are_read_as_few_are(numbers, is_sorted):
         assert not in_bulk
 
 
-def test_a_set_of_a_server_with_many_holes_is_read_in_bulk():
+def test_gtid_set_with_many_intervals_is_parsed_by_the_bulk_parser():
     """The form in which servers tell it, and text with white space gives the same."""
     text = f"{UUID(bytes=A)}:" + ":".join(f"{at}-{at + 1}" for at in range(1, 4000, 4))
     assert GtidSet()._parse_bulk(text)

@@ -338,7 +338,7 @@ def test_garbage_raises_only_the_streams_errors(garbage, where):
 # -- idle, batches, limits ----------------------------------------------------------------------
 
 
-def test_an_open_transaction_waits_for_its_end_or_a_full_batch():
+def test_open_transaction_is_buffered_until_it_ends_or_the_batch_is_full():
     """Idle: what is complete goes out at once, what is open only when it fills a batch."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     file.transaction(A, 2, [BEGIN, rows(500), rows(500), rows(500), XID])
@@ -409,7 +409,7 @@ def test_events_near_the_16_mib_packet_limit_are_ingested_with_bounded_memory(si
     assert len(stream.free()) < 4 << 20, "the memory of a large packet is given back"
 
 
-def test_a_failed_stream_takes_no_more_memory():
+def test_ingest_stream_discards_further_input_after_an_error():
     """What is still read after an error finds room, however much it is, and is not looked at."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     packets = packets_of(file.sent_from(4))
@@ -423,7 +423,7 @@ def test_a_failed_stream_takes_no_more_memory():
             stream.take(idle=False)
 
 
-def test_a_gtid_set_of_sixteen_megabytes_is_refused_for_good():
+def test_previous_gtids_event_larger_than_one_packet_is_a_fatal_error():
     """PREVIOUS_GTIDS must be read whole; a larger one than a packet stops the receiver."""
     file = BinlogFile("bin.1").format_description()
     file.add(EventType.PREVIOUS_GTIDS, bytes(SHORT_PACKETS * 2))
@@ -488,7 +488,7 @@ def test_a_resume_from_the_start_of_a_file_drops_the_repeated_header_events():
         assert events_of(batches) == [e.event for e in again.events[2:]]
 
 
-def test_a_source_that_lost_its_tail_is_noticed():
+def test_resume_detects_that_the_source_lost_the_end_of_its_binlog():
     """Other events in place of the last transaction, or none, stop the receiver for good."""
     file = three_transactions()
     held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
@@ -578,7 +578,7 @@ def test_a_gtid_dump_into_a_stored_file_continues_at_the_end_of_the_stored_part(
 
 
 @pytest.mark.parametrize("v2", [True, False])
-def test_heartbeats_leave_no_trace(v2):
+def test_heartbeat_events_are_not_stored_and_create_no_gap(v2):
     """Idle heartbeats are neither stored nor a gap, and the sequence goes on over them."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     beat = file.heartbeat(file.position, v2=v2)
@@ -595,7 +595,7 @@ def test_heartbeats_leave_no_trace(v2):
 
 
 @pytest.mark.parametrize("crc", [True, False])
-def test_positions_go_on_past_four_gigabytes(crc):
+def test_binlog_positions_continue_past_four_gigabytes(crc):
     """The 32 bits in the headers wrap; an event that ends exactly there is no artificial one."""
     file = BinlogFile("bin.7", crc=crc).begin()
     held = ingest(IngestStream(fresh(), first_rotate_has_crc=crc), packets_of(file.sent_from(4)))
@@ -620,7 +620,7 @@ def test_positions_go_on_past_four_gigabytes(crc):
 # -- what stops it ------------------------------------------------------------------------------
 
 
-def test_a_gap_names_the_missing_transactions():
+def test_recorded_gap_lists_the_missing_gtids():
     """A file that presupposes what the relay lacks stops it; nothing of that file is handed out."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert()).rotate("bin.2")
     executed = GtidSet()
@@ -668,7 +668,7 @@ def test_transactions_before_an_error_are_delivered():
         assert events_of(batches) == [e.event for e in file.events[:12]]
 
 
-def test_a_wrong_sequence_number_is_refused():
+def test_wrong_packet_sequence_number_is_rejected():
     """A lost packet is noticed by the sequence numbers, which wrap at 256."""
     file = BinlogFile("bin.1").begin()
     for number in range(1, 120):
@@ -681,7 +681,7 @@ def test_a_wrong_sequence_number_is_refused():
 
 
 @pytest.mark.parametrize("version", [MODERN, OLD])
-def test_anonymous_transactions_are_refused_while_gtids_are_followed(version):
+def test_anonymous_transactions_are_rejected_in_gtid_mode(version):
     """With GTIDs an anonymous transaction stops the receiver; by position it is taken."""
     file = BinlogFile("bin.1", version=version).begin().transaction(A, 1, insert())
     file.transaction(b"", 0, insert()).transaction(b"", 0, insert())
@@ -805,7 +805,7 @@ def test_a_file_that_ends_inside_a_transaction_is_refused():
     assert isinstance(error, InconsistentTransactionError)
 
 
-def test_a_wrong_transaction_length_is_refused():
+def test_transaction_whose_size_differs_from_its_gtid_events_length_is_rejected():
     """A transaction longer or shorter than its GTID event says stops the receiver."""
     for rest in (1, -1, 500):
         file = BinlogFile("bin.1").begin()
@@ -821,7 +821,7 @@ def test_a_wrong_transaction_length_is_refused():
         assert isinstance(error, InconsistentTransactionError | MalformedStreamError)
 
 
-def test_a_dump_by_position_must_begin_where_it_was_asked_for():
+def test_dump_starting_at_another_position_than_requested_is_rejected():
     """Another file or position in the first rotate event is refused."""
     file = three_transactions()
     held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
@@ -831,7 +831,7 @@ def test_a_dump_by_position_must_begin_where_it_was_asked_for():
         assert isinstance(error, MalformedStreamError)
 
 
-def test_wrong_positions_and_sizes_are_refused():
+def test_events_with_a_wrong_position_or_size_are_rejected():
     """log_pos must be the cumulative position; an unknown artificial event is refused."""
     file = BinlogFile("bin.1").begin()
     file.position += 10
@@ -848,7 +848,7 @@ def test_wrong_positions_and_sizes_are_refused():
         assert isinstance(error, MalformedStreamError)
 
 
-def test_a_large_transaction_is_compared_on_a_resume_too():
+def test_resume_compares_a_resent_multi_packet_transaction_with_the_stored_copy():
     """A last transaction that ends in an event of several packets is read again and compared."""
     file = BinlogFile("bin.1").begin()
     file.transaction(A, 1, [(EventType.QUERY, query(b"CREATE" + b" " * 1000))])

@@ -73,7 +73,7 @@ def test_a_position_is_the_end_of_each_domain(last):
 
 
 @pytest.mark.parametrize("text", ["0-1", "0-1-0", "0-1-x", "4294967296-1-1", "0-1-5..4", "0-1-5-6"])
-def test_malformed_mariadb_gtids_are_named(text):
+def test_malformed_mariadb_gtid_is_quoted_in_the_error(text):
     """Both where a set and where a position is read."""
     with pytest.raises(MalformedGtidSetError, match=r"0-1|4294967296"):
         gtids(text)
@@ -105,7 +105,7 @@ FAKE_LIST_CAPTURED = bytes.fromhex(
 )
 
 
-def test_captured_events_are_read() -> None:
+def test_events_captured_from_mariadb_are_parsed() -> None:
     """From a server of 10.11; what is made up is what it makes, byte for byte."""
     gtid = MariaDBGtid.decode(GTID_CAPTURED)
     assert (gtid.domain, gtid.server, gtid.sequence, gtid.flags) == (0, 2101, 9, 0x0C)
@@ -190,7 +190,7 @@ def visible_ends(batches):
 @pytest.mark.parametrize("piece", [7, 61, 400, 1 << 20])
 @pytest.mark.parametrize("crc", [True, False])
 @pytest.mark.parametrize("gathered", [True, False])
-def test_transactions_end_where_mariadb_ends_them(piece, crc, gathered):
+def test_transaction_boundaries_match_those_of_mariadb(piece, crc, gathered):
     """However the stream is cut, only ends of transactions are visible, and all GTIDs count;
     whether events inside a group say where they end or not, they are stored as they came."""
     file = some_of_everything(crc=crc, gathered=gathered)
@@ -229,7 +229,7 @@ def applied(batches, *, state=None, flavor="mariadb", start_set=None):
     return state
 
 
-def test_a_resume_by_position_goes_on_in_the_same_file():
+def test_resume_by_position_continues_the_file_without_losing_or_repeating_events():
     """From every end of a transaction: nothing is missed, and nothing taken twice."""
     file = some_of_everything()
     for end in file.visible_ends()[3:]:
@@ -295,7 +295,7 @@ def test_another_servers_file_is_detected_by_its_header_its_end_or_its_bytes():
         ingest(point, [*head, event[2:]])
 
 
-def test_a_start_in_the_middle_leaves_a_gap_and_resumes_by_gtid():
+def test_gtid_dump_starting_mid_file_records_a_gap_and_resumes_by_gtid():
     """MariaDB tells the end of what it skips by an artificial GTID_LIST."""
     file = some_of_everything()
     skipped = next(e.start for e in file.events if e.gtid is not None and e.gtid[2] == 4)
@@ -359,7 +359,7 @@ def test_a_start_between_domains_takes_what_each_lacks(domains, cuts, piece):
 
 
 @pytest.mark.parametrize("crc", [True, False])
-def test_an_encrypted_file_is_taken_as_it_is_sent(crc):
+def test_dump_of_an_encrypted_binlog_is_stored_with_its_start_encryption_event(crc):
     """Only the file itself is encrypted; the event that says so keeps its place."""
     file = MariaDBFile(crc=crc).format_description().start_encryption().gtid_list()
     file.checkpoint().insert(1).insert(2)
@@ -400,7 +400,7 @@ def test_a_missing_transaction_in_a_dump_by_position_is_an_error():
         ingest(point, [*file.sent_from(point.dump_position), rotate, *sent])
 
 
-def test_an_event_that_is_missing_is_noticed_where_positions_are_left_out():
+def test_missing_event_is_detected_even_when_events_carry_no_log_position():
     """At the latest by the end of its group, which says where it is; nothing of it is kept."""
     file = some_of_everything(gathered=True)
     sent = list(file.sent_from(4))
@@ -482,19 +482,19 @@ def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
         (1236, "Could not find GTID state requested by slave in any", FatalSourceErrorPacket),
     ],
 )
-def test_mariadbs_errors_are_understood(code, text, kind):
+def test_mariadb_error_packets_are_classified(code, text, kind):
     """As the same ones of MySQL, which has other numbers and words for them."""
     assert type(error_packet(code, "HY000", text)) is kind
 
 
-def test_a_second_gtid_list_is_no_part_of_a_file():
+def test_second_gtid_list_event_in_one_binlog_is_malformed():
     """It would be the beginning of another one."""
     file = some_of_everything().gtid_list()
     with pytest.raises(MalformedStreamError, match="GTID_LIST"):
         ingest(fresh(), file.sent_from(4), batch_bytes=200, piece=100)
 
 
-def test_the_flavor_is_that_of_the_first_file():
+def test_server_flavor_is_taken_from_the_first_binlog_file():
     """A session of the other flavor is ignored by every node alike, with both named."""
     state = applied(ingest(fresh(), some_of_everything().sent_from(4)))
     session = ReceiverSession(epoch=2, source_uuid="x", flavor="mysql")
@@ -510,7 +510,7 @@ def test_the_flavor_is_that_of_the_first_file():
     assert empty.flavor == ""
 
 
-def test_a_gtid_event_that_is_too_long_for_a_begin_is_malformed():
+def test_gtid_event_too_long_to_be_replaced_by_begin_is_malformed():
     longest = GTID_CAPTURED[:38] + bytes(257)
     begin = replacement(longest, 0, crc=False)
     assert begin is not None and len(begin) == len(longest)

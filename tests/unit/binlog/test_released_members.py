@@ -90,7 +90,7 @@ def command_with(way: list[str]) -> tuple[Command, FieldDescriptor]:
 
 
 @pytest.mark.parametrize("way", list(new_fields(Command.DESCRIPTOR)), ids=".".join)
-def test_older_members_get_no_unknown_fields(way: list[str]) -> None:
+def test_command_fields_unknown_to_released_members_require_a_newer_version(way: list[str]) -> None:
     """Or it stops at it; a new field has to be thought of in `version_needed`, or here."""
     command, field = command_with(way)
     if name_of(field) in CARRIED | ONLY_STORED:
@@ -109,7 +109,7 @@ def said(message: Message) -> Iterator[str]:
                 yield from said(each)
 
 
-def test_the_state_has_only_fields_that_old_members_know_while_one_is_in_the_cluster() -> None:
+def test_replicated_state_omits_new_fields_while_an_old_member_is_in_the_cluster() -> None:
     """Its hash is made of what they know, too, whatever they are told while one of them is left."""
     applied = Applied()
     user = User(name="u", rights=["replication"], sha2_digest=b"1", sha2_digest_of=b"2")

@@ -109,7 +109,7 @@ def test_events_near_the_packet_limit_are_split_as_on_a_connection_without_semi_
     assert bytes(converted(marked(events))[1].data) == plain(events)
 
 
-def test_the_packets_of_16_mib_are_those_of_the_protocol():
+def test_16_mib_semi_sync_packets_are_converted_to_standard_protocol_packets():
     """With the real size of a packet, where the guess over small ones works on what is around."""
     largest = 0xFFFFFF
     events = [(event(40), False)] * 2000 + [(event(largest - 1), True)] + [(event(40), True)] * 2000
@@ -164,7 +164,7 @@ def test_a_framing_error_ends_the_stream_after_the_complete_events():
         assert bytes(sink.data).startswith(plain(good))
 
 
-def test_an_acknowledgement_is_that_of_a_real_replica():
+def test_semi_sync_ack_matches_the_bytes_sent_by_a_real_replica():
     """The captured one."""
     assert acknowledgement("binlog.000006", 0x255) == (
         bytes.fromhex("160000 00 ef 5502000000000000") + b"binlog.000006"

@@ -10,7 +10,7 @@ def told(session: int, **changed: object) -> Command:
     return Command(source_settings=SourceSettings(session=session, **facts))
 
 
-def test_source_settings_may_change_during_a_session() -> None:
+def test_source_variables_are_updated_without_ending_the_receiver_session() -> None:
     """On every node alike, and nothing else does; what was asked in an earlier one is old."""
     applied = Applied()
     applied.session()

@@ -12,7 +12,7 @@ from tests.support.admin.running_api import RunningApi
 SET = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-100"
 
 
-def test_backups_can_be_noted_listed_and_forgotten(
+def test_backups_can_be_recorded_listed_and_forgotten(
     api: RunningApi, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """Noted, listed and forgotten; one that is not there is named."""

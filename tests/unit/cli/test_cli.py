@@ -115,7 +115,9 @@ def test_a_token_with_control_characters_is_refused_without_being_printed(
     assert "heim" not in line
 
 
-def test_the_short_form_needs_user_and_password(capsys: Captured, tmp_path: Path) -> None:
+def test_run_without_a_config_file_requires_listener_user_and_password(
+    capsys: Captured, tmp_path: Path
+) -> None:
     """Without both, exit 2 before anything is created."""
     arguments = ["run", "--source", "mysql://u@h:1", "--data-dir", str(tmp_path / "d")]
 
@@ -194,7 +196,9 @@ def test_config_check_finds_the_problems_that_would_fail_a_start(
     assert complaints(start + f"auth: {{token-file: {sound}}}\n") == {}
 
 
-def test_status_shows_the_cluster(api: RunningApi, capsys: Captured) -> None:
+def test_status_prints_the_verdict_first_and_internals_only_with_verbose(
+    api: RunningApi, capsys: Captured
+) -> None:
     """The verdict first; what a node has inside only if asked for; `--json` has the same facts."""
     assert invoke(["status"]) == 0
     text = capsys.readouterr().out
@@ -366,7 +370,7 @@ def test_starting_the_listener_with_a_new_user_warns_that_the_old_user_remains(
         assert ("DROP USER 'relay'" in capsys.readouterr().err) == warned
 
 
-def test_a_user_of_the_cluster_that_the_listener_replaces_is_named(
+def test_server_start_warns_if_the_listener_user_replaces_a_cluster_user(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its replicas may be locked out at this node."""
@@ -404,7 +408,9 @@ def test_purge_accepts_a_file_name_or_a_time_and_lists_the_remaining_files(
         assert list(user.rights) == rights
 
 
-def test_a_small_reserve_is_warned_of(api: RunningApi, capsys: Captured) -> None:
+def test_source_set_warns_if_reserve_data_size_is_too_small_for_the_binlog_size(
+    api: RunningApi, capsys: Captured
+) -> None:
     """On stderr; the source is stored all the same."""
     node = api.pair.n1.node
     api.pair.shared.state.members[node.id] = MemberAttributes(
@@ -450,7 +456,7 @@ def test_an_export_from_an_empty_log_writes_nothing(
     assert "not a data directory" in failed([*to, "--data-dir", str(tmp_path)], 1, capsys)
 
 
-def test_the_token_of_a_file_is_sent(
+def test_token_from_the_token_file_is_sent_to_the_admin_api(
     capsys: Captured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Without it the API refuses; the token is in no output."""
@@ -466,7 +472,9 @@ def test_the_token_of_a_file_is_sent(
         assert "hunter2" not in capsys.readouterr().out
 
 
-def test_recover_asks_for_the_name(capsys: Captured, tmp_path: Path) -> None:
+def test_storage_recover_requires_the_node_name_as_confirmation(
+    capsys: Captured, tmp_path: Path
+) -> None:
     """Without the flag, without a terminal, with another name: refused, and nothing is changed."""
     words = ["storage", "recover", "--data-dir", str(tmp_path)]
     assert "--force-new-cluster" in failed(words, 2, capsys)
@@ -495,7 +503,7 @@ def test_recover_asks_for_the_name(capsys: Captured, tmp_path: Path) -> None:
     )
 
 
-def test_help_has_a_short_option(capsys: pytest.CaptureFixture[str]) -> None:
+def test_dash_h_prints_help_at_every_command_level(capsys: pytest.CaptureFixture[str]) -> None:
     """On every level."""
     for words in ([], ["cluster"], ["cluster", "scrub"]):
         assert invoke([*words, "-h"]) == 0

@@ -46,7 +46,9 @@ def test_quotes_and_backslashes_are_escaped_in_sql_string_literals() -> None:
     assert sql_string("a'; b\\") == "'a''; b\\\\'"
 
 
-def test_lines_are_escaped_and_json_is_exact(capsys: pytest.CaptureFixture[str]) -> None:
+def test_text_output_escapes_control_characters_and_json_output_keeps_them(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     say("a\nb\u202e", "c\u200dd")
     show_table([{"a": "\n\t", "b": 1}], {"a": "A", "b": "B"})
     assert capsys.readouterr().out == "a\\nb\\u202e\nc\u200dd\nA     B\n\\n\\t  1\n"
@@ -69,7 +71,7 @@ def with_foreign_text(value: Any) -> Any:
 
 
 @pytest.mark.usefixtures("api")
-def test_no_reply_forges_a_line(
+def test_control_characters_in_api_replies_cannot_forge_cli_output(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """With foreign text in the strings of every reply."""
@@ -97,7 +99,7 @@ def test_no_reply_forges_a_line(
 
 
 @pytest.mark.process
-def test_a_printed_command_finds_any_file(tmp_path: Path) -> None:
+def test_shell_quoted_file_names_with_special_characters_work_in_bash(tmp_path: Path) -> None:
     """After the escaping of the output, and in a real shell."""
     names = ["a b", "it's", "-v", "$HOME", "`id`", "~", "*", "a\nb\n", "\x1b[m", "caf\udce9", "é!"]
     for number, name in enumerate(names):

@@ -18,7 +18,7 @@ def _groups(group: Any, path: str = "") -> Iterator[tuple[str, Any]]:
             yield from _groups(command, f"{path} {name}".lstrip())
 
 
-def test_every_command_has_exactly_one_purpose() -> None:
+def test_every_command_belongs_to_exactly_one_help_section() -> None:
     assert {path: sorted(" ".join(each.values()).split()) for path, each in PURPOSES.items()} == {
         path: sorted(name for name, command in group.commands.items() if not command.hidden)
         for path, group in _groups(command_tree())
@@ -26,7 +26,7 @@ def test_every_command_has_exactly_one_purpose() -> None:
 
 
 @pytest.mark.parametrize("columns", [200, 80, 60, 44])
-def test_every_group_shows_whole_descriptions_under_their_purposes(
+def test_group_help_shows_untruncated_descriptions_under_section_headings(
     columns: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COLUMNS", str(columns))
@@ -46,7 +46,7 @@ def test_every_group_shows_whole_descriptions_under_their_purposes(
         assert found == " ".join(PURPOSES[path].values()).split()
 
 
-def test_a_command_without_a_purpose_is_still_listed() -> None:
+def test_command_without_a_help_section_is_still_listed() -> None:
     app = typer.Typer(rich_markup_mode=None)
     app.command("status", help="Show the state.")(lambda: None)
     app.command("novel", help="Do something new.")(lambda: None)

@@ -58,7 +58,7 @@ def test_commands_and_options_in_messages_exist() -> None:
     assert found == []
 
 
-def test_a_wrong_hint_is_noticed() -> None:
+def test_hint_checker_detects_unknown_commands_and_options() -> None:
     """An option of another command, and a command that is none."""
     assert list(problems("stop it: kingbus source stop --channel X")) == []
     assert list(problems("kingbus source start --addr X")) == ["start --addr"]

@@ -75,7 +75,7 @@ def test_unusable_certificate_files_are_reported_with_option_and_file_name(
     assert "--cert is needed" in failed([*asked, "--key", str(key)], 2, capsys)
 
 
-def test_after_a_login_no_command_needs_options(
+def test_saved_login_lets_commands_run_without_url_ca_or_token_options(
     secure: RunningApi, token: str, tmp_path: Path, capsys: Captured
 ) -> None:
     """The authority is known by its fingerprint; only the owner can read what is stored."""
@@ -106,7 +106,7 @@ def test_after_a_login_no_command_needs_options(
     assert json.loads(file.read_text()) == {"logins": []}
 
 
-def test_another_member_is_asked_about_the_cluster(
+def test_status_falls_back_to_another_member_when_the_login_url_is_down(
     secure: RunningApi, token: str, tmp_path: Path, capsys: Captured
 ) -> None:
     """If the login's own is down. What concerns one node is asked of no other."""
@@ -146,7 +146,7 @@ def test_login_accepts_a_ca_file_and_a_token_file(
     assert invoke(shown) == 0
 
 
-def test_credentials_are_for_their_own_cluster(
+def test_saved_credentials_are_sent_only_to_members_of_their_own_cluster(
     secure: RunningApi, tmp_path: Path, capsys: Captured
 ) -> None:
     """The latest login serves for members that it does not name, but not for another cluster."""
@@ -197,7 +197,7 @@ def test_login_works_when_the_key_file_already_contains_the_next_cluster_key(
     assert invoke(["login", "--config", str(node)]) == 0
 
 
-def test_members_may_show_certificates_of_two_authorities() -> None:
+def test_login_trusts_both_the_operators_ca_and_the_cluster_ca() -> None:
     """While the operator's own are brought to one after the other, a login is for all of them."""
     told = {"fingerprint": AUTHORITY.fingerprint, "certificate": AUTHORITY.certificate()}
     own = OTHER_AUTHORITY.certificate()

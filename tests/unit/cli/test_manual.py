@@ -65,7 +65,7 @@ def refusal(words: list[str]) -> str:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_a_page_shows_commands_that_exist(page: Path) -> None:
+def test_commands_shown_in_the_manual_exist(page: Path) -> None:
     """Those to type are complete; those that a sentence names have no wrong word, and a table has
     only options of its row's command.
     """
@@ -77,7 +77,7 @@ def test_a_page_shows_commands_that_exist(page: Path) -> None:
     assert [wrong for each in (*named, *rows) for wrong in problems(each)] == []
 
 
-def test_a_wrong_command_is_noticed() -> None:
+def test_manual_checker_detects_invalid_commands_and_options() -> None:
     """Behind other programs and between them, and over two lines."""
     page = """
 ```sh

@@ -9,7 +9,7 @@ NODES = [{"host": "10.0.0.1", "port": 3390}]
 FOUND = {"version": "9.7.4", "flavor": "mysql", "group_name": "g"}
 
 
-def test_older_replicas_are_told_to_use_tls() -> None:
+def test_replica_statements_include_source_ssl_when_tls_is_requested() -> None:
     """Only MySQL 9 does by itself, and a user or node may require it."""
     plain, secure = (
         _statements(FOUND, NODES, "repl", "8.4.2", "", tls=tls)[0] for tls in (False, True)
@@ -18,7 +18,7 @@ def test_older_replicas_are_told_to_use_tls() -> None:
     assert secure.replace(" SOURCE_SSL=1,", "") == plain
 
 
-def test_a_mariadb_source_has_mariadb_replicas() -> None:
+def test_mariadb_source_gets_mariadb_replica_statements_and_mysql_source_refuses_them() -> None:
     """Whatever is said of their version, and no others."""
     found = {"version": "10.11.18-MariaDB-log", "flavor": "mariadb", "group_name": "g"}
     for version in ("", "10.5", "11.4.2-MariaDB"):
@@ -44,13 +44,13 @@ def test_a_short_net_timeout_also_sets_a_matching_heartbeat_period(
     assert attach.endswith(f", {word}_HEARTBEAT_PERIOD=1.0 FOR CHANNEL 'c'")
 
 
-def test_a_version_is_not_guessed() -> None:
+def test_unparsable_replica_version_is_a_usage_error() -> None:
     assert _statements(FOUND, NODES, "repl", "5", "", tls=False)[-1] == "START SLAVE"
     with pytest.raises(UsageError, match="is no version"):
         _statements(FOUND, NODES, "repl", "newest", "", tls=False)
 
 
-def test_a_relay_without_gtids_gets_no_statements_that_would_fail() -> None:
+def test_replica_statements_are_refused_for_a_relay_without_gtids() -> None:
     with pytest.raises(UsageError, match="without GTIDs"):
         _statements(FOUND | {"by_position": True}, NODES, "repl", "", "", tls=False)
 

@@ -22,7 +22,7 @@ main()
 
 @pytest.mark.process
 @pytest.mark.parametrize("command", ["status", "binlog find --table shop.orders"])
-def test_slow_packages_are_not_imported(log: RelayNode, command: str) -> None:
+def test_cli_startup_does_not_import_slow_packages(log: RelayNode, command: str) -> None:
     words = [sys.executable, "-c", _LISTING_IMPORTS, *command.split()]
     ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
     *printed, modules = ended.stdout.splitlines()
@@ -48,18 +48,18 @@ def test_a_subcommand_loaded_alone_has_the_same_help_as_in_the_full_command_tree
         assert _help(fresh_tree(name), name) == _help(whole, name)
 
 
-def test_a_mistyped_name_gets_a_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
+def test_mistyped_command_name_gets_a_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
     assert invoke(["statsu"]) == 2
     assert "'status'" in capsys.readouterr().err
 
 
-def test_the_first_help_names_what_an_emergency_needs(capsys: pytest.CaptureFixture[str]) -> None:
+def test_top_level_help_mentions_the_emergency_commands(capsys: pytest.CaptureFixture[str]) -> None:
     assert invoke(["--help"]) == 0
     words = re.findall(r"\w+", capsys.readouterr().out)
     assert {"undo", "promote", "failover", "seed", "restore"} <= set(words)
 
 
-def test_help_begins_with_what_is_used_every_day(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_everyday_commands_first(capsys: pytest.CaptureFixture[str]) -> None:
     """Each name of the table is in the first section, and the others are still listed."""
     for path, names in EVERYDAY.items():
         assert invoke([*path.split(), "--help"]) == 0

@@ -53,7 +53,7 @@ def test_an_accounts_credential_file_works_as_a_token_file_limited_by_its_role(
         assert run("user create eve --role god")[0] == 1
 
 
-def test_the_audit_is_shown(api: RunningApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_shows_the_audit_log(api: RunningApi, capsys: pytest.CaptureFixture[str]) -> None:
     """As a table, and as the API's data."""
     assert invoke(["source", "stop"]) == 0
     assert invoke(["member", "remove", "n9"]) == 1
@@ -118,7 +118,9 @@ def test_drop_names_the_accounts_of_that_name_that_remain(
     assert not api.pair.shared.state.users
 
 
-def test_only_replicas_have_unsalted_digests(api: RunningApi) -> None:
+def test_unsalted_password_digests_are_stored_only_for_replication_accounts(
+    api: RunningApi,
+) -> None:
     """A new password is stored as before, unless a role is given with it."""
     for arguments, has_them in (
         ("create ana --role admin", False),

@@ -17,7 +17,7 @@ def test_a_lost_update_is_detected_even_if_the_row_was_overwritten_later() -> No
     assert copy(("read", 1, 0), ("update", 1, 2)).gaps
 
 
-def test_a_lost_insert_shows_although_the_row_was_deleted() -> None:
+def test_lost_insert_is_detected_even_if_the_row_was_later_deleted() -> None:
     assert not copy(("insert", 2, 0), ("delete", 2, 0)).gaps
     assert copy(("delete", 2, 0)).gaps
 
@@ -26,5 +26,5 @@ def test_a_change_already_contained_in_the_snapshot_is_counted_as_repeated() -> 
     assert copy(("read", 1, 5), ("update", 1, 5)).repeated == 1
 
 
-def test_a_new_snapshot_replaces_a_broken_one() -> None:
+def test_repeated_snapshot_replaces_the_rows_of_an_interrupted_snapshot() -> None:
     assert set(copy(("read", 1, 0), ("read", 2, 0), ("read", 1, 3)).tables["shop.items"]) == {1}

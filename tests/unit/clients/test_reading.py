@@ -23,7 +23,7 @@ def reading(*transactions: tuple[str, tuple[str, ...]], whole: bool = True) -> R
 FULL = (("u:1", ("a", "b")), ("u:2", ("c",)), ("u:3", ("d",)))
 
 
-def test_equal_readings_do_not_differ() -> None:
+def test_identical_client_outputs_compare_equal() -> None:
     """However often they are made."""
     assert difference(reading(*FULL).transactions, reading(*FULL).transactions) == ""
 
@@ -41,7 +41,7 @@ def test_equal_readings_do_not_differ() -> None:
     ],
     ids=["end missing", "gap", "order", "twice", "row missing", "row differs", "order of rows"],
 )
-def test_every_difference_is_reported(
+def test_every_difference_between_client_outputs_is_reported(
     told: tuple[tuple[str, tuple[str, ...]], ...], says: str
 ) -> None:
     """Missing, repeated, in another order, or with other rows."""
@@ -58,7 +58,7 @@ def test_an_unfinished_transaction_is_not_reported_yet() -> None:
     assert made.counts["insert"] == 0
 
 
-def test_a_transaction_that_was_cut_may_begin_again() -> None:
+def test_interrupted_transaction_that_is_resent_counts_once() -> None:
     """As a client does that comes back by itself: it counts once."""
     made = reading(("u:1", ("a",)), whole=False)
     for line in (
@@ -71,7 +71,7 @@ def test_a_transaction_that_was_cut_may_begin_again() -> None:
     assert made.counts["insert"] == 1
 
 
-def test_only_an_exact_repetition_is_left_out() -> None:
+def test_drop_repeated_removes_only_consecutive_identical_transactions() -> None:
     """Directly behind the first, with the same rows."""
     made = reading(FULL[0], FULL[0], FULL[1], (FULL[1][0], ("other",)), FULL[0])
     made.drop_repeated()

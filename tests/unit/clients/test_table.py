@@ -31,7 +31,7 @@ def test_a_client_with_skipped_or_failed_checks_does_not_count_as_working() -> N
     assert "| d | not run: no java on PATH |" in markdown([missing], header="# H")
 
 
-def test_notes_are_numbered_once() -> None:
+def test_identical_footnotes_share_one_number() -> None:
     """Two clients with the same note share its number."""
     rows = [Row(client="a"), Row(client="b")]
     for row in rows:
@@ -45,7 +45,7 @@ def test_notes_are_numbered_once() -> None:
     assert text.endswith("1. Has none.\n2. Other.\n")
 
 
-def test_a_bar_in_a_reason_does_not_end_its_cell() -> None:
+def test_pipe_character_in_a_reason_does_not_break_the_markdown_cell() -> None:
     """Every line of the table has as many cells as it has columns."""
     row = Row(client="c")
     row.no("a | b", ATTACH)

@@ -41,7 +41,7 @@ def test_packages_of_every_language_are_pinned() -> None:
 
 
 @pytest.mark.parametrize("name", ["go-mysql", "zongji", "connector-java", "debezium", "canal"])
-def test_a_client_without_its_compiler_is_not_run(
+def test_client_test_is_not_run_if_its_toolchain_is_missing_from_path(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its row says which program is missing, before any server is asked for anything."""

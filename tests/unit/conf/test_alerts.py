@@ -392,7 +392,7 @@ def expected(name: str, fault: Fault) -> dict[str, object]:
 
 
 @pytest.mark.process
-def test_each_alert_fires_at_its_fault_alone(tmp_path: Path) -> None:
+def test_each_alert_fires_only_for_its_own_fault(tmp_path: Path) -> None:
     """All alerts are looked at for each fault."""
     assert {name for fault in FAULTS.values() for name in fault.alerts} == set(generated.WRITTEN)
     files = []
@@ -412,7 +412,7 @@ def test_each_alert_fires_at_its_fault_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-def test_each_problem_fires_its_alert_once(tmp_path: Path) -> None:
+def test_problem_reported_by_all_nodes_fires_its_alert_once(tmp_path: Path) -> None:
     """Although all nodes report it. Each code is a cluster of its own here."""
     series, wanted = [], {}
     for code, kind in TABLE.items():
@@ -438,7 +438,7 @@ def test_each_problem_fires_its_alert_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-def test_a_problem_that_persists_fires(tmp_path: Path) -> None:
+def test_alert_keeps_firing_while_its_problem_persists(tmp_path: Path) -> None:
     """While the written rule of its alert comes and goes, and with two severities at once."""
     node, problem = 'job="kingbus",instance="n1"', 'code="member-behind"'
     series = {
@@ -465,7 +465,7 @@ def test_a_problem_that_persists_fires(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-def test_commits_that_wait_are_critical_within_seconds(tmp_path: Path) -> None:
+def test_blocked_commits_raise_a_critical_alert_within_seconds(tmp_path: Path) -> None:
     """Also without a leader. A promotion or a guard's restart has time to end before its alert."""
     names = {
         "commits-wait": "KingbusCommitsWait",
@@ -513,6 +513,6 @@ def passes(*files: str) -> None:
     assert tested.returncode == 0, tested.stdout + tested.stderr
 
 
-def test_each_alert_is_explained() -> None:
+def test_each_alert_is_documented() -> None:
     page = (ROOT / "docs/reference/findings.md").read_text()
     assert [name for name in ALERTS if f"| `{name}` |" not in page] == []

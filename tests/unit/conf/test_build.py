@@ -40,7 +40,7 @@ def build(tree: Path, kind: str) -> Path:
     return built
 
 
-def test_leftovers_reach_neither_a_wheel_nor_a_source_distribution(tmp_path: Path) -> None:
+def test_stray_files_are_excluded_from_wheel_and_sdist(tmp_path: Path) -> None:
     skips.require_git()
     checkout = tmp_path / "checkout"
     create(checkout, TRACKED)

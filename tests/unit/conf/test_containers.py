@@ -50,7 +50,7 @@ def test_the_image_runs_as_a_numeric_user_and_writes_only_to_its_volumes() -> No
 
 
 @pytest.mark.process
-def test_the_health_check_of_the_image_asks_the_node(tmp_path: Path) -> None:
+def test_docker_healthcheck_succeeds_only_while_the_node_responds(tmp_path: Path) -> None:
     """0 while it works, without a leader too; 1 when nobody answers. Other probes may use any host
     name.
     """
@@ -155,7 +155,7 @@ def test_selectors_ports_and_volumes_in_the_kubernetes_manifest_are_consistent()
     assert sorted(volumes) == sorted(each["name"] for each in CONTAINER["volumeMounts"])
 
 
-def test_no_host_gets_two_voters() -> None:
+def test_kubernetes_manifest_never_schedules_two_voters_on_one_host() -> None:
     """A spread constraint would allow that wherever there are only two hosts."""
     (rule,) = POD["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
     assert rule == {"topologyKey": "kubernetes.io/hostname", "labelSelector": PODS["selector"]}
@@ -175,7 +175,7 @@ def test_the_image_is_built_from_pinned_versions() -> None:
     assert all("--constraint constraints.txt" in each for each in installs)
 
 
-def test_a_pod_with_the_volume_of_a_removed_member_is_told_what_to_delete(
+def test_removed_member_in_kubernetes_gets_a_hint_to_delete_its_pvc_and_pod(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "set in every pod")
@@ -186,7 +186,9 @@ def test_a_pod_with_the_volume_of_a_removed_member_is_told_what_to_delete(
 
 
 @pytest.mark.process
-def test_what_the_image_installs_is_complete(tmp_path: Path) -> None:
+def test_wheel_built_from_the_dockerfiles_copied_files_contains_the_whole_package(
+    tmp_path: Path,
+) -> None:
     """The wheel of the files that the Dockerfile copies has every file of the package."""
     skips.require_commit("HEAD")
     (files,) = re.findall(r"^COPY (.*) \./$", DOCKERFILE, re.MULTILINE)

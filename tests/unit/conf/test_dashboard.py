@@ -22,7 +22,7 @@ def expressions() -> list[str]:
     return [target["expr"] for panel in PANELS for target in panel["targets"]]
 
 
-def test_every_metric_that_is_named_exists() -> None:
+def test_every_metric_used_by_the_dashboard_exists() -> None:
     """The parts of a histogram have names of their own."""
     exported = {
         line.split()[2]
@@ -48,7 +48,7 @@ def test_every_metric_name_follows_the_prometheus_naming_rules() -> None:
 
 
 @pytest.mark.process
-def test_prometheus_understands_every_panel(tmp_path: Path) -> None:
+def test_every_panel_query_is_valid_promql(tmp_path: Path) -> None:
     """Each expression, as a rule, once Grafana has put in its variables."""
     rules = [
         {"record": f"panel_{number}", "expr": text.replace("$__rate_interval", "1m")}
@@ -135,7 +135,7 @@ SITUATIONS = {
 
 
 @pytest.mark.process
-def test_the_first_row_shows_one_present_answer_for_each_channel(tmp_path: Path) -> None:
+def test_first_dashboard_row_shows_one_current_status_per_channel(tmp_path: Path) -> None:
     tests = []
     for name, (series, lines) in SITUATIONS.items():
         checks = []
@@ -157,7 +157,7 @@ def test_the_first_row_shows_one_present_answer_for_each_channel(tmp_path: Path)
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-def test_the_first_row_is_green_only_for_ok_and_grey_without_a_judgement() -> None:
+def test_first_dashboard_row_is_green_for_ok_and_grey_for_unknown() -> None:
     """Grafana takes the first step's colour for values below the second step, and for no data."""
     for panel in FIRST_ROW:
         steps = panel["fieldConfig"]["defaults"]["thresholds"]["steps"]

@@ -29,7 +29,7 @@ def options_of(words: list[str]) -> dict[str, str]:
     return {name: str(value) for name, value in parsed.items()}
 
 
-def test_the_unit_gives_the_guard_its_secrets_and_its_directory() -> None:
+def test_systemd_unit_provides_the_guards_secrets_and_directory() -> None:
     """With the options that the manual shows, and every limit that a node has."""
     unit = (CONF / "kingbus-guard.service").read_text().replace("\\\n", "")
     page = (ROOT / "docs/operating/automatic-failover.md").read_text()
@@ -45,7 +45,7 @@ def test_the_unit_gives_the_guard_its_secrets_and_its_directory() -> None:
     assert unit.endswith((CONF / "kingbus.service").read_text().partition("ProtectSystem")[2])
 
 
-def test_the_guard_of_the_compose_file_asks_a_node_and_writes_to_its_volume() -> None:
+def test_compose_guard_service_uses_the_nodes_admin_url_and_its_own_volume() -> None:
     added = yaml.safe_load((CONF / "compose-guard.yaml").read_text())
     service = added["services"]["guard"]
     node = yaml.safe_load((CONF / "compose.yaml").read_text())["services"][service["depends_on"][0]]

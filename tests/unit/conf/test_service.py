@@ -22,7 +22,7 @@ UNIT = ROOT / "conf/kingbus.service"
 
 
 @pytest.mark.process
-def test_the_node_says_when_it_is_ready_and_when_it_stops(tmp_path: Path) -> None:
+def test_node_notifies_systemd_when_ready_and_when_stopping(tmp_path: Path) -> None:
     """And in between that it works. To an abstract socket, as in some containers."""
     name = f"kingbus-test-{os.getpid()}-{id(tmp_path)}"
     environment = {"NOTIFY_SOCKET": "@" + name, "WATCHDOG_USEC": "300000"}
@@ -51,7 +51,7 @@ def test_the_node_says_when_it_is_ready_and_when_it_stops(tmp_path: Path) -> Non
 
 
 @pytest.mark.process
-def test_a_removed_member_is_not_started_again(tmp_path: Path) -> None:
+def test_systemd_does_not_restart_a_removed_member(tmp_path: Path) -> None:
     node = KingbusNode("n1", tmp_path, environment={"NOTIFY_SOCKET": str(tmp_path / "manager")})
     node.data_dir.mkdir()
     (node.data_dir / REMOVED_FILE).write_text("{}")
@@ -62,7 +62,7 @@ def test_a_removed_member_is_not_started_again(tmp_path: Path) -> None:
     assert "\nRestartPreventExitStatus=2 3\n" in UNIT.read_text()
 
 
-async def test_a_service_manager_that_is_gone_stops_nothing(
+async def test_missing_systemd_notify_socket_causes_no_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))

@@ -15,7 +15,7 @@ from kingbus.membership.member import normalize_url
 from tests.support.config_files import MINIMAL, problems
 
 
-def test_only_a_joiner_may_have_a_wildcard_peer_url() -> None:
+def test_wildcard_peer_url_is_accepted_only_for_a_joining_node() -> None:
     """Who adds it sees where it is; the admin URL must be given all the same."""
     text = "{name: n1, data-dir: /d, peer-url: 'http://0.0.0.0:1'}"
     assert config.parse_text(text, joins=True).peer_url.address.is_wildcard
@@ -25,7 +25,7 @@ def test_only_a_joiner_may_have_a_wildcard_peer_url() -> None:
         config.parse_text(text[:-1] + ", admin-url: 'http://0.0.0.0:2'}", joins=True)
 
 
-def test_defaults_are_the_pinned_ones() -> None:
+def test_minimal_config_gets_the_documented_defaults() -> None:
     """Three keys are enough; the rest has the documented defaults."""
     parsed = config.parse(MINIMAL)
 
@@ -41,7 +41,7 @@ def test_defaults_are_the_pinned_ones() -> None:
     assert parsed.source is None
 
 
-def test_a_file_of_the_go_kingbus_works_as_it_is(tmp_path: Path) -> None:
+def test_config_file_of_the_go_kingbus_is_accepted_unchanged(tmp_path: Path) -> None:
     """Its keys keep name and meaning: a bare reserve is in GB, an empty log-dir is stderr."""
     path = tmp_path / "kingbus.yaml"
     path.write_text(
@@ -237,13 +237,13 @@ def test_any_text_is_a_config_or_a_config_error(text: str) -> None:
         config.parse_text(text)
 
 
-def test_an_unreadable_file_is_a_problem(tmp_path: Path) -> None:
+def test_missing_config_file_raises_config_error(tmp_path: Path) -> None:
     """A missing file is told by its name."""
     with pytest.raises(ConfigError, match="No such file"):
         config.load(tmp_path / "none.yaml")
 
 
-def test_without_a_token_the_admin_api_stays_on_loopback() -> None:
+def test_admin_api_listens_on_loopback_unless_authentication_is_configured() -> None:
     """A reachable admin-url opens only with a token or when told so."""
     reachable = MINIMAL | {"admin-url": "http://10.1.2.3:9595"}
 
@@ -261,7 +261,7 @@ def test_without_a_token_the_admin_api_stays_on_loopback() -> None:
         "\uff10.\uff10.\uff10.\uff10",
     ],
 )
-def test_every_spelling_of_a_wildcard_is_one(host: str) -> None:
+def test_every_spelling_of_a_wildcard_address_is_rejected_as_peer_url(host: str) -> None:
     """Nobody else reaches a member there: refused in files, by the API and in the membership."""
     url = f"http://{host}:1"
     with pytest.raises(ConfigError, match="wildcard"):
@@ -274,13 +274,13 @@ def test_every_spelling_of_a_wildcard_is_one(host: str) -> None:
 
 
 @pytest.mark.parametrize("host", ["0.0.0.1", "10", "0x10", "[::1]", "[::ffff:0.0.0.1]", "h0", "0h"])
-def test_addresses_with_zeros_are_not_wildcards(host: str) -> None:
+def test_host_containing_zeros_is_not_mistaken_for_a_wildcard_address(host: str) -> None:
     """Addresses and names with zeros in them."""
     assert not config.parse(MINIMAL | {"peer-url": f"http://{host}:1"}).peer_url.address.is_wildcard
     normalize_url(f"http://{host}:1")
 
 
-def test_addresses_read_back() -> None:
+def test_address_parsing_round_trips_and_rejects_invalid_host_port_text() -> None:
     """IPv6 keeps its brackets; the pieces are without."""
     address = Address.parse("[::1]:3390")
 
@@ -360,7 +360,7 @@ def test_how_often_the_open_file_is_archived(given: object, seconds: float | Non
 CHANNEL = {"name": "orders", "source": {"addr": "10.0.0.3:3306", "user": "u"}}
 
 
-def test_channels_are_sections_of_a_list() -> None:
+def test_channels_are_configured_as_a_list_of_sections() -> None:
     """Each with the keys that a source has; TLS for all sources holds for theirs, too."""
     parsed = config.parse(
         MINIMAL | {"channels": [CHANNEL], "tls": {"source": {"mode": "required"}}}
@@ -427,13 +427,13 @@ def test_an_advertised_address_that_replicas_cannot_connect_to_is_refused(writte
     assert list(problems(server={"advertise": written})) == ["server.advertise"]
 
 
-def test_an_empty_key_never_switches_protection_off_silently() -> None:
+def test_security_setting_without_a_value_causes_an_error_or_warning() -> None:
     assert list(problems(auth={"accounts": None})) == ["auth.accounts"]
     assert list(problems(tls={"server": {"mode": None}})) == ["tls.server.mode"]
     (warning,) = config.parse(MINIMAL | {"auth": {"token-file": None}}).warnings()
     assert warning.startswith("auth.token-file: has no value")
 
 
-def test_a_small_reserve_needs_no_segment_size() -> None:
+def test_small_reserve_data_size_is_accepted_without_setting_segment_size() -> None:
     needed = {"name": "n1", "peer-url": "http://10.0.0.1:9590", "data-dir": "/var/lib/kingbus"}
     assert config.parse(needed | {"reserve-data-size": "200MB"}).reserve_data_size == 200 << 20

@@ -24,7 +24,7 @@ def parsed(**more: object) -> config.Config:
     return config.parse({"name": "n", "peer-url": "http://h:1", "data-dir": "d"} | sections)
 
 
-def test_a_file_wins_over_the_environment_and_may_be_empty(tmp_path: Path) -> None:
+def test_secret_file_overrides_the_environment_and_may_be_empty(tmp_path: Path) -> None:
     """The variable stands for a file that is not named; an empty password is one."""
     file = tmp_path / "password"
     file.write_text("\n")
@@ -44,7 +44,7 @@ def test_a_file_wins_over_the_environment_and_may_be_empty(tmp_path: Path) -> No
     assert (found.token, found.read_token) == (None, None)
 
 
-def test_a_password_in_another_encoding_is_refused() -> None:
+def test_password_that_is_not_valid_utf8_is_rejected() -> None:
     """It could not be sent to the source."""
     source = {"addr": "h:1", "user": "u"}
     server = {"addr": "127.0.0.1:3390", "user": "r"}
@@ -230,7 +230,7 @@ def test_contradictory_https_settings_are_refused(settings: dict[str, object], k
     assert [problem.key for problem in caught.value.problems] == [key]
 
 
-def test_the_files_for_other_members_are_checked(tmp_path: Path) -> None:
+def test_peer_tls_certificate_key_and_ca_files_are_validated(tmp_path: Path) -> None:
     """The certificate must be for the host that others dial; all three files are read."""
     cert, key = issue(tmp_path, names=("n1.example",))
     ca = authority_file(tmp_path)
@@ -273,7 +273,9 @@ def test_a_peer_certificate_not_signed_by_the_configured_ca_causes_a_warning(
     assert "is not signed" in unsigned
 
 
-def test_a_clients_certificate_does_not_replace_a_servers(tmp_path: Path) -> None:
+def test_reload_keeps_the_server_certificate_if_the_new_one_lacks_server_auth(
+    tmp_path: Path,
+) -> None:
     """A node still starts with one, because replicas need not verify it."""
     cert, key = issue(tmp_path)
     wanted = parsed(tls={"server": {"cert": str(cert), "key": str(key)}})

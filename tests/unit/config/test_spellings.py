@@ -46,7 +46,9 @@ def source(line: str) -> str:
 
 
 @pytest.mark.parametrize("form", ENCODINGS)
-def test_every_file_reads_the_same_however_it_is_saved(tmp_path: Path, form: str) -> None:
+def test_config_and_secret_files_parse_the_same_in_every_supported_encoding(
+    tmp_path: Path, form: str
+) -> None:
     """The configuration, a password, a token and the cluster key."""
     file, key = tmp_path / "file", ClusterSecret.generate()
     file.touch(0o600)
@@ -66,7 +68,9 @@ def test_every_file_reads_the_same_however_it_is_saved(tmp_path: Path, form: str
         (b"\nword\n", "empty line"),
     ],
 )
-def test_a_password_file_is_refused_by_cause(tmp_path: Path, content: bytes, cause: str) -> None:
+def test_malformed_password_file_is_rejected_with_the_cause(
+    tmp_path: Path, content: bytes, cause: str
+) -> None:
     """Instead of being read as another password."""
     (tmp_path / "file").write_bytes(content)
     with pytest.raises(SecretError, match=cause):
@@ -105,7 +109,9 @@ def test_a_password_file_is_refused_by_cause(tmp_path: Path, content: bytes, cau
         ),
     ],
 )
-def test_a_value_is_read_by_the_type_of_its_key(written: str, meant: str) -> None:
+def test_config_values_are_parsed_according_to_the_type_of_their_key(
+    written: str, meant: str
+) -> None:
     """Not by YAML's guess."""
     assert config.parse_text(written) == config.parse_text(meant)
 
@@ -150,7 +156,7 @@ def test_a_refusal_names_the_cause(text: str, cause: str) -> None:
         BASE + "events: {webhook: hooks.example.com/hunter2}",
     ],
 )
-def test_no_refusal_shows_a_password(text: str) -> None:
+def test_validation_errors_never_show_a_password(text: str) -> None:
     """Wherever it was typed."""
     assert "hunter2" not in refusal(text)
 
@@ -170,7 +176,7 @@ def test_any_value_of_any_key_is_read_or_refused(key: str, value: str) -> None:
     assert not LIBRARY_WORDS.search(message)
 
 
-def test_the_api_takes_the_spellings_of_the_file() -> None:
+def test_api_accepts_the_same_value_formats_as_the_config_file() -> None:
     """And refuses without repeating a password."""
     written = {
         "mysql_addrs": "db1, db2:3307",
@@ -212,7 +218,7 @@ def test_invalid_options_are_refused_with_the_cause_and_without_the_password(
     assert "hunter2" not in message
 
 
-def test_check_refuses_what_a_start_refuses(
+def test_config_check_rejects_the_same_configs_as_startup(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """An empty password for replicas, and a stored key that others may read."""

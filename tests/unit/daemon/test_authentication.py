@@ -59,7 +59,7 @@ def test_only_a_config_change_disables_authentication_and_a_member_removal_does_
     assert tokens() is None
 
 
-async def test_a_member_that_is_behind_does_not_withdraw_its_requirement() -> None:
+async def test_lagging_member_does_not_withdraw_its_authentication_requirement() -> None:
     """It announces nothing about credentials then."""
     member = Pair().n1
     own = member.node.status().member_id
@@ -175,7 +175,7 @@ async def test_a_member_that_has_not_caught_up_asks_its_peers_if_authentication_
     assert (await members.n2.required()).required
 
 
-async def test_a_new_cluster_is_not_open_before_its_first_announcement(
+async def test_new_cluster_refuses_requests_until_authentication_settings_are_announced(
     autojump_clock: object, nursery: trio.Nursery
 ) -> None:
     members = Members(has_joined=False)
@@ -188,7 +188,7 @@ async def test_a_new_cluster_is_not_open_before_its_first_announcement(
     assert (await members.n2.required()).required
 
 
-async def test_a_mixed_cluster_is_warned_until_it_is_upgraded(
+async def test_partly_authenticated_cluster_gets_a_warning_until_all_members_are_upgraded(
     autojump_clock: object, nursery: trio.Nursery
 ) -> None:
     del autojump_clock
@@ -205,7 +205,7 @@ async def test_a_mixed_cluster_is_warned_until_it_is_upgraded(
     assert not list(map(str, members.n1.problems()))
 
 
-def test_only_a_mixed_cluster_is_warned() -> None:
+def test_warning_appears_only_if_some_members_require_authentication_and_others_do_not() -> None:
     """The loopback of another machine is not looked for on this one."""
     hidden = probe("http://127.0.0.1:1", "http://db2.example:5001")
     assert "probably n2" in mixed_warning({"n1": "protected", "n2": hidden})

@@ -45,7 +45,7 @@ async def inline(function):
     return function()
 
 
-async def test_a_small_index_still_counts_with_its_full_share_of_the_disk() -> None:
+async def test_disk_usage_counts_a_small_index_at_its_full_reserved_share() -> None:
     """An index that takes little leaves the rest of its share free."""
     store = Held()
     disk = NodeDisk(store=store, database=Growing([SHARE // 2]), runner=Threads(1))
@@ -55,7 +55,7 @@ async def test_a_small_index_still_counts_with_its_full_share_of_the_disk() -> N
     assert (list(usage.starts), list(usage.sizes)) == ([1, 11], [8 << 20, 100])
 
 
-async def test_a_peak_of_the_index_is_remembered_and_decays() -> None:
+async def test_peak_index_size_is_remembered_and_decays_over_time() -> None:
     """A peak is remembered for some time, with something on top, and forgotten in the end."""
     store = Held()
     looks = [SHARE // 2, 2 * SHARE, *[SHARE // 2] * 9000]
@@ -84,7 +84,7 @@ def test_the_reserve_may_be_exceeded_only_when_just_the_open_file_is_left(
     assert not disk.is_full(100, only_open_left=lambda: only_open_left)
 
 
-def test_catching_up_is_no_reason_to_purge() -> None:
+def test_temporary_disk_use_while_catching_up_does_not_trigger_a_purge() -> None:
     """Nor is one segment more afterwards, unless the receiver would have to pause."""
     store = Held(reserve_bytes=20 << 20)
     disk = NodeDisk(store=store, database=Growing(), runner=inline)

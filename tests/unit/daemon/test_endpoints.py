@@ -19,7 +19,7 @@ LOOPBACK = Address(host="127.0.0.1", port=0)
 
 
 @pytest.mark.parametrize("port", ["admin", "metrics"])
-async def test_every_scrape_has_fresh_values(tmp_path: Path, port: str) -> None:
+async def test_every_metrics_scrape_returns_fresh_values(tmp_path: Path, port: str) -> None:
     """Also if nobody ever asks the other port."""
     settings = {
         "name": "n1",

@@ -38,7 +38,7 @@ class World:
         self.changes += 1
 
 
-async def test_no_space_for_a_new_segment_is_reported_until_space_is_freed(autojump_clock):
+async def test_disk_full_is_reported_until_there_is_space_for_a_new_segment(autojump_clock):
     """It says so, asks the log to look, and all is well again with the room."""
     world, node = World(), Node()
     async with trio.open_nursery() as nursery:
@@ -60,7 +60,7 @@ async def test_no_space_for_a_new_segment_is_reported_until_space_is_freed(autoj
     assert world.changes == 2
 
 
-async def test_nothing_is_applied_while_the_ballast_is_spent(autojump_clock):
+async def test_applying_entries_pauses_until_the_disk_ballast_is_restored(autojump_clock):
     """Who applies waits, and goes on with the ballast."""
     world, node = World(), Node()
     await world.room.for_state()
@@ -85,7 +85,7 @@ async def test_nothing_is_applied_while_the_ballast_is_spent(autojump_clock):
     assert world.room.reason == ""
 
 
-async def test_a_blocked_write_is_reported_until_it_succeeds(autojump_clock):
+async def test_log_write_blocked_by_a_full_disk_is_reported_until_it_succeeds(autojump_clock):
     """Also while it is tried again, so that it does not come and go."""
     world, node = World(), Node()
     async with trio.open_nursery() as nursery:

@@ -47,7 +47,7 @@ async def test_a_stale_health_check_result_is_exported_as_a_problem(autojump_clo
     assert counts == [0, 1, 0]
 
 
-async def test_a_backlog_that_is_not_read_in_time_is_unknown(autojump_clock):
+async def test_backlog_is_reported_as_unknown_when_the_disk_read_times_out(autojump_clock):
     disk = StalledDisk()
     state = SimpleNamespace(visible=SimpleNamespace(index=9))
     log = SimpleNamespace(state=state, reading=trio.CancelScope, read_rows=disk.read)

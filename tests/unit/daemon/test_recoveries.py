@@ -30,7 +30,7 @@ NOW = 1_000_000_000
         (SERVED_SECONDS - 100, True, False, SERVED_SECONDS - 100),
     ],
 )
-def test_the_renewed_lease_of_a_recovery_depends_on_whether_it_was_served(
+def test_recovery_lease_extension_depends_on_whether_data_was_served(
     left: int, is_served: bool, is_news: bool, seconds: int
 ) -> None:
     assert renewed_expiry(NOW + left, NOW, is_served=is_served, is_news=is_news) == NOW + seconds
@@ -98,7 +98,7 @@ async def test_a_recovery_expires_sooner_after_all_its_data_has_been_sent() -> N
     assert "r" not in leader.state.users
 
 
-async def test_a_recovery_that_was_removed_is_not_renewed() -> None:
+async def test_renewing_the_lease_of_a_removed_recovery_does_not_recreate_it() -> None:
     """A member may not have applied yet that it is gone."""
     pair = Pair()
     await pair.n2.operations.recoveries.renew("r", NOW)

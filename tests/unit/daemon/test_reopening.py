@@ -3,7 +3,7 @@
 from kingbus.daemon.reopening import COPIES_MAX, FAILURES_MAX, CopyCount
 
 
-def test_a_join_that_trims_before_each_copy_ends_with_an_installed_copy() -> None:
+def test_trim_before_each_log_copy_does_not_exhaust_the_copy_attempts_early() -> None:
     count = CopyCount()
     for _ in range(COPIES_MAX):
         assert not count.is_exhausted
@@ -13,13 +13,13 @@ def test_a_join_that_trims_before_each_copy_ends_with_an_installed_copy() -> Non
     assert count.is_exhausted
 
 
-def test_a_trim_does_not_use_up_the_last_attempt() -> None:
+def test_log_trim_does_not_use_up_the_last_copy_attempt() -> None:
     count = CopyCount(installed=COPIES_MAX - 1, failures=FAILURES_MAX - 1)
     count.note_trimmed()
     assert not count.is_exhausted
 
 
-def test_trims_that_never_lead_to_a_copy_are_limited() -> None:
+def test_repeated_log_trims_without_a_copy_exhaust_the_attempts() -> None:
     count = CopyCount()
     for _ in range(1 + FAILURES_MAX):
         assert not count.is_exhausted
@@ -27,7 +27,7 @@ def test_trims_that_never_lead_to_a_copy_are_limited() -> None:
     assert count.is_exhausted
 
 
-def test_refused_installations_are_limited() -> None:
+def test_repeated_failed_copy_installations_exhaust_the_attempts() -> None:
     count = CopyCount()
     for _ in range(FAILURES_MAX):
         assert not count.is_exhausted

@@ -27,7 +27,7 @@ def memory(path: Path, *, now: float, cluster_id: int = 1) -> ReplicaMemory:
     return ReplicaMemory(directory, cluster_id=cluster_id, runner=Threads(1), clock=lambda: now)
 
 
-async def test_replicas_grow_older_while_the_node_is_stopped(tmp_path: Path) -> None:
+async def test_last_seen_age_of_saved_replicas_includes_the_nodes_downtime(tmp_path: Path) -> None:
     """None counts as attached afterwards, and none belongs to another cluster."""
     await memory(tmp_path, now=1000).keep([AWAY, ATTACHED])
     assert memory(tmp_path, now=1002).read() == [
@@ -38,7 +38,9 @@ async def test_replicas_grow_older_while_the_node_is_stopped(tmp_path: Path) -> 
     assert memory(tmp_path, now=1002, cluster_id=2).read() == []
 
 
-async def test_only_changes_are_written(tmp_path: Path) -> None:
+async def test_replica_list_is_saved_only_when_changed_or_after_a_failed_write(
+    tmp_path: Path,
+) -> None:
     """A write that fails is tried again."""
     path = tmp_path / "later"
     kept = memory(path, now=1000)
@@ -51,6 +53,6 @@ async def test_only_changes_are_written(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"cluster_id": 1, "time": "x"}', "\udcff"])
-def test_a_damaged_file_is_ignored(tmp_path: Path, text: str) -> None:
+def test_corrupt_replica_list_file_is_ignored(tmp_path: Path, text: str) -> None:
     (tmp_path / REPLICAS_FILE).write_text(text, errors="surrogateescape")
     assert memory(tmp_path, now=0).read() == []

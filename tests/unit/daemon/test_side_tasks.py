@@ -10,7 +10,9 @@ from kingbus.state.command import encode
 from kingbus.storage.errors import FatalStorageError
 
 
-async def test_a_task_restarts_with_back_off_and_is_a_problem_until_it_works(autojump_clock):
+async def test_failed_background_task_restarts_with_backoff_and_is_reported_until_it_works(
+    autojump_clock,
+):
     tasks, starts = SideTasks(), []
 
     async def task():
@@ -26,14 +28,14 @@ async def test_a_task_restarts_with_back_off_and_is_a_problem_until_it_works(aut
     assert not list(tasks.problems())
 
 
-async def test_a_broken_log_or_state_ends_the_node():
+async def test_log_or_state_failure_in_a_background_task_stops_the_node():
     with pytest.raises(AssertionError, match="no kind"), SideTasks().attempt("journal"):
         encode(Command())
     with pytest.raises(ExceptionGroup), SideTasks().attempt("span noter"):
         raise ExceptionGroup("", [KeyError(), FatalStorageError("a sync failed")])
 
 
-async def test_a_failing_step_does_not_hold_up_the_next(autojump_clock):
+async def test_failing_reconcile_step_does_not_delay_the_other_steps(autojump_clock):
     tasks, calls = SideTasks(), []
 
     async def broken():

@@ -79,14 +79,14 @@ def test_the_site_gauges_give_no_rating_for_a_plain_relay(relay: Facts) -> None:
     assert _exported(relay) == _not_judged("only a relay")
 
 
-def test_without_a_leader_everything_is_unknown(relay: Facts) -> None:
+def test_site_gauges_report_unknown_without_a_leader(relay: Facts) -> None:
     report = _guarded(relay, OLD, NEW)
     for member in report["cluster"]:
         put(member, isLeader=False)
     assert _exported(report) == _not_judged("unknown")
 
 
-def test_each_channel_has_its_own_answers_until_it_is_removed(relay: Facts) -> None:
+def test_site_gauges_are_exported_per_channel_until_the_channel_is_removed(relay: Facts) -> None:
     sources = {
         "eu": _guarded(relay, OLD, NEW)["source"],
         "new": relay["source"] | {"mysql_addr": "", "status": "stopped"},
@@ -99,7 +99,7 @@ def test_each_channel_has_its_own_answers_until_it_is_removed(relay: Facts) -> N
     assert _exported(relay, "eu") == []
 
 
-def test_an_unreadable_reply_is_unknown(relay: Facts) -> None:
+def test_site_gauges_report_unknown_for_a_malformed_status_reply(relay: Facts) -> None:
     report = _guarded(relay, OLD, NEW)
     put(report["source"], instances=[{}])
     assert _exported(report) == _not_judged("unknown")

@@ -42,7 +42,9 @@ def content(module: ModuleType, path: Path) -> tuple[HardState, list[bytes]]:
     return storage.initial_state()[0], [entry.data for entry in entries]
 
 
-def test_a_journal_reads_back_what_was_written(module: ModuleType, tmp_path: Path) -> None:
+def test_journal_restores_entries_and_hard_state_after_reopening(
+    module: ModuleType, tmp_path: Path
+) -> None:
     """Entries, replaced ones too, and the last hard state; twice the same."""
     path = tmp_path / "journal"
     written(module, path)
@@ -51,7 +53,9 @@ def test_a_journal_reads_back_what_was_written(module: ModuleType, tmp_path: Pat
         assert content(module, path) == (HardState(2, 7, 1), [b"one\xff", b"other"])
 
 
-def test_a_cut_line_is_dropped_wherever_it_was_cut(module: ModuleType, tmp_path: Path) -> None:
+def test_truncated_last_journal_line_is_dropped_at_any_cut_offset(
+    module: ModuleType, tmp_path: Path
+) -> None:
     """Cut at every byte of the last line, the two before it count, and it goes on behind them."""
     path = tmp_path / "journal"
     written(module, path)
@@ -63,7 +67,9 @@ def test_a_cut_line_is_dropped_wherever_it_was_cut(module: ModuleType, tmp_path:
         assert path.read_bytes() == b"".join(lines[:-1])
 
 
-def test_a_damaged_journal_is_refused(module: ModuleType, tmp_path: Path) -> None:
+def test_corrupt_journal_stops_startup_with_the_byte_offset(
+    module: ModuleType, tmp_path: Path
+) -> None:
     """A flipped byte before the last line is damage, not a crash: the place is named."""
     path = tmp_path / "journal"
     written(module, path)
@@ -76,7 +82,7 @@ def test_a_damaged_journal_is_refused(module: ModuleType, tmp_path: Path) -> Non
     assert path.read_bytes() == found
 
 
-def test_two_processes_do_not_share_a_journal(module: ModuleType, tmp_path: Path) -> None:
+def test_journal_lock_rejects_a_second_process(module: ModuleType, tmp_path: Path) -> None:
     """The second one fails at the start: it would vote with the first one's vote unseen."""
     path = tmp_path / "journal"
     with path.open("a+b") as file:
@@ -85,7 +91,7 @@ def test_two_processes_do_not_share_a_journal(module: ModuleType, tmp_path: Path
             content(module, path)
 
 
-def test_it_imports_only_raft_and_transport() -> None:
+def test_kvstore_example_imports_only_raft_and_transport() -> None:
     """Of kingbus it imports raft and transport; the rest is trio and the standard library."""
     tree = ast.parse(SCRIPT.read_text())
     found = set()

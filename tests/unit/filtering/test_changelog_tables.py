@@ -10,7 +10,7 @@ PATTERNS = WithChangelogTables.parse("shop.orders")
 
 
 @pytest.mark.parametrize("table", ["orders", "_orders_gho", "_orders_ghc"])
-def test_a_table_comes_with_its_copy_and_its_changelog(table: str) -> None:
+def test_table_filter_includes_the_tables_online_schema_change_helper_tables(table: str) -> None:
     assert PATTERNS.matches("shop", table)
     assert not PATTERNS.matches("crm", table)
 
@@ -19,7 +19,7 @@ def test_a_table_comes_with_its_copy_and_its_changelog(table: str) -> None:
     "table",
     ["_cards_ghc", "orders_ghc", "__orders_ghc", "_orders_ghc2", "__orders_gho_ghc", "_orders_ghk"],
 )
-def test_similar_names_stay_hidden(table: str) -> None:
+def test_names_that_only_resemble_changelog_tables_are_filtered_out(table: str) -> None:
     assert not PATTERNS.matches("shop", table)
 
 
@@ -33,11 +33,13 @@ def test_similar_names_stay_hidden(table: str) -> None:
         ("shop.*_ghc", False),
     ],
 )
-def test_a_changelog_follows_wildcards_and_exclusions(patterns: str, is_sent: bool) -> None:
+def test_gh_ost_changelog_table_follows_its_tables_wildcards_and_exclusions(
+    patterns: str, is_sent: bool
+) -> None:
     assert WithChangelogTables.parse(patterns).matches("shop", "_orders_ghc") == is_sent
 
 
-def test_a_leftover_changelog_is_dropped_only_if_the_replica_has_it() -> None:
+def test_drop_of_a_gh_ost_changelog_table_is_rewritten_with_if_exists() -> None:
     """An aborted migration leaves the table at the source, and older replicas never got it."""
     text = b"DROP TABLE _orders_ghc, _cards_ghc"
     ruling = judge(text, database="shop", patterns=PATTERNS, sql_mode=0, charset=UTF8)

@@ -183,7 +183,7 @@ def test_no_part_of_a_short_transaction_that_cannot_be_filtered_is_sent(event):
         (b"DROP TABLE SHOP.a", False),
     ],
 )
-def test_skipping_is_not_advised_if_later_changes_would_be_missed(text, may_skip):
+def test_error_advises_skipping_a_transaction_only_if_no_later_changes_are_missed(text, may_skip):
     with pytest.raises(UnfilterableError) as raised:
         list(filtered([GTID, query(text)]))
     error = unfilterable(raised.value, (bytes(range(16)), "", 1), "a.000001", 9, by_gtid=True)
@@ -212,7 +212,7 @@ def test_a_compressed_transaction_is_not_held_in_memory():
 
 
 @pytest.mark.parametrize("name", ["é", "secret", "a``long_and_secret_name"])
-def test_a_savepoint_is_found_under_its_new_name(name):
+def test_rollback_to_savepoint_uses_the_same_masked_name_as_the_savepoint(name):
     points, text = Savepoints(), f"SAVEPOINT `{name}`".encode()
     renamed = points.renamed(text)
     assert len(renamed) <= len(text)

@@ -194,7 +194,7 @@ def test_a_data_change_is_dropped_unless_it_may_affect_the_listed_tables() -> No
         assert found.action is action, (text, status)
 
 
-def test_another_default_database_is_not_shown() -> None:
+def test_unlisted_default_database_is_removed_from_a_kept_statement() -> None:
     assert verdict("TRUNCATE crm.a", "secret") == Ruling(Action.KEEP, database="")
 
 
@@ -207,13 +207,15 @@ def test_another_default_database_is_not_shown() -> None:
         (b"`\xe0``", 0, 28),
     ],
 )
-def test_quotes_end_where_the_source_ended_them(quoted: bytes, mode: int, charset: int) -> None:
+def test_quoted_strings_are_parsed_with_the_sources_sql_mode_and_charset(
+    quoted: bytes, mode: int, charset: int
+) -> None:
     text = b"ALTER TABLE a COMMENT %s, RENAME secret -- %s" % (quoted, quoted[:1])
     assert verdict(text).action is Action.KEEP
     assert verdict(text, mode=mode, charset=charset).text == b"DROP TABLE a"
 
 
-def test_names_are_in_the_character_set_of_the_client() -> None:
+def test_table_names_are_decoded_in_the_clients_character_set() -> None:
     assert verdict(b"TRUNCATE \xe9", charset=8).action is Action.KEEP
     assert verdict("DROP TABLE é", charset=8).action is Action.REFUSE
     for text in (b"TRUNCATE a\xa0", b"TRUNCATE TABLE \xa0shop.a", b"TRUNCATE shop.a\xa0"):

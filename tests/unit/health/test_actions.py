@@ -34,7 +34,7 @@ def texts_in(node: ast.AST) -> Iterator[str]:
                 yield from texts_in(child)
 
 
-def test_every_command_is_complete() -> None:
+def test_every_suggested_command_has_all_required_arguments() -> None:
     """Also once a channel and the node's URL are added."""
     texts = [text for kind in TABLE.values() for text in (kind.action, kind.advice, kind.cause)]
     for path in Path(kingbus.__file__).parent.rglob("*.py"):
@@ -50,5 +50,5 @@ def test_every_command_is_complete() -> None:
 @pytest.mark.parametrize(
     "words", ["source", "source candidates shows it", "source guard", "status --no-such-option"]
 )
-def test_an_incomplete_command_is_noticed(words: str) -> None:
+def test_suggested_command_with_missing_arguments_is_detected_as_a_usage_error(words: str) -> None:
     assert usage_error(f"kingbus {words}")

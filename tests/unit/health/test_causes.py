@@ -40,7 +40,7 @@ def site(
     return source(current_addr=SOURCE, problems=list(problems), instances=rows, failover=failover)
 
 
-def test_a_stopped_receiver_is_one_finding_with_its_blocked_commits_and_failover(
+def test_stopped_receiver_blocked_commits_and_unready_failover_merge_into_one_finding(
     healthy: Facts,
 ) -> None:
     unready = site(problem("failover-unready", SOURCE, "remove that obstacle"))
@@ -62,13 +62,13 @@ def test_an_unreachable_source_and_its_waiting_commits_are_shown_as_one_finding(
     assert "Connection refused; if it is up, commits" in found.text
 
 
-def test_a_missing_guard_is_a_cause_of_its_own(healthy: Facts) -> None:
+def test_missing_guard_is_reported_separately_from_a_stopped_receiver(healthy: Facts) -> None:
     unready = site(problem("failover-unready", SOURCE, "start a guard"), has_guard=False)
     codes, found = shown(healthy, source(status="stopped"), unready)
     assert [each.code for each in found] == codes == ["source-stopped", "failover-unready"]
 
 
-def test_a_dead_replica_is_one_finding_with_its_absence_and_the_blocked_failover(
+def test_dead_replica_and_the_failover_it_blocks_merge_into_one_finding(
     healthy: Facts,
 ) -> None:
     down = problem("instance-down", REPLICA, START)
@@ -97,7 +97,7 @@ def test_a_failover_obstacle_is_merged_into_a_finding_with_the_same_action(healt
     assert (found.code, found.action) == ("semi-sync-off", action)
 
 
-def test_a_lost_majority_is_one_finding_with_its_down_members_and_waiting_commits(
+def test_lost_majority_down_members_and_blocked_commits_merge_into_one_finding(
     healthy: Facts,
 ) -> None:
     def awaited(facts: Facts) -> None:

@@ -4,6 +4,6 @@ from kingbus.health.table import TABLE
 from tests.support.drill_results import declared
 
 
-def test_each_code_has_a_drill() -> None:
+def test_every_problem_code_has_a_drill_scenario() -> None:
     """See `scripts/drill problem --help`."""
     assert declared().keys() == TABLE.keys()

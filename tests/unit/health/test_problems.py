@@ -45,7 +45,9 @@ def judged(healthy: Facts, *faults: Fault, **told: Any) -> tuple[str, list[Findi
     return str(verdict_of(facts["cluster"], findings)), findings
 
 
-def test_verdict_and_doctor_agree_on_every_code(healthy: Facts) -> None:
+def test_status_verdict_and_doctor_agree_on_the_severity_of_every_problem_code(
+    healthy: Facts,
+) -> None:
     """BROKEN is never OK, and doctor fails for whatever is listed."""
     assert judged(healthy) == ("OK 3 of 3 members up; 1 more failure is tolerated", [])
     for code, kind in TABLE.items():
@@ -58,7 +60,7 @@ def test_verdict_and_doctor_agree_on_every_code(healthy: Facts) -> None:
             assert "`" not in found.action, code
 
 
-def test_each_choice_in_an_action_reaches_the_same_cluster() -> None:
+def test_every_command_in_a_suggested_action_gets_the_channel_and_admin_options() -> None:
     ways = "Wait, or: `kingbus source give-up 0-1-5`. Or: `kingbus source start`"
     found = finding("stray", "a", "b", action=ways).of_channel("c").with_options(admin="u")
     assert found.action.split("`")[1::2] == [
@@ -67,7 +69,7 @@ def test_each_choice_in_an_action_reaches_the_same_cluster() -> None:
     ]
 
 
-def test_every_code_that_is_raised_is_in_the_table() -> None:
+def test_every_raised_problem_code_is_in_the_problem_table() -> None:
     stops = {each.code for each in RULES if each.action == "stop"}
     assert stops - DIVERGENCES.keys() == {"unfit", "other-server", "filtered", "elsewhere"}
     raised = set(DIVERGENCES.values())
@@ -154,7 +156,9 @@ def third_learns(facts: Facts) -> None:
     facts["cluster_status"]["removed_members"] = 1
 
 
-def test_a_replaced_member_needs_no_command(healthy: Facts) -> None:
+def test_replacement_member_awaiting_automatic_promotion_needs_no_manual_command(
+    healthy: Facts,
+) -> None:
     arrives = member("n3", awaits_promotion=True, listener=None)
     _, (found,) = judged(healthy, third_learns, arrives)
     assert found.advice == "wait: n3 becomes a voter as soon as it has caught up"
@@ -222,7 +226,7 @@ def test_admin_ports_of_lost_members_are_classified_as_closed_or_hanging(
         assert admin_ports.probe_down_members(members) == {"a": "closed", "b": "hangs"}
 
 
-def test_an_action_works_as_printed(capsys: Captured) -> None:
+def test_suggested_command_includes_the_admin_url_of_the_queried_node(capsys: Captured) -> None:
     """It reaches the node that was asked."""
     with RunningApi() as api:
         pulling(api.pair, status="stopped")

@@ -90,7 +90,9 @@ def shown(report: Any, capsys: Captured) -> str:
     return capsys.readouterr().out
 
 
-def test_a_healthy_site_answers_all_four_questions(healthy: Facts, capsys: Captured) -> None:
+def test_healthy_site_shows_primary_commit_safety_failover_readiness_and_guards(
+    healthy: Facts, capsys: Captured
+) -> None:
     """The successor is the guard's choice, even if the rows suggest another."""
     report = guarded(healthy, failover=failover(candidate=DB3))
     report["source"]["instances"][1] |= {
@@ -132,7 +134,7 @@ def test_several_source_addresses_alone_do_not_show_the_primary_overview(
     assert "\nAutomatic failover: off: no guard runs\n" in after
 
 
-def test_json_has_the_sites(api: RunningApi, capsys: Captured) -> None:
+def test_status_json_contains_a_sites_list(api: RunningApi, capsys: Captured) -> None:
     assert invoke(["status", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["sites"] == []
 
@@ -168,7 +170,7 @@ LOST = {"status": "connecting", "error": "refused", "error_code": "source-unreac
         ({"instances": [instance(2, suspect="it crashed")]}, "successor", "unknown"),
     ],
 )
-def test_no_answer_is_ok_without_evidence(
+def test_site_status_is_not_ok_when_the_supporting_facts_are_missing(
     healthy: Facts, told: Facts, question: str, words: str
 ) -> None:
     site: Any = site_of(guarded(healthy, **told))
@@ -176,7 +178,7 @@ def test_no_answer_is_ok_without_evidence(
     assert site[question]["severity"] != "ok"
 
 
-def test_nothing_is_known_without_a_leader(healthy: Facts) -> None:
+def test_site_status_is_unknown_without_a_leader(healthy: Facts) -> None:
     """The leader may have answered just before it was lost, or not at all."""
     report: Any = guarded(healthy)
     dead("n2", "n3", of=3)(report)
@@ -200,7 +202,7 @@ def test_nothing_is_known_without_a_leader(healthy: Facts) -> None:
         ({"verdict": "unchecked", "version": None}, "unknown", "unchecked"),
     ],
 )
-def test_a_troubled_instance_is_marked(
+def test_unhealthy_instance_row_shows_its_state_with_warning_severity(
     healthy: Facts, told: Facts, state: str, fitness: str
 ) -> None:
     report = guarded(healthy)
@@ -210,14 +212,16 @@ def test_a_troubled_instance_is_marked(
 
 
 @pytest.mark.parametrize("identity", ["uuid-2", "mariadb-server-7"])
-def test_an_instance_names_the_member_that_serves_it(healthy: Facts, identity: str) -> None:
+def test_instance_row_names_the_relay_member_it_replicates_from(
+    healthy: Facts, identity: str
+) -> None:
     report = guarded(healthy)
     report["source"]["instances"][1]["identity"] = identity
     report["cluster_status"]["replicas"][0] |= {"uuid": "UUID-2", "server_id": 7}
     assert [row["member"] for row in site_of(report)["instances"]] == [None, "n1", None]
 
 
-def test_the_reason_of_an_unfit_server_without_a_finding_is_shown(
+def test_status_shows_why_a_replica_is_ineligible_for_failover(
     healthy: Facts, capsys: Captured
 ) -> None:
     report, reason = guarded(healthy), f"{DB3} applies with a delay of 3600 s"
@@ -225,7 +229,7 @@ def test_the_reason_of_an_unfit_server_without_a_finding_is_shown(
     assert reason in first_screen(shown(report, capsys))
 
 
-def test_a_failover_is_mentioned_for_an_hour(healthy: Facts) -> None:
+def test_status_mentions_a_failover_for_one_hour_afterwards(healthy: Facts) -> None:
     def told(**record: Any) -> str | None:
         return site_of(guarded(healthy, promotion=promotion(**record)))["recent_failover"]
 
@@ -275,7 +279,7 @@ def test_the_summary_stays_on_the_first_screen_even_with_many_problems(
     assert all(text.count(f"! db{number}:3306 is suspect\n") == 1 for number in range(45, 65))
 
 
-def test_a_troubled_channel_comes_first(healthy: Facts, capsys: Captured) -> None:
+def test_status_lists_unhealthy_channels_first(healthy: Facts, capsys: Captured) -> None:
     """Its labels and its commands name the channel."""
     report = guarded(healthy)
     obstacle = "no guard runs (`kingbus source guard --as USER`)"

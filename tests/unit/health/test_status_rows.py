@@ -81,7 +81,9 @@ def test_an_unreachable_member_is_shown_with_the_reason(api: RunningApi, capsys:
     assert n2[:3] == ["n2", "voter", "up"]
 
 
-def test_a_members_exit_reason_is_shown(api: RunningApi, capsys: Captured) -> None:
+def test_status_shows_the_exit_reason_of_a_stopped_member(
+    api: RunningApi, capsys: Captured
+) -> None:
     """That is the reason until it has been back, even if it dies without a word then."""
     n1, n2 = api.pair.n1, api.pair.n2
     del api.pair.transport.status[n1.node.id]
@@ -147,7 +149,7 @@ def test_status_shows_the_source_with_semi_sync_and_tls_in_one_line(
         assert shown in sections(capsys)["SOURCE"][1]
 
 
-def test_watching_ends_by_ctrl_c(capsys: Captured) -> None:
+def test_status_watch_exits_on_ctrl_c(capsys: Captured) -> None:
     """After as many pages as were waited for; no control codes where nobody looks."""
     waited: list[float] = []
 
@@ -160,7 +162,7 @@ def test_watching_ends_by_ctrl_c(capsys: Captured) -> None:
     assert capsys.readouterr().out == "a page\n" * 3
 
 
-def test_a_refused_login_is_not_a_cluster_that_is_down() -> None:
+def test_authentication_failure_is_raised_instead_of_reporting_the_cluster_down() -> None:
     """Watching longer would not change it."""
     with RunningApi(token="secret") as api, pytest.raises(AdminApiError, match="bearer token"):
         _show_or_complain(api.url, None, verbose=False)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kingbus.inputs.table_patterns import TablePatterns, has_wildcards_or_exclusions, pattern_for
 
 
-def test_names_are_taken_literally() -> None:
+def test_table_names_in_patterns_are_matched_literally() -> None:
     patterns = TablePatterns.parse(" my-shop . * , crm.a_b,`a,``.`.`*`,crm.a_b")
     assert patterns.texts == ("my-shop.*", "crm.a_b", "`a,``.`.`*`")
     assert TablePatterns.parse(str(patterns)) == patterns
@@ -74,7 +74,9 @@ def test_wildcards_include_and_exclusions_win(text: str, listed: str, others: st
 
 
 @pytest.mark.parametrize("length", range(58, 65))
-def test_the_shortened_copy_of_an_excluded_table_is_excluded(length: int) -> None:
+def test_excluding_a_table_also_excludes_its_truncated_online_schema_change_copies(
+    length: int,
+) -> None:
     name, sibling = "t" * (length - 1) + "x", "u" * length
     patterns = TablePatterns.parse(f"s.*,!s.{name}")
     for table, is_listed in (name, False), (sibling, True):
@@ -97,7 +99,7 @@ def test_an_exclusion_in_the_wrong_letter_case_still_hides_its_tables() -> None:
     assert "differs in case" in TablePatterns.parse("shop.Order*").case_error("shop", "orders")
 
 
-def test_a_database_is_in_the_list_unless_all_its_listed_tables_are_excluded() -> None:
+def test_database_matches_the_patterns_unless_all_its_matching_tables_are_excluded() -> None:
     patterns = TablePatterns.parse("t*.order_*,!t1.*,!t2.o*,!t3.order_1*,!x.y")
     assert [db for db in ("t", "t1", "t2", "t3", "x") if patterns.has_any_of(db)] == ["t", "t3"]
 
@@ -108,7 +110,7 @@ def test_a_pattern_that_matches_only_excluded_tables_is_unmatched() -> None:
     assert patterns.unmatched_exclusions(tables) == ("!s.c",)
 
 
-def test_many_wildcards_do_not_multiply_the_work() -> None:
+def test_matching_many_wildcard_patterns_does_not_multiply_the_cost() -> None:
     """A matcher that backtracks would not finish."""
     assert not TablePatterns.parse("s." + "*a" * 30 + "*b*").matches("s", "a" * 64)
 

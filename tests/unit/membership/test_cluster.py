@@ -66,7 +66,7 @@ def swap(number, by):
     return MemberChange(kind=ChangeKind.REPLACE, member=member(by), replaced=number)
 
 
-def test_initial_members_agree_without_talking():
+def test_initial_cluster_ids_are_independent_of_member_order():
     """The same members in any order are the same cluster with the same ids."""
     listed = [("a", ["http://h:1"]), ("b", ["http://h:2"]), ("c", ["http://h:3"])]
 
@@ -74,7 +74,7 @@ def test_initial_members_agree_without_talking():
     assert Cluster.initial(listed).cluster_id != Cluster.initial(listed[:2]).cluster_id
 
 
-def test_a_removed_id_never_comes_back():
+def test_id_of_a_removed_member_cannot_be_reused():
     """It is remembered over later changes and through the record, and refused."""
     found = cluster_of(1, 2, 3).apply(10, remove(3)).apply(11, add(4))
     found = Cluster.from_record(found.to_record())
@@ -135,7 +135,7 @@ def test_the_name_and_url_of_a_removed_member_can_be_reused():
         (update(1, "http://h:2"), DuplicateMemberError),
     ],
 )
-def test_an_impossible_change_is_refused_and_changes_nothing(change, error):
+def test_invalid_membership_change_raises_in_both_check_and_apply(change, error):
     """Each impossible change has its error, from check and from apply."""
     found = cluster_of(1, 2, 3)
     with pytest.raises(error):
@@ -151,7 +151,7 @@ def test_the_last_voter_cannot_be_removed():
             found.check(remove(1))
 
 
-def test_a_promotion_makes_a_voter():
+def test_promotion_turns_a_learner_into_a_voter():
     """Promoting moves the id from the learners to the voters and ends the wait for it."""
     found = cluster_of(1, learners=(2,)).apply(10, promote(2))
 
@@ -198,7 +198,7 @@ def test_adding_a_member_beyond_the_maximum_is_refused():
         ((1, 2, 3), update(2, "http://x:1"), {1}, False),
     ],
 )
-def test_a_majority_must_stay_healthy(voters, change, active, allowed):
+def test_membership_change_is_refused_without_a_healthy_majority(voters, change, active, allowed):
     """A change passes exactly when a majority is up of the voters before it, and of those after."""
     found = cluster_of(*voters)
     if allowed:
@@ -208,7 +208,7 @@ def test_a_majority_must_stay_healthy(voters, change, active, allowed):
             found.check_health(change, active)
 
 
-def test_a_promoted_learner_counts_when_it_is_up():
+def test_promoting_a_learner_requires_it_to_be_up_if_the_new_majority_needs_it():
     """1 + 1 learner: promoting needs both, as both are needed from then on."""
     found = cluster_of(1, learners=(2,))
     found.check_health(promote(2), {1, 2})
@@ -216,7 +216,7 @@ def test_a_promoted_learner_counts_when_it_is_up():
         found.check_health(promote(2), {1})
 
 
-def test_a_voter_is_replaced_in_two_halves():
+def test_voter_replacement_goes_through_a_joint_configuration():
     """Both are members until the old half is left; then the old one is removed for ever."""
     joint = cluster_of(1, 2, 3, learners=(4,)).apply(10, swap(3, 4))
     assert (joint.voters, joint.outgoing, joint.learners) == ((1, 2, 4), (1, 2, 3), ())
@@ -252,7 +252,7 @@ def test_invalid_replacements_are_refused(change, error):
         cluster_of(1, 2, 3, learners=(4,)).check(change)
 
 
-def test_both_halves_of_a_replacement_must_be_healthy():
+def test_voter_replacement_needs_a_live_majority_in_old_and_new_configuration():
     """The new half counts a learner that is up, but not a member that has not started."""
     found = cluster_of(1, 2, 3, learners=(4,))
     found.check_health(swap(3, 4), {1, 2})
@@ -320,7 +320,7 @@ def test_the_hint_of_a_refusal_mentions_down_members_only_if_there_are_any(
     assert hint in caught.value.hint
 
 
-def test_a_refusal_names_the_voters_that_are_needed():
+def test_refused_membership_change_names_the_voters_that_must_be_up():
     """The refusal says how many voters must be up, when, and which are."""
     with pytest.raises(UnhealthyClusterError, match=r"3 of the 4 voters after it.*now: n1, n2$"):
         cluster_of(1, 2, 3, learners=(4,)).check_health(promote(4), {1, 2})

@@ -28,7 +28,7 @@ from kingbus.membership.member import (
         ("https://[::1]:5", "https://[::1]:5"),
     ],
 )
-def test_a_url_has_one_spelling(url, normal):
+def test_peer_urls_are_normalized_to_one_canonical_form(url, normal):
     """Case, blanks and the last slash do not make another address."""
     assert normalize_url(url) == normal
 
@@ -74,7 +74,7 @@ def test_an_address_reads_back_as_it_is_written(host, port, scheme):
 
 
 @pytest.mark.parametrize("name", ["", "a b", "a=b", "a,b", "a/b", "a\n", "x" * 65, "\x00"])
-def test_a_name_must_fit_lists_and_lines(name):
+def test_member_names_with_separators_spaces_or_control_characters_are_rejected(name):
     """Names with separators, blanks or control characters are refused."""
     with pytest.raises(MemberNameError):
         check_name(name)
@@ -104,7 +104,7 @@ def test_the_cluster_id_does_not_depend_on_order(ids, random):
     assert derive_cluster_id(ids) == derive_cluster_id(shuffled)
 
 
-def test_urls_are_a_set():
+def test_peer_url_lists_are_sorted_and_deduplicated():
     """Order and repeats of URLs do not matter."""
     assert normalize_urls(["http://b:2", "http://a:1/", "http://b:2"]) == (
         "http://a:1",

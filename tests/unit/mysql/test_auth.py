@@ -56,12 +56,12 @@ def test_garbage_is_no_password(ciphertext: bytes) -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\0", b"abc", b"abc\0d", b"x" * 257 + b"\0"])
-def test_cleartext_must_be_one_string(payload: bytes) -> None:
+def test_cleartext_password_must_be_a_single_nul_terminated_string(payload: bytes) -> None:
     """Empty, unterminated, trailing and overlong packets are no password."""
     assert auth.cleartext_password(payload) is None
 
 
-def test_verifiers_are_stored_and_read_back() -> None:
+def test_password_verifier_round_trips_and_accepts_only_its_own_password() -> None:
     """The stored bytes bring back a verifier that opens with its password only."""
     verifier = auth.make_verifier(b"hunter2", salt=SALT)
 
@@ -93,7 +93,7 @@ def test_damaged_verifiers_are_refused_without_showing_them(sha2: bytes, native:
 
 
 @pytest.mark.parametrize("password", [b"", b"a\0b", b"x" * 257])
-def test_impossible_passwords_are_refused(password: bytes) -> None:
+def test_make_verifier_rejects_passwords_that_no_client_could_send(password: bytes) -> None:
     """What no client could send is not stored."""
     with pytest.raises(auth.VerifierError):
         auth.make_verifier(password, salt=SALT)

@@ -36,7 +36,7 @@ def decode(payload: bytes, capabilities: Capability = Capability.PROTOCOL_41, ch
 REGISTER = bytes.fromhex("1547000000087265702d686f73740000") + bytes.fromhex("2f810000000000000000")
 
 
-def test_registering_is_read_without_its_password() -> None:
+def test_com_register_slave_is_decoded_without_keeping_the_password() -> None:
     """The captured registration of a 9.7 replica; user and password are not kept."""
     command = decode(REGISTER)
 
@@ -72,7 +72,7 @@ def test_a_captured_com_binlog_dump_gtid_decodes_and_encodes_identically() -> No
 @pytest.mark.parametrize(
     ("name", "meant"), [(b"", ""), (b"\0\0\0", ""), (b"a.1\0", "a.1"), (b"a.1\0\0zz", "a.1")]
 )
-def test_file_names_end_at_their_first_nul(name: bytes, meant: str) -> None:
+def test_binlog_name_in_a_dump_command_ends_at_the_first_nul(name: bytes, meant: str) -> None:
     """5.6 and tools send names that consist of NULs or end in one."""
     by_position = b"\x12" + bytes(10) + name
     by_gtid = b"\x1e" + bytes(6) + len(name).to_bytes(4, "little") + name + bytes(12)
@@ -130,7 +130,7 @@ def test_query_attributes_are_skipped_when_a_query_is_decoded() -> None:
         decode(b"\x03\xfc\xff\xff\x01", ATTRIBUTES)
 
 
-def test_query_text_is_not_shown() -> None:
+def test_query_command_repr_hides_the_sql_text() -> None:
     """A statement may hold a password, and a repr may reach a log."""
     assert "hunter2" not in repr(Query(sql="CHANGE … SOURCE_PASSWORD='hunter2'"))
 
@@ -152,7 +152,7 @@ def test_garbage_never_raises_anything_else(payload: bytes, attributes: bool) ->
 
 
 @pytest.mark.parametrize("tagged", [False, True])
-def test_a_set_of_more_servers_than_there_can_be_is_refused(tagged: bool) -> None:
+def test_dump_request_with_too_many_gtid_uuids_gets_error_1236(tagged: bool) -> None:
     """With the error at which a replica stops; any number of intervals is taken."""
 
     def decoded(servers: int, body: bytes) -> object:

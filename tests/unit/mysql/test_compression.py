@@ -52,7 +52,7 @@ def test_frames_round_trip(each: Codec, data: bytes, cut: int) -> None:
     assert reader.next_sequence == 1
 
 
-def test_the_bytes_are_those_of_the_protocol() -> None:
+def test_compressed_frames_match_the_mysql_wire_format() -> None:
     """Short things as they are, with 0 for the plain length; others as a zlib or zstd stream."""
     assert encode_frame(ZlibCodec(), b"x" * 49, 7) == b"\x31\0\0\x07\0\0\0" + b"x" * 49
     plain = b"x" * 0x10203
@@ -94,7 +94,7 @@ def test_frames_whose_payload_does_not_match_their_header_are_refused(
         reader.next_piece()
 
 
-def test_frames_are_numbered() -> None:
+def test_compressed_frames_carry_sequence_numbers() -> None:
     """One after the other, over 255, or from 0 again with a new command."""
     reader = FrameReader(ZlibCodec())
     for number in [*range(256), 0, 1, 0, 1, 2]:
@@ -114,7 +114,9 @@ def test_frames_are_numbered() -> None:
         (Capability.COMPRESS | Capability.ZSTD_COMPRESSION_ALGORITHM, Algorithm.ZLIB),
     ],
 )
-def test_the_algorithm_is_negotiated(flags: Capability, algorithm: Algorithm | None) -> None:
+def test_compression_algorithm_is_chosen_from_the_capability_flags(
+    flags: Capability, algorithm: Algorithm | None
+) -> None:
     """As libmysqlclient has it: zlib where both would do."""
     assert algorithm_of(FLAGS | flags) is algorithm
 
@@ -128,7 +130,7 @@ def test_the_zstd_level_requested_by_a_client_is_capped(level: int, taken: int) 
     assert codec(Algorithm.ZSTD, zstd_level=level).compress(data) == wanted
 
 
-def test_the_level_is_the_last_byte_of_the_handshake_response() -> None:
+def test_zstd_level_is_the_last_byte_of_the_handshake_response() -> None:
     """One byte at the end of the handshake's answer; a client may leave it out."""
     flags = FLAGS | Capability.CONNECT_ATTRS | Capability.ZSTD_COMPRESSION_ALGORITHM
     response = HandshakeResponse(

@@ -54,7 +54,7 @@ def test_handshake_responses_with_incomplete_trailing_fields_are_accepted(payloa
     assert events == [LoginRequest, LoginAccepted]
 
 
-def test_another_plugin_is_switched_from_within_the_same_login() -> None:
+def test_unsupported_auth_plugin_triggers_an_auth_switch_in_the_same_login() -> None:
     """Whatever was answered for it is not looked at."""
     for plugin in ("mysql_clear_password", "sha256_password", "client_ed25519", "dialog", ""):
         events, _ = login(connection(), CACHED, response(FLAGS, plugin), SCRAMBLE)

@@ -30,7 +30,7 @@ def test_a_client_over_the_memory_budget_is_refused() -> None:
     assert account.held == 0
 
 
-def test_the_size_of_a_text_is_its_size_in_memory() -> None:
+def test_text_size_accounts_for_wide_unicode_characters() -> None:
     """One letter of four bytes makes all of them so."""
     assert text_size("a" * 1000) == 1000
     assert text_size("a" * 1000 + "😀") > 4000

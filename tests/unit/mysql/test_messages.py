@@ -26,7 +26,7 @@ GREETING = bytes.fromhex(
 )
 
 
-def test_the_greeting_of_a_real_server_is_read_and_written_alike() -> None:
+def test_real_server_greeting_decodes_and_encodes_identically() -> None:
     """A captured greeting of MySQL 9.7 decodes to its fields and encodes to the same bytes."""
     greeting = Greeting.decode(GREETING)
 
@@ -38,7 +38,7 @@ def test_the_greeting_of_a_real_server_is_read_and_written_alike() -> None:
     assert greeting.encode() == GREETING
 
 
-def test_our_greeting_offers_only_what_is_served() -> None:
+def test_greeting_advertises_only_supported_capabilities() -> None:
     """Neither session tracking nor TLS is promised by default."""
     refused = (
         Capability.SSL
@@ -82,7 +82,7 @@ def test_handshake_answers_round_trip(user, scramble, database, plugin, attribut
     assert response == decode_handshake_response(response.encode())
 
 
-def test_trailing_parts_may_be_missing() -> None:
+def test_handshake_response_may_omit_optional_trailing_fields() -> None:
     """Clients set flags for parts that they then leave out: nothing is required of them."""
     flags = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION
     bare = HandshakeResponse(capabilities=flags, user="repl", auth_response=b"x" * 20).encode()
@@ -127,7 +127,7 @@ def test_random_answers_never_raise_anything_else(payload: bytes) -> None:
         decode_err(payload)
 
 
-def test_generic_answers_are_the_captured_ones() -> None:
+def test_ok_and_eof_packets_match_captured_bytes() -> None:
     """OK, EOF and the end of a result set, byte for byte."""
     assert encode_ok() == bytes.fromhex("00000002000000")
     assert encode_eof() == bytes.fromhex("fe00000200")

@@ -64,7 +64,7 @@ def test_long_payloads_are_split_and_joined(size: int, parts: list[int]) -> None
     assert payload == packet.payload
 
 
-def test_a_gap_in_the_sequence_is_refused() -> None:
+def test_gap_in_packet_sequence_numbers_is_rejected() -> None:
     """The number of every packet must be the next one."""
     data, _ = encode_payload(b"x", 2)
 
@@ -72,7 +72,7 @@ def test_a_gap_in_the_sequence_is_refused() -> None:
         packets_of(data, PacketReader(payload_bytes_max=10, expected_sequence=1))
 
 
-def test_an_announced_length_over_the_limit_is_refused_before_it_arrives() -> None:
+def test_oversized_packet_is_rejected_from_its_header_alone() -> None:
     """Four header bytes suffice to refuse; the payload is not waited for."""
     reader = PacketReader(payload_bytes_max=10)
 
@@ -80,7 +80,7 @@ def test_an_announced_length_over_the_limit_is_refused_before_it_arrives() -> No
         packets_of(b"\x0b\x00\x00\x00", reader)
 
 
-def test_the_limit_counts_all_parts_of_a_payload() -> None:
+def test_payload_size_limit_applies_across_all_packets_of_a_payload() -> None:
     """A payload cannot grow past the limit by coming in parts."""
     data, _ = encode_payload(b"k" * (FULL + 11), 0)
 

@@ -106,7 +106,9 @@ def test_sha2_full_authentication_over_tls_accepts_a_cleartext_password() -> Non
 
 
 @pytest.mark.parametrize("account", [KNOWN, CACHED, UNKNOWN])
-def test_wrong_password_and_unknown_user_look_alike(account: auth.Account) -> None:
+def test_wrong_password_and_unknown_user_get_identical_login_responses(
+    account: auth.Account,
+) -> None:
     """The dialog does not tell whether a user exists or is cached."""
     conn = connection()
     encrypted = encrypt_password(b"wrong", SALT, KEY.public_pem)
@@ -151,7 +153,7 @@ def test_a_login_without_a_password_reports_using_password_no_for_every_plugin(
     assert b"using password: NO" in sent[-1]
 
 
-def test_attributes_of_64_kib_are_taken() -> None:
+def test_connection_attributes_of_64_kib_are_accepted() -> None:
     """As many as a server takes; one that sends more is told so in the packet it waits for."""
     flags = FLAGS | Capability.CONNECT_ATTRS
     scramble = sha2_scramble(PASSWORD, SALT)
@@ -190,7 +192,9 @@ def test_old_replicas_are_switched_to_native_with_the_same_salt() -> None:
 @pytest.mark.parametrize(
     ("account", "password"), [(KNOWN, b"wrong"), (UNKNOWN, PASSWORD), (UNKNOWN, b"wrong")]
 )
-def test_native_refuses_what_does_not_match(account: auth.Account, password: bytes) -> None:
+def test_native_password_login_rejects_a_wrong_scramble(
+    account: auth.Account, password: bytes
+) -> None:
     """The native plugin lets in only the right password of a known user."""
     scramble = native_scramble(password, SALT)
     events, _ = login(connection(), account, answer(b"", NATIVE), scramble)
@@ -200,7 +204,9 @@ def test_native_refuses_what_does_not_match(account: auth.Account, password: byt
 
 @pytest.mark.parametrize("greeted", [SHA2, NATIVE])
 @pytest.mark.parametrize("first", [b"", native_scramble(PASSWORD, SALT)])
-def test_native_is_refused_where_it_is_not_stored(greeted: str, first: bytes) -> None:
+def test_native_password_login_fails_for_an_account_without_a_native_hash(
+    greeted: str, first: bytes
+) -> None:
     """A user without the native verifier is asked for the other plugin, and needs to have it."""
     verifier = auth.make_verifier(PASSWORD, salt=SALT, native=False)
     digest = auth.sha2_fast_digest(PASSWORD)
@@ -215,7 +221,7 @@ def test_native_is_refused_where_it_is_not_stored(greeted: str, first: bytes) ->
         assert sent[0][4:] == b"\xfe" + SHA2.encode() + b"\0" + SALT + b"\0"
 
 
-def test_a_client_with_another_plugin_than_the_greeting_is_asked_for_its_own() -> None:
+def test_sha2_client_gets_an_auth_switch_when_the_greeting_names_native_password() -> None:
     """MySQL 8 and later in front of a MariaDB: no scramble before the switch."""
     conn = connection(auth_plugin=NATIVE)
     scramble = sha2_scramble(PASSWORD, SALT)
@@ -255,7 +261,7 @@ def test_a_greeting_may_name_the_native_plugin() -> None:
     assert events == [LoginRequest, LoginAccepted]
 
 
-def test_other_plugins_are_switched_to_ours() -> None:
+def test_unsupported_auth_plugins_are_switched_to_the_servers_plugin() -> None:
     """A client that begins with a plugin that we lack is asked for the one of the greeting."""
     scramble = sha2_scramble(PASSWORD, SALT)
     events, sent = login(connection(), CACHED, answer(b"xx", "dialog"), scramble)
@@ -290,14 +296,14 @@ def test_tls_is_refused_where_it_was_not_offered() -> None:
         conn.next_event()
 
 
-def test_passwords_are_in_no_repr() -> None:
+def test_reprs_of_accounts_and_events_hide_passwords() -> None:
     """Neither events nor accounts show what they carry."""
     shown = repr([CheckPassword(password=PASSWORD), CACHED, VERIFIER, Send(data=PASSWORD)])
 
     assert "hunter2" not in shown
 
 
-def test_each_error_kind_ends_the_connection_with_one_error() -> None:
+def test_protocol_error_sends_one_err_packet_and_closes_the_connection() -> None:
     """Oversize, disorder and garbage: one ERR with its number, then nothing more."""
     cases = [
         (connection(), b"\x01\x10\x01\x01", PacketTooLargeError, 1153),
@@ -319,7 +325,7 @@ def test_each_error_kind_ends_the_connection_with_one_error() -> None:
         assert conn.next_event() is NEED_DATA
 
 
-def test_after_login_a_command_may_have_16_mib() -> None:
+def test_command_size_limit_rises_to_16_mib_after_login() -> None:
     """The small limit ends with the login; the large one holds."""
     conn = logged_in()
     conn.receive_data(packet(b"\x03" + b" " * (2**20)))
@@ -331,7 +337,7 @@ def test_after_login_a_command_may_have_16_mib() -> None:
         conn.next_event()
 
 
-def test_commands_are_answered_one_at_a_time() -> None:
+def test_pipelined_command_waits_until_the_previous_command_is_answered() -> None:
     """A second command waits until the first is answered, and each numbers from 1."""
     conn = logged_in()
     conn.receive_data(packet(b"\x0e") + packet(b"\x01"))
@@ -342,7 +348,7 @@ def test_commands_are_answered_one_at_a_time() -> None:
     assert conn.next_event() == Quit()
 
 
-def test_an_error_to_a_command_keeps_the_connection() -> None:
+def test_connection_stays_open_after_a_command_error() -> None:
     """Only errors outside of commands are the end."""
     conn = logged_in()
     conn.receive_data(packet(b"\x03nonsense"))
@@ -352,7 +358,7 @@ def test_an_error_to_a_command_keeps_the_connection() -> None:
     assert conn.phase is Phase.COMMAND
 
 
-def test_result_sets_end_as_the_client_expects() -> None:
+def test_result_set_terminator_follows_the_clients_capability_flags() -> None:
     """DEPRECATE_EOF only if both sides have it; NULL, numbers and text in a row."""
     result = ResultSet(columns=[Column(name="a")], rows=[["x"], [None], [5]])
     modern, old = logged_in(), logged_in(FLAGS & ~Capability.DEPRECATE_EOF)
@@ -375,7 +381,7 @@ def test_result_sets_end_as_the_client_expects() -> None:
     )
 
 
-def test_flags_that_were_not_offered_are_not_in_force() -> None:
+def test_client_capabilities_that_the_server_did_not_offer_are_ignored() -> None:
     """Clients set them all the same; what counts is what both sides have."""
     conn = logged_in(FLAGS | Capability.SESSION_TRACK | Capability.LOCAL_FILES)
 
@@ -391,7 +397,7 @@ def test_flags_that_were_not_offered_are_not_in_force() -> None:
         (Capability.COMPRESS | Capability.ZSTD_COMPRESSION_ALGORITHM, ZlibCodec),
     ],
 )
-def test_compression_begins_behind_the_login(flags: Capability, kind: type) -> None:
+def test_compression_starts_only_after_login(flags: Capability, kind: type) -> None:
     """The login itself, its last OK included, is as it is without."""
     conn = connection()
     _, sent = login(conn, CACHED, answer(sha2_scramble(PASSWORD, SALT), flags=FLAGS | flags))
@@ -423,7 +429,7 @@ def test_packet_sequence_numbers_continue_through_a_dump_into_its_final_error() 
     assert conn.phase is Phase.CLOSED
 
 
-def test_a_dump_may_end_in_eof() -> None:
+def test_non_blocking_dump_ends_with_an_eof_packet() -> None:
     """The end of a non-blocking dump, five bytes whatever the client's flags."""
     conn = dumping()
 
@@ -431,7 +437,7 @@ def test_a_dump_may_end_in_eof() -> None:
     assert conn.phase is Phase.CLOSED
 
 
-def test_input_during_a_dump_is_dropped_or_read() -> None:
+def test_client_packets_during_a_dump_are_discarded_unless_semi_sync_reads_them() -> None:
     """Without semi-sync nothing a client says is kept; with it each acknowledgement is an event."""
     deaf, listening = dumping(), dumping(read_input=True)
     for conn in (deaf, listening):
@@ -521,7 +527,7 @@ def test_random_packets_raise_nothing_else(payload: bytes, sequence: int) -> Non
     conversation([packet(payload, 1) + packet(payload, sequence)])
 
 
-def test_a_greeting_can_be_read_by_a_client() -> None:
+def test_server_greeting_decodes_to_its_version_thread_id_and_salt() -> None:
     """What the connection greets with decodes to what it was given."""
     arguments = {"server_version": "9.7.4", "thread_id": 7, "salt": SALT, "rsa_key": KEY}
     data = ServerConnection(**arguments).greeting()

@@ -16,11 +16,11 @@ from kingbus.mysql.versions import version_of
         ("", (), "mysql"),
     ],
 )
-def test_a_version_is_read(text: str, numbers: tuple[int, ...], flavor: str) -> None:
+def test_server_version_string_is_parsed(text: str, numbers: tuple[int, ...], flavor: str) -> None:
     assert (version_of(text).numbers, version_of(text).flavor) == (numbers, flavor)
 
 
 @pytest.mark.parametrize("text", ["", "11.8.3-MariaDB"])
-def test_only_a_known_mysql_is_before_or_after_a_release(text: str) -> None:
+def test_mysql_version_comparisons_are_false_for_unknown_or_non_mysql_servers(text: str) -> None:
     assert not version_of(text).is_mysql_from(8)
     assert not version_of(text).is_mysql_before(99)

@@ -56,7 +56,7 @@ def test_reading_garbage_stays_inside_the_packet(data: bytes, kind: int) -> None
 
 
 @pytest.mark.parametrize("first", [0xFB, 0xFF])
-def test_bytes_that_are_no_length_are_refused(first: int) -> None:
+def test_null_and_err_markers_are_rejected_as_length_encoded_integers(first: int) -> None:
     """NULL and ERR markers are not taken for lengths."""
     with pytest.raises(MalformedPacketError, match="not a length"):
         PayloadFieldReader(bytes((first,)) + bytes(9)).lenenc_int("count")

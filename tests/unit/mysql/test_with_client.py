@@ -119,7 +119,7 @@ async def serve_while(function, *, plugin: str, cached: bool) -> object:
         ("mysql_native_password", False),
     ],
 )
-async def test_a_client_logs_in_and_asks(plugin: str, cached: bool) -> None:
+async def test_mysql_client_can_log_in_and_run_a_query(plugin: str, cached: bool) -> None:
     """Fast path, full path with the key and the native plugin; then queries and errors."""
     got = await serve_while(ask, plugin=plugin, cached=cached)
 
@@ -128,7 +128,9 @@ async def test_a_client_logs_in_and_asks(plugin: str, cached: bool) -> None:
 
 @pytest.mark.parametrize("plugin", ["caching_sha2_password", "mysql_native_password"])
 @pytest.mark.parametrize(("user", "password"), [("repl", "wrong"), ("nobody", PASSWORD)])
-async def test_a_client_is_refused(plugin: str, user: str, password: str) -> None:
+async def test_mysql_client_sees_an_error_when_its_login_is_refused(
+    plugin: str, user: str, password: str
+) -> None:
     """A wrong password and an unknown user are error 1045."""
 
     def refused(port: int) -> int:

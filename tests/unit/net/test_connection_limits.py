@@ -27,7 +27,7 @@ async def test_the_oldest_idle_connection_of_the_busiest_address_is_closed() -> 
     assert len(limiter) == 4
 
 
-async def test_authenticated_and_active_connections_are_kept() -> None:
+async def test_connection_limiter_never_evicts_authenticated_or_active_connections() -> None:
     """A port that is full of them refuses new ones."""
     limiter = ConnectionLimiter("x", Limits(total=2, each_address=2, unauthenticated=2))
     known, answered = enter(limiter, "10.0.0.1", "10.0.0.1")
@@ -40,7 +40,7 @@ async def test_authenticated_and_active_connections_are_kept() -> None:
     assert not known.scope.cancel_called
 
 
-async def test_one_address_leaves_room_for_others() -> None:
+async def test_per_address_connection_limit_leaves_slots_for_other_addresses() -> None:
     """Beyond its share, it loses an idle connection of its own or is refused."""
     limiter = ConnectionLimiter("x", Limits(total=4, each_address=2, unauthenticated=4))
     for each in enter(limiter, "10.0.0.1", "10.0.0.1"):
@@ -88,7 +88,7 @@ class Failing(trio.abc.Listener[trio.SocketStream]):
         await self._listener.aclose()
 
 
-async def test_errors_end_neither_the_loop_nor_other_connections(
+async def test_accept_loop_survives_accept_errors_and_handler_exceptions(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Neither a lack of files, which is logged once, nor what a connection's task raises."""

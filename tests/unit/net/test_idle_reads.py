@@ -59,7 +59,7 @@ def test_idle_reads_on_a_busy_socket_yield_to_trio_after_a_limit(wire):
     assert len(wire.taken) == READS_MAX
 
 
-def test_the_task_raises_the_error_even_if_it_is_cancelled_too(wire):
+def test_idle_read_callback_error_is_raised_even_if_the_task_is_cancelled(wire):
     scope = trio.CancelScope()
 
     def fail():
@@ -76,7 +76,7 @@ def test_the_task_raises_the_error_even_if_it_is_cancelled_too(wire):
     assert wire.taken == b"a"
 
 
-def test_nothing_is_read_for_a_task_that_another_read_has_cancelled(wire):
+def test_idle_read_is_skipped_for_a_task_cancelled_by_another_callback(wire):
     other = Wire()
 
     async def scene():
@@ -91,7 +91,7 @@ def test_nothing_is_read_for_a_task_that_another_read_has_cancelled(wire):
     assert wire.taken + other.taken == b"a"
 
 
-def test_timers_threads_and_closing_reach_a_loop_that_sleeps_in_the_clock(wire):
+def test_timers_threads_and_socket_close_wake_the_loop_during_idle_reads(wire):
     async def scene():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(wire.wait, lambda: True)
@@ -103,7 +103,7 @@ def test_timers_threads_and_closing_reach_a_loop_that_sleeps_in_the_clock(wire):
         run(scene)
 
 
-def test_a_read_sees_the_context_of_its_task(wire):
+def test_idle_read_callback_runs_in_its_tasks_contextvars_context(wire):
     channel, seen = contextvars.ContextVar("channel"), []
 
     async def scene():

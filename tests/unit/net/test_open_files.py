@@ -21,14 +21,14 @@ def test_connection_limits_leave_enough_file_descriptors_for_the_log(open_files:
         assert 1 <= each.unauthenticated <= each.total
 
 
-def test_a_thousand_replicas_may_come_by_one_address() -> None:
+def test_default_limits_allow_over_a_thousand_replicas_from_one_address() -> None:
     """All at once, after a node has failed, with the limit that most services have."""
     limits = PortLimits.within(65536).replicas
     assert limits.each_address > 2000
     assert limits.unauthenticated > 1500
 
 
-def test_the_limit_is_raised_to_what_is_allowed() -> None:
+def test_open_file_limit_is_raised_to_the_allowed_maximum() -> None:
     """The soft limit of most shells is 1,024."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (before[1] // 2, before[1]))

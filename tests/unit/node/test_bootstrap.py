@@ -89,7 +89,7 @@ async def prepared(directory, config=CONFIG, *, ask=None, members=None):
     )
 
 
-def test_start_join_or_restart_is_chosen_from_the_disk_and_the_configured_state():
+def test_startup_mode_is_chosen_from_the_data_directory_and_initial_cluster_state():
     """A log restarts whatever the state says; without one the state decides."""
     own = identity_of("a")
     existing = replace(CONFIG, is_new=False)
@@ -162,7 +162,7 @@ async def test_a_new_member_bootstraps_while_all_peers_are_down(directory):
     )
 
 
-async def test_a_start_may_be_repeated_until_the_log_holds_something(directory):
+async def test_bootstrap_can_be_repeated_while_the_log_is_empty(directory):
     """After a crash between identity and first record, the same start happens again."""
     first = await prepared(directory)
     again = await prepared(directory)
@@ -188,14 +188,14 @@ async def test_a_start_may_be_repeated_until_the_log_holds_something(directory):
         ),
     ],
 )
-async def test_a_start_is_refused_when_a_peer_objects(directory, answer, error, complaint):
+async def test_bootstrap_is_refused_when_a_peer_objects(directory, answer, error, complaint):
     """Lost data, another cluster, a removal: one peer that says so is enough."""
     with pytest.raises(error, match=complaint):
         await prepared(directory, ask=answers(h3=answer))
     assert directory.identity is None
 
 
-async def test_a_replaced_member_joins_although_its_state_is_new(directory):
+async def test_replaced_member_joins_even_with_initial_cluster_state_new(directory):
     """Under its new id, whatever a member that lags says about the old one; but only once."""
     old = CLUSTER.named("a")
     new = replace(old, id=77, learner=True, promote=True)
@@ -212,7 +212,7 @@ async def test_a_replaced_member_joins_although_its_state_is_new(directory):
     assert (found.path, found.identity.member_id, found.bootstrap) == ("join", 77, ())
 
 
-async def test_two_nodes_of_one_name_are_noticed(directory):
+async def test_bootstrap_detects_two_nodes_with_the_same_name(directory):
     """The second one that starts finds the first at another URL of its own; that is no member."""
     urls = ("http://h:1", "http://h:2", "http://h:3")
     config = BootstrapConfig(name="a", peer_url="http://h:1", initial_cluster=(("a", urls),))
@@ -232,7 +232,7 @@ async def test_bootstrap_proceeds_if_no_peer_has_seen_this_members_log(directory
 
 @pytest.mark.parametrize("known", ["", "5e", "c0ffee"])
 @pytest.mark.parametrize("configured", ["", "5e"])
-async def test_a_key_that_is_not_the_clusters_is_refused(directory, configured, known):
+async def test_bootstrap_rejects_a_wrong_cluster_key(directory, configured, known):
     """On a start and on a join alike, before anything is written; not if it is not known."""
     for keyless, answer in ((CONFIG, answer_of(CLUSTER)), (JOINING, answer_of(GROWN))):
         ask = answers(h2=replace(answer, key_id=known))
@@ -257,7 +257,7 @@ JOINING = BootstrapConfig(
 )
 
 
-async def test_a_joiner_takes_its_ids_from_the_cluster(directory):
+async def test_joining_node_takes_member_and_cluster_ids_from_the_newest_peer_reply(directory):
     """Of several answers the newest counts; ids come from there, and the log starts empty."""
     ask = answers(h2=answer_of(CLUSTER), h3=answer_of(GROWN))
     found = await prepared(directory, JOINING, ask=ask)
@@ -289,7 +289,9 @@ async def test_a_joiner_takes_its_ids_from_the_cluster(directory):
         ),
     ],
 )
-async def test_a_join_that_differs_names_every_difference(directory, changes, complaints):
+async def test_join_error_lists_every_mismatch_between_config_and_cluster(
+    directory, changes, complaints
+):
     """Names and URLs must be the cluster's; all that differs is told at once."""
     config = replace(JOINING, **changes)
     with pytest.raises(BootstrapError) as caught:
@@ -299,7 +301,7 @@ async def test_a_join_that_differs_names_every_difference(directory, changes, co
     assert directory.identity is None
 
 
-async def test_membership_may_change_during_a_join(directory):
+async def test_join_succeeds_if_other_members_changed_in_the_meantime(directory):
     """Others came, went or moved while this node was being added: it joins, but only as itself."""
     others = (("a", ("http://h:1",)), ("b", ("http://h:8",)), ("x", ("http://h:3",)))
     told = replace(JOINING, initial_cluster=others, lists_all=False)
@@ -338,7 +340,7 @@ async def test_a_member_that_lost_its_log_cannot_join_again(directory):
     assert (await prepared(directory, JOINING, ask=answers(h1=never_seen))).path == "join"
 
 
-async def test_a_join_waits_for_a_peer_that_lags(directory, autojump_clock):
+async def test_join_retries_a_peer_that_does_not_know_the_new_member_yet(directory, autojump_clock):
     """A follower that does not know of the new member yet is asked again."""
     turns = iter([CLUSTER, CLUSTER, GROWN])
 
@@ -360,7 +362,7 @@ async def run_here(function, *arguments):
     return function(*arguments)
 
 
-async def test_members_of_two_clusters_are_not_mixed(directory):
+async def test_join_is_refused_if_the_listed_peers_belong_to_different_clusters(directory):
     """When the listed members belong to different clusters, a joiner chooses none."""
     other = replace(GROWN, cluster_id=1)
     with pytest.raises(BootstrapError, match="different clusters"):
@@ -389,7 +391,7 @@ async def test_a_restart_before_any_entry_was_applied_needs_only_the_cluster_id(
     assert found.foreseen is None
 
 
-async def test_a_joiner_remembers_whom_it_joined(directory):
+async def test_joiner_restarted_before_applying_entries_remembers_the_cluster_members(directory):
     """Restarted before it applied anything it dials them: one that was removed is told so then."""
     joined = await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
     write_something(directory)
@@ -410,7 +412,7 @@ async def test_a_joiner_knows_after_a_restart_that_its_log_is_behind(directory):
     assert (found.cluster, found.foreseen) == (CLUSTER, GROWN)
 
 
-async def test_a_joiner_that_got_nothing_joins_again(directory):
+async def test_joiner_restarted_with_an_empty_log_joins_again_under_the_same_id(directory):
     """As itself, whatever initial-cluster says; not if it took part and has lost its log."""
     await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
     alone = BootstrapConfig(
@@ -432,7 +434,7 @@ async def test_a_joiner_survives_losing_its_saved_members(directory, kept):
     assert (await prepared(directory, JOINING)).foreseen is None
 
 
-async def test_a_moved_peer_url_needs_the_clusters_consent(directory):
+async def test_restart_with_a_changed_peer_url_requires_a_prior_member_update(directory):
     """Changed in the file alone it is refused, pointing to the update; agreed on it is fine."""
     directory.set_identity(identity_of("a"))
     write_something(directory)
@@ -468,7 +470,7 @@ async def test_a_removed_member_does_not_start_again(directory):
         await prepared(directory, members=CLUSTER.to_record())
 
 
-async def test_an_identity_never_changes(directory):
+async def test_stored_node_identity_never_changes(directory):
     """A directory whose identity was written for other ids is refused, not rewritten."""
     directory.set_identity(identity_of("d", GROWN))
     other = replace(GROWN, members=(*CLUSTER.members, replace(ADDED, id=78)))
@@ -501,7 +503,7 @@ def test_a_cluster_description_round_trips_and_invalid_bytes_are_refused():
             ClusterAnswer.decode(nonsense)
 
 
-async def test_a_torn_first_write_starts_anew(directory):
+async def test_bootstrap_starts_over_after_a_torn_first_log_write(directory):
     """Also when the others have heard of this member; who joins goes on with what there is."""
     log = LogStore.open(
         directory.log_path, segment_bytes=SEGMENT_BYTES, reserve_bytes=4 * SEGMENT_BYTES
@@ -525,7 +527,9 @@ async def test_a_torn_first_write_starts_anew(directory):
     ("term", "last", "stale"),
     [(5, 10, True), (4, 99, True), (5, 11, False), (6, 1, False)],
 )
-async def test_an_older_copy_of_a_directory_is_noticed(term, last, stale):
+async def test_stale_data_directory_is_detected_from_the_leaders_acknowledged_index(
+    term, last, stale
+):
     """A leader that still runs knows what was acknowledged to it; another cluster's does not."""
     own = CLUSTER.named("a")
     answer = ClusterAnswer(

@@ -56,7 +56,7 @@ async def leader(nursery, next_to_apply):
     return bench.node
 
 
-async def test_old_entries_wait_for_space_and_new_ones_do_not(nursery, autojump_clock):
+async def test_low_disk_space_delays_catch_up_entries_but_not_new_entries(nursery, autojump_clock):
     bench = await follower(nursery)
     bench.node.intake.must_wait = lambda _size: True
     bench.append(LOG[0])
@@ -104,7 +104,9 @@ async def test_a_learner_becomes_a_voter_only_after_it_has_applied_the_log(nurse
     assert node.cluster.voters == (1, 2, 4)
 
 
-async def test_no_login_while_far_behind_even_after_a_restart(nursery, autojump_clock, tmp_path):
+async def test_logins_are_refused_while_the_member_is_far_behind_even_after_a_restart(
+    nursery, autojump_clock, tmp_path
+):
     def logins_at(bench):
         view = SimpleNamespace(
             state=lambda: SimpleNamespace(members={1}), other_members=lambda: [2]

@@ -49,14 +49,14 @@ NEW = Member(id=3, name="c", peer_urls=("http://h:5",))
         MemberChange(kind=ChangeKind.REPLACE, member=LEARNER.promoted(), replaced=1),
     ],
 )
-def test_a_change_survives_the_log(change):
+def test_member_change_round_trips_through_conf_change_encoding(change):
     """Every change, encoded as an entry's data and read back, is the same change."""
     encoded = to_conf_change(change).encode()
 
     assert to_member_change(ConfChangeV2.decode(encoded), CLUSTER) == change
 
 
-def test_the_older_form_is_read_too():
+def test_legacy_v1_conf_change_is_decoded():
     """Bootstrap entries are of the older form."""
     change = ConfChange(ConfChangeType.ADD_NODE, 3, NEW.to_context().SerializeToString())
 
@@ -102,7 +102,7 @@ def single(kind, number, context=b""):
         single(ConfChangeType.ADD_LEARNER_NODE, 3, NEW.to_context().SerializeToString()),
     ],
 )
-def test_a_change_of_another_form_is_refused(change):
+def test_unsupported_or_malformed_conf_change_raises_membership_error(change):
     """Several members at once, unreadable or contradicting contexts: an error, not a guess."""
     with pytest.raises(MembershipError):
         to_member_change(change, CLUSTER)

@@ -57,7 +57,7 @@ async def test_a_proposal_reaches_every_member_in_order():
         assert leader.machine.data == wanted
 
 
-async def test_large_entries_travel_whole():
+async def test_large_entries_are_replicated_intact():
     """Entries of many sizes, up to several messages' worth, arrive byte for byte."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -99,7 +99,7 @@ async def test_a_cluster_restarts_from_its_disks():
         assert len(cluster.members["c"].node.cluster) == 3
 
 
-async def test_only_the_leader_proposes():
+async def test_proposal_on_a_follower_raises_not_leader_error():
     """A follower refuses and names the leader; nothing is forwarded."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -111,7 +111,7 @@ async def test_only_the_leader_proposes():
         assert caught.value.leader_id == leader.node.member_id
 
 
-async def test_a_proposal_is_lost_with_the_majority():
+async def test_pending_proposal_fails_when_the_leader_loses_its_majority():
     """A leader that loses its majority steps down, then tells the waiting proposal so."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -127,7 +127,7 @@ async def test_a_proposal_is_lost_with_the_majority():
             await leader.node.read_index()
 
 
-async def test_leadership_can_be_watched():
+async def test_wait_ready_and_wait_lost_return_on_leadership_changes():
     """wait_ready and wait_lost return at the edges, with the term."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node
@@ -140,7 +140,7 @@ async def test_leadership_can_be_watched():
         assert node.leadership.term == 0
 
 
-async def test_leadership_moves_to_the_member_that_is_named():
+async def test_leadership_is_transferred_to_the_requested_member():
     """handover.transfer(member) makes that member the leader, and refuses a stranger."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node
@@ -151,7 +151,7 @@ async def test_leadership_moves_to_the_member_that_is_named():
         await eventually(lambda: cluster.members["c"].node.leadership.is_ready)
 
 
-async def test_a_read_index_covers_what_was_acknowledged():
+async def test_read_index_covers_all_acknowledged_writes():
     """On every member the read index is at or above what the leader has acknowledged."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -166,7 +166,7 @@ async def test_a_read_index_covers_what_was_acknowledged():
             assert cluster.members[name].machine.data == [b"one"]
 
 
-async def test_a_starved_disk_does_not_stop_the_leader():
+async def test_followers_commit_while_the_leaders_disk_write_hangs():
     """While the leader's write hangs, heartbeats flow and followers commit without its disk."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -190,7 +190,7 @@ async def test_a_starved_disk_does_not_stop_the_leader():
         await proposal.applied()
 
 
-async def test_a_leader_whose_disk_stalls_hands_over():
+async def test_leader_with_a_stalled_disk_transfers_leadership():
     """The others go on without it, and it catches up when its disk answers again."""
     async with loopback_cluster("a", "b", "c") as cluster:
         stalled = await cluster.elect("a")
@@ -225,7 +225,7 @@ async def test_proposals_made_during_a_slow_write_are_batched_into_the_next_writ
         assert leader.log.writes - before <= 3
 
 
-async def test_a_failing_disk_ends_the_member():
+async def test_disk_failure_stops_the_member():
     """An error of the log ends run() as that very error."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -242,7 +242,7 @@ async def test_a_failing_disk_ends_the_member():
         await cluster.wait_leader(other_than="a")
 
 
-async def test_too_much_uncommitted_holds_proposals_back():
+async def test_proposals_block_while_too_many_entries_are_uncommitted():
     """propose waits while the limit is reached, propose_now refuses; both go on afterwards."""
     settings = NodeSettings(
         heartbeat_seconds=0.05, election_seconds=1.0, uncommitted_bytes_max=1000
@@ -308,7 +308,7 @@ async def test_the_second_member_begins_as_learner_and_is_promoted():
             await leader.node.membership.promote(member.id)
 
 
-async def test_a_learner_stays_one_until_it_is_promoted_by_hand():
+async def test_learner_without_auto_promotion_waits_for_a_manual_promotion():
     """Added as a learner it is not promoted by itself, cannot lead, and becomes a voter."""
     async with loopback_cluster("a") as cluster:
         leader = await cluster.wait_leader()
@@ -419,7 +419,7 @@ async def test_a_voter_is_replaced_by_a_learner_that_has_caught_up():
             await leader.node.membership.replace(cluster.ids["c"], "d")
 
 
-async def test_a_leader_that_is_replaced_hands_over_first():
+async def test_leader_transfers_leadership_before_being_replaced():
     """It names its successor, who replaces it; what was acknowledged is kept."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -456,7 +456,7 @@ async def moves(cluster, name):
     raise AssertionError("nobody moved it")
 
 
-async def test_members_move_one_after_the_other():
+async def test_members_can_change_their_peer_urls_one_after_another():
     """Each is told of its new address, is restarted there and heard again; a leader hands over."""
     async with loopback_cluster("a", "b", "c") as cluster:
         await cluster.elect("a")
@@ -475,7 +475,7 @@ async def test_members_move_one_after_the_other():
             await cluster.wait_equal("a", "b", "c")
 
 
-async def test_a_member_that_changes_its_address_counts_as_down():
+async def test_peer_url_update_needs_a_majority_without_the_updated_member():
     """Of two voters none can move, of three none while another is down: a wrong address would
     leave nobody to correct it. A single one can, and a wrong address is corrected."""
     async with loopback_cluster("a", "b", "c") as cluster:
@@ -526,7 +526,7 @@ async def test_a_new_leader_checks_that_a_learner_has_caught_up_and_then_promote
         await cluster.wait_equal("b", "c", "d")
 
 
-async def test_what_would_lose_the_majority_is_refused():
+async def test_membership_change_that_would_lose_the_majority_is_refused():
     """Removing or adding a voter on an unhealthy cluster is refused; so is the last voter's end."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -567,7 +567,7 @@ async def test_a_membership_change_is_refused_while_another_is_pending():
         assert [member.name for member in leader.node.cluster if member.learner] == ["b"]
 
 
-async def test_a_change_waits_for_the_one_before_it():
+async def test_concurrent_membership_changes_are_applied_one_after_another():
     """Changes asked for at once are made one after the other; nobody is told to try again."""
     async with loopback_cluster("a") as cluster:
         leader = await cluster.wait_leader()
@@ -658,7 +658,7 @@ async def test_a_membership_change_right_after_an_election_waits_to_learn_who_is
         await eventually(lambda: {member.name for member in node.cluster} == set("bcexy"))
 
 
-async def test_a_handover_that_fails_holds_proposals_back_and_loses_none():
+async def test_failed_leadership_transfer_delays_proposals_but_loses_none():
     """What is proposed meanwhile waits, and is taken when the old leader goes on leading."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -720,7 +720,7 @@ async def test_a_member_stays_up_while_its_connections_are_reopened():
         await eventually(lambda: idb not in a.node.status().up)
 
 
-async def test_a_member_that_has_ended_is_not_up():
+async def test_stopped_member_is_reported_as_down():
     """However recently it was heard: without b, the cluster would have no majority."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node, gone = (await cluster.elect("a")).node, cluster.ids["c"]
@@ -738,7 +738,7 @@ async def test_a_member_that_has_ended_is_not_up():
         await eventually(lambda: gone in node.peers.active())
 
 
-async def test_of_two_voters_none_is_removed_while_one_is_down():
+async def test_removal_from_a_two_voter_cluster_is_refused_while_a_voter_is_down():
     """Both have to agree to it: refused at once, where a proposal would hang for good."""
     async with loopback_cluster("a", "b") as cluster:
         leader = await cluster.elect("a")
@@ -757,7 +757,7 @@ async def test_the_last_voter_cannot_be_removed():
             await leader.node.membership.remove(cluster.ids["a"])
 
 
-async def test_a_member_moves_to_another_address():
+async def test_member_catches_up_after_its_peer_url_is_updated():
     """After an update the others dial the new URL, and the moved member is back in step."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -771,7 +771,7 @@ async def test_a_member_moves_to_another_address():
         assert cluster.members["c"].node.cluster.named("c").peer_urls == (cluster.url("c"),)
 
 
-async def test_a_log_that_ends_too_early_is_refused():
+async def test_restart_fails_if_the_log_ends_before_the_applied_index():
     """A restart whose log lacks what was committed or applied names both indexes."""
     async with loopback_cluster("a") as cluster:
         leader = await cluster.wait_leader()
@@ -786,7 +786,7 @@ async def test_a_log_that_ends_too_early_is_refused():
             await cluster.restart("a")
 
 
-async def test_a_leader_without_followers_cannot_be_removed():
+async def test_leader_removal_is_refused_if_no_follower_can_take_over():
     """With nobody to take over, the removal of the leader is refused and it goes on leading."""
     async with loopback_cluster("a", "b") as cluster:
         leader = await cluster.elect("a")
@@ -812,7 +812,7 @@ class FullDisks:
 
 @pytest.mark.parametrize("is_asked", [False, True])
 @pytest.mark.parametrize("avoided", ["b", "c"])
-async def test_a_transfer_avoids_an_unfit_member(avoided, is_asked):
+async def test_leadership_transfer_skips_an_unhealthy_member(avoided, is_asked):
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node
         await eventually(lambda: len(node.peers.active()) == 3)
@@ -836,7 +836,7 @@ async def test_if_leadership_returns_to_an_unfit_member_it_is_transferred_to_a_t
 
 
 @pytest.mark.parametrize("by", ["seconds", "bytes"])
-async def test_commits_are_not_made_to_wait_for_a_voter_that_lags(by):
+async def test_responsive_voter_that_lacks_entries_is_marked_as_lagging(by):
     """It answers heartbeats, so it is up; but it can neither lead nor stand in for another."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader, late = await cluster.elect("a"), cluster.ids["c"]

@@ -14,7 +14,7 @@ CRASHES = 6
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-async def test_nothing_acknowledged_is_lost(seed):
+async def test_acknowledged_proposals_survive_random_crashes(seed):
     """Whatever was acknowledged is applied on every member in the end, in one order, once."""
     choose = random.Random(seed)
     acknowledged = []

@@ -41,7 +41,7 @@ async def test_dial_back_fails_if_the_joiner_has_another_name_or_token(nursery, 
         await dial_back(url, name=name, token=token)
 
 
-async def test_a_member_is_not_taken_for_a_joiner():
+async def test_dial_back_fails_if_a_running_member_answers_instead_of_the_joiner():
     """A running member answers `health` too, but without any token."""
     async with loopback_cluster("a") as cluster:
         with pytest.raises(DialBackError, match="that sent the request"):
@@ -59,14 +59,14 @@ async def test_dial_back_to_an_unreachable_address_names_the_joiner_and_the_addr
         await dial_back(url, name="n4", token="ab")
 
 
-async def test_a_joiner_answers_no_other_call(nursery):
+async def test_joiner_answers_only_the_dial_back_request(nursery):
     """It belongs to no cluster yet: every other question is unknown to it."""
     url = await joiner(nursery)
     assert (await call_url(url, "cluster", timeout_seconds=5)).status == 404
     assert (await call_url(url, "cluster-key", timeout_seconds=5)).status == 404
 
 
-async def test_a_successor_must_be_at_the_members_peer_url(nursery):
+async def test_replacement_node_must_prove_its_secret_at_the_members_peer_url(nursery):
     """What its port shows to anybody is not enough. A member with a new name is not dialled."""
     token = token_of(b"secret")
     member = Member(id=4, name="n4", peer_urls=(await joiner(nursery, token=token),), learner=True)

@@ -29,7 +29,7 @@ def voter(shop=SESSION, logs=LOGIN, *, is_full=False, **disk):
         (voter(GREETING), voter(), "reaches"),
     ],
 )
-def test_a_leader_hands_over_to_a_fitter_voter_with_a_reason(leader, other, why):
+def test_leader_transfers_leadership_to_a_healthier_voter_and_gives_the_reason(leader, other, why):
     assert why in successors(leader, {2: other})[2]
 
 
@@ -48,11 +48,11 @@ def test_a_leader_hands_over_to_a_fitter_voter_with_a_reason(leader, other, why)
         (voter(delay=1.6), voter(NONE)),
     ],
 )
-def test_a_leader_has_no_successor_if_the_other_voter_is_not_fitter(leader, other):
+def test_leader_keeps_leadership_if_no_other_voter_is_healthier(leader, other):
     assert not successors(leader, {2: other})
 
 
-def test_handovers_by_fitness_never_form_a_cycle():
+def test_health_based_leadership_transfers_never_form_a_cycle():
     kinds = itertools.product(Access, [NONE, LOGIN], [False, True], [0, 0.2, 0.4, 1, 20])
     voters = {
         number: voter(shop, logs, is_full=is_full, delay=delay, waiting=delay)
@@ -62,7 +62,7 @@ def test_handovers_by_fitness_never_form_a_cycle():
     assert len(list(TopologicalSorter(moves).static_order())) == len(voters)
 
 
-def test_the_successor_is_fit_in_all_respects():
+def test_successor_ranking_prefers_the_fully_healthy_voter():
     best_first = [voter(), voter(LOGIN), voter(delay=0.2), voter(logs=NONE), voter(NONE)]
     others = dict(enumerate([*best_first, voter(is_full=True)]))
     ranks = [rank(each, voter(), others) for each in others.values()]

@@ -76,7 +76,7 @@ async def test_forcing_a_new_cluster_keeps_the_log_and_removes_all_other_members
     assert machine.examine().is_alone
 
 
-async def test_the_old_members_are_of_another_cluster(tmp_path):
+async def test_former_members_are_rejected_as_a_different_cluster_after_forced_recovery(tmp_path):
     """They are refused as such, and not told that they were removed: they may be recovered too."""
     machine = Machine(tmp_path)
     machine.recover()
@@ -95,7 +95,7 @@ async def test_the_old_members_are_of_another_cluster(tmp_path):
 
 
 @pytest.mark.parametrize("step", ["identity", "log", "database"])
-async def test_a_recovery_that_was_cut_short_is_repeated(tmp_path, step):
+async def test_interrupted_forced_recovery_can_be_repeated(tmp_path, step):
     """Before each step: nothing starts on what is half done, and repeating ends it the same."""
 
     class CrashError(Exception):
@@ -141,7 +141,7 @@ async def test_recovery_can_be_repeated_after_a_power_loss_at_any_log_write(tmp_
     assert operations > 5
 
 
-def test_a_learner_is_made_a_voter(tmp_path):
+def test_forced_recovery_promotes_a_surviving_learner_to_voter(tmp_path):
     """A learner may be all that is left."""
     machine = Machine(tmp_path)
     others = [m if m.id != OWN.id else replace(m, learner=True) for m in CLUSTER]
@@ -157,7 +157,7 @@ def test_a_learner_is_made_a_voter(tmp_path):
     assert len(cluster) == 1
 
 
-def test_changes_in_the_unapplied_log_count(tmp_path):
+def test_forced_recovery_also_removes_members_added_by_unapplied_entries(tmp_path):
     """Who was added by an entry that was never applied here is taken away too."""
     new = Member(id=99, name="d", peer_urls=("http://h:4",))
     added = change_entry(7, to_conf_change(MemberChange(kind=ChangeKind.ADD, member=new)), term=2)
@@ -169,7 +169,7 @@ def test_changes_in_the_unapplied_log_count(tmp_path):
     assert_recovered(machine, kept=7)
 
 
-def test_a_replacement_under_way_is_ended_first(tmp_path):
+def test_forced_recovery_ends_a_pending_joint_configuration_first(tmp_path):
     """In a joint configuration; and a member that was just being replaced is refused."""
     new = Member(id=99, name="d", peer_urls=("http://h:4",))
 

@@ -76,7 +76,7 @@ def append_message(index):
     )
 
 
-async def test_nothing_is_acknowledged_before_it_is_written(autojump_clock):
+async def test_append_on_a_full_disk_is_retried_and_acknowledged_only_once_written(autojump_clock):
     """The same write is tried again; what came meanwhile follows it, in order."""
     log, room, delivered = Log(), Room(), []
     append = task(log, room, delivered)
@@ -99,7 +99,7 @@ async def test_nothing_is_acknowledged_before_it_is_written(autojump_clock):
     assert [message.index for message in delivered] == [1, 2, 3, 4]
 
 
-async def test_a_full_disk_is_fatal_if_nobody_waits_for_room(autojump_clock):
+async def test_full_disk_is_fatal_without_a_handler_that_waits_for_free_space(autojump_clock):
     """Who has nobody to wait for room ends with the error, as ever."""
     append = task(Log(), None, [])
     append.put(append_message(1))

@@ -106,7 +106,7 @@ def behind_the_start() -> CoreCluster:
     return cluster
 
 
-def test_rule_01_no_snapshot_is_sent_before_there_is_a_fresh_one():
+def test_rule_01_snapshot_is_retried_while_temporarily_unavailable():
     """While the host has none "temporarily" nothing is sent; later it is asked again."""
     cluster = behind_the_start()
     disk = cluster.hosts[1].disk
@@ -140,7 +140,7 @@ def test_rule_01_a_snapshot_whose_membership_lacks_the_receiver_is_ignored():
     assert disk.snapshot().conf_state.voters == (1, 2, 3)
 
 
-def test_rule_01_the_log_has_no_snapshot_of_its_own(tmp_path):
+def test_rule_01_log_store_has_no_snapshot_until_a_snapshot_source_is_set(tmp_path):
     """Only a source that knows the present membership can make one; without it none is sent."""
     store = stored(tmp_path)
     with pytest.raises(SnapshotTemporarilyUnavailableError):
@@ -155,7 +155,7 @@ def test_rule_01_the_log_has_no_snapshot_of_its_own(tmp_path):
 # 2. A conf change applied late must not undo a snapshot
 
 
-def test_rule_02_a_change_from_before_the_configuration_is_ignored():
+def test_rule_02_conf_change_at_or_below_the_membership_index_is_ignored():
     """The core starts from the index that its membership is of, which may be above what is applied;
     what is applied later and lies below it changes nothing.
     """
@@ -179,7 +179,9 @@ def test_rule_02_a_change_from_before_the_configuration_is_ignored():
     assert raw.apply_conf_change(removal, index=10).voters == (1, 2)
 
 
-async def test_rule_02_the_core_is_told_the_index_of_each_change(nursery, autojump_clock):
+async def test_rule_02_raft_core_receives_the_log_index_of_each_conf_change(
+    nursery, autojump_clock
+):
     """So that it can tell an old one."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -240,7 +242,7 @@ def test_rule_04_a_snapshot_and_the_following_entries_are_stored_in_one_write(tm
 
 
 @pytest.mark.parametrize("recorded", [None, HardState(3, 1, 4)])
-def test_rule_05_a_snapshot_raises_the_commit_index_with_it(tmp_path, recorded):
+def test_rule_05_storing_a_snapshot_raises_the_commit_index_in_the_same_write(tmp_path, recorded):
     """In the same write, whatever hard state comes along; so the node starts again."""
     store = stored(tmp_path)
     write(store, entries=[Entry(1, 1)], hard_state=HardState(1, 0, 1))
@@ -257,7 +259,7 @@ def test_rule_05_a_snapshot_raises_the_commit_index_with_it(tmp_path, recorded):
 # 6. Compact at most to the applied index
 
 
-def test_rule_06_a_log_that_begins_behind_what_was_applied_is_refused():
+def test_rule_06_log_that_starts_after_the_applied_index_is_refused():
     """Entries that were given up before they were applied are a gap: the node does not start."""
     log = MemoryLog(Disk(entries=[Entry(1, index) for index in range(1, 11)]))
     log.compact(7)
@@ -331,7 +333,7 @@ async def test_rule_07_a_lost_append_makes_the_leader_probe_the_follower(nursery
 # 8. Storage work strictly in order, responses after the sync
 
 
-async def test_rule_08_writes_keep_their_order_and_answers_wait_for_them(nursery, autojump_clock):
+async def test_rule_08_log_writes_stay_ordered_and_responses_wait_for_them(nursery, autojump_clock):
     """Appends that wait for one disk become one write in their order; then each is acknowledged.
 
     More: test_writes.py, test_node.py::test_an_acknowledgement_waits_for_the_disk.
@@ -407,7 +409,7 @@ async def test_rule_08_a_conf_change_takes_effect_only_after_the_state_machine_s
 # 9. Outgoing: nothing to removed members, no needless acknowledgement, and late heartbeats are told
 
 
-async def test_rule_09_nothing_goes_to_a_removed_member(nursery, autojump_clock):
+async def test_rule_09_no_messages_are_sent_to_a_removed_member(nursery, autojump_clock):
     """The transport is told as soon as the removal is applied, and the core names it no more."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -451,7 +453,9 @@ async def test_rule_09_late_heartbeats_are_logged(nursery, mock_clock, caplog):
     assert len(told) == 1
 
 
-async def test_rule_09_a_stall_does_not_hide_the_heartbeat_in_the_inbox(nursery, mock_clock):
+async def test_rule_09_queued_heartbeat_prevents_an_election_after_a_process_stall(
+    nursery, mock_clock
+):
     """What came before the tick is heard before the tick."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -474,7 +478,9 @@ async def test_rule_09_a_stall_does_not_hide_the_heartbeat_in_the_inbox(nursery,
 # 10. Bound what a slow disk can queue
 
 
-async def test_rule_10_too_much_uncommitted_is_refused(nursery, autojump_clock):
+async def test_rule_10_proposals_over_the_uncommitted_size_limit_are_refused(
+    nursery, autojump_clock
+):
     """While nobody acknowledges, a leader takes only so much; then proposals wait."""
     bench = Bench(uncommitted_bytes_max=1000)
     await lead(bench, nursery)
@@ -510,7 +516,7 @@ async def test_rule_10_in_flight_appends_to_a_follower_are_bounded(nursery, auto
 # 11. A refused or lost proposal has an unknown outcome: applying twice must do nothing
 
 
-def test_rule_11_a_batch_that_is_proposed_again_is_dropped():
+def test_rule_11_duplicate_binlog_batch_does_not_change_the_relay_state():
     """The same session and sequence at another index changes nothing, byte for byte.
 
     More: test_relay_state.py::test_only_the_valid_session_and_the_next_sequence_count.
@@ -551,7 +557,9 @@ async def test_rule_11_proposals_are_not_forwarded(nursery, autojump_clock):
 # 12. Only a leader that has applied an entry of its term pulls, and it stops before it steps down
 
 
-async def test_rule_12_leadership_counts_from_an_applied_entry_of_its_term(nursery, autojump_clock):
+async def test_rule_12_leader_is_ready_only_after_applying_an_entry_of_its_own_term(
+    nursery, autojump_clock
+):
     """An elected leader that has not committed anything yet is not ready.
 
     More: test_node.py::test_leadership_counts_from_an_entry_of_its_own_term.
@@ -591,7 +599,7 @@ async def test_rule_12_leadership_ends_before_lost_proposals_are_reported(nurser
     assert found == [False] * 3
 
 
-async def test_rule_12_leadership_ends_before_the_new_leader_is_answered(nursery, autojump_clock):
+async def test_rule_12_leader_steps_down_before_replying_in_a_higher_term(nursery, autojump_clock):
     """When the first message of another term leaves, nobody here acts for the leader any more."""
     bench = Bench()
     await lead(bench, nursery)
@@ -609,7 +617,7 @@ async def test_rule_12_leadership_ends_before_the_new_leader_is_answered(nursery
     assert ready == [False]
 
 
-async def test_rule_12_only_a_leader_pulls(nursery):
+async def test_rule_12_only_the_leader_pulls_binlogs_from_the_source(nursery):
     """No source is looked at before leadership, nor after it.
 
     More: test_receiver.py::test_a_new_leader_resumes_by_itself.
@@ -674,7 +682,7 @@ def test_rule_13_hard_state_and_entries_share_a_sync(tmp_path):
 
 
 @pytest.mark.parametrize("vote", [2, 3])
-async def test_rule_13_a_vote_is_on_disk_when_it_leaves(nursery, autojump_clock, vote):
+async def test_rule_13_vote_is_persisted_before_it_is_sent(nursery, autojump_clock, vote):
     """Also for a term that is known already: then only the vote is new.
 
     More: test_node.py::test_a_vote_waits_for_the_disk.

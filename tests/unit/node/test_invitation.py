@@ -44,7 +44,7 @@ async def test_a_visiting_member_without_an_invitation_is_detected(port, kind):
     assert visitors.invitation is None
 
 
-async def test_probes_and_strangers_are_no_members(port):
+async def test_port_probes_and_http_clients_are_not_mistaken_for_members(port):
     visitors, url = port
     for _ in range(2):
         await (await dial(url, timeout_seconds=20)).aclose()

@@ -45,7 +45,7 @@ async def test_a_cluster_on_segment_files_loses_nothing_in_a_failover_and_a_full
         assert len(list(cluster.members["a"].log._segments)) > 3
 
 
-async def test_a_state_behind_the_log_is_applied_again(make_log):
+async def test_lost_state_database_is_rebuilt_by_replaying_the_log(make_log):
     """What the database forgot in a crash is applied anew from the log, the members included."""
     async with loopback_cluster("a", "b", "c", make_log=make_log) as cluster:
         leader = await cluster.elect("a")

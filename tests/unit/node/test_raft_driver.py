@@ -30,7 +30,7 @@ from tests.support.memory_node import Disk, MemoryLog
 from tests.support.node.single_driver import ELECTION_SECONDS, VOTERS, Bench
 
 
-async def test_ticks_are_due_at_absolute_moments(nursery, autojump_clock):
+async def test_raft_ticks_are_scheduled_at_absolute_times(nursery, autojump_clock):
     """Over a long time no tick is lost and none is added, whatever each pass takes."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -40,7 +40,9 @@ async def test_ticks_are_due_at_absolute_moments(nursery, autojump_clock):
     assert bench.node._ticks == pytest.approx((trio.current_time() - began) / 0.1, abs=1)
 
 
-async def test_without_a_leader_an_election_begins_in_time(nursery, autojump_clock):
+async def test_pre_vote_starts_within_two_election_timeouts_without_a_leader(
+    nursery, autojump_clock
+):
     """Between one and two election timeouts a lonely voter asks the others."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -106,7 +108,7 @@ async def test_a_vote_waits_for_the_disk(nursery, autojump_clock):
     assert (bench.disk.hard_state.term, bench.disk.hard_state.vote) == (4, 3)
 
 
-async def test_a_commit_index_reaches_the_disk_when_there_is_time(nursery, autojump_clock):
+async def test_commit_index_is_persisted_lazily_when_the_node_is_idle(nursery, autojump_clock):
     """It needs no sync of its own; after a second of quiet it is written."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -138,7 +140,7 @@ async def test_an_exception_in_the_state_machine_stops_the_node(autojump_clock):
 
 
 @pytest.mark.parametrize("form", ["duplicate", "unreadable"])
-async def test_a_change_that_is_impossible_does_nothing(nursery, autojump_clock, form):
+async def test_invalid_committed_conf_change_is_applied_as_a_no_op(nursery, autojump_clock, form):
     """A committed change that the membership does not allow is passed over by every node alike."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -181,7 +183,9 @@ def replacing(index, old, new):
     return Entry(1, index, EntryType.CONF_CHANGE_V2, to_conf_change(change).encode())
 
 
-async def test_a_replacement_is_kept_joint_until_it_is_left(nursery, autojump_clock):
+async def test_member_replacement_stays_in_joint_configuration_until_the_leave_entry(
+    nursery, autojump_clock
+):
     """Both halves are on the disk, and a restart goes on with both; then the old one is removed."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -233,7 +237,9 @@ def adding(index, number):
     return Entry(1, index, EntryType.CONF_CHANGE_V2, change.encode())
 
 
-async def test_a_joiner_uses_the_join_reply_until_it_has_caught_up(nursery, autojump_clock):
+async def test_joiner_uses_the_membership_from_the_join_reply_until_it_has_caught_up(
+    nursery, autojump_clock
+):
     """While it applies the log's old memberships it keeps talking to the members of today."""
     today = Cluster(
         cluster_id=7,
@@ -253,7 +259,7 @@ async def test_a_joiner_uses_the_join_reply_until_it_has_caught_up(nursery, auto
     assert bench.node.cluster.get(1).peer_urls == ("http://h:1",)
 
 
-async def test_applying_its_own_removal_ends_a_node(autojump_clock):
+async def test_node_stops_after_applying_its_own_removal(autojump_clock):
     """run() returns Removed, and the machine has kept the membership without it."""
     bench = Bench()
     gone = MemberChange(kind=ChangeKind.REMOVE, member=bench.node.cluster.get(1))
@@ -336,14 +342,14 @@ async def test_a_follower_refuses_proposals_and_membership_changes_and_names_the
     assert trio.current_time() - began == pytest.approx(2 * ELECTION_SECONDS)
 
 
-async def test_an_entry_that_no_frame_holds_is_refused(nursery, autojump_clock):
+async def test_entry_larger_than_the_transport_frame_limit_is_refused(nursery, autojump_clock):
     """Nothing enters the log that could never be sent to a peer."""
     bench = Bench()
     with pytest.raises(EntryTooLargeError):
         bench.node.propose_now(b"x" * (ENTRY_BYTES_MAX + 1))
 
 
-async def test_the_inbox_is_bounded(nursery, autojump_clock):
+async def test_incoming_raft_message_queue_is_bounded(nursery, autojump_clock):
     """Messages beyond the limit are dropped; large appends make the lane wait for room."""
     bench = Bench()
     for _ in range(5000):
@@ -360,7 +366,7 @@ async def test_the_inbox_is_bounded(nursery, autojump_clock):
         await bench.node.wait_room()
 
 
-async def test_a_snapshot_from_a_peer_is_not_taken(nursery, autojump_clock):
+async def test_node_without_snapshot_support_ignores_a_peers_snapshot(nursery, autojump_clock):
     """A node whose log is never cut has nothing to install one with."""
     bench = Bench()
     nursery.start_soon(bench.node.run)

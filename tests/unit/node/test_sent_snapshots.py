@@ -3,7 +3,7 @@
 from kingbus.node.sent_snapshots import SNAPSHOT_SECONDS_MAX, SentSnapshots
 
 
-def test_a_snapshot_arrived_when_its_receiver_answers_for_its_index():
+def test_snapshot_succeeds_when_the_receiver_acknowledges_its_index():
     """An answer for less, or from somebody else, is none; the outcome is told once."""
     snapshots = SentSnapshots()
     snapshots.add(2, 50, 0.0)
@@ -17,7 +17,7 @@ def test_a_snapshot_arrived_when_its_receiver_answers_for_its_index():
     assert snapshots.take(1.0) == []
 
 
-def test_a_snapshot_is_lost_with_its_connection():
+def test_snapshot_fails_when_its_connection_is_lost():
     """Whoever is unreachable without a snapshot under way is nobody's concern."""
     snapshots = SentSnapshots()
     snapshots.lost(2)
@@ -27,7 +27,7 @@ def test_a_snapshot_is_lost_with_its_connection():
     assert snapshots.take(1.0) == [(2, False)]
 
 
-def test_an_answer_may_be_lost_with_the_connection_of_the_receiver():
+def test_snapshot_fails_if_the_receiver_reconnects_after_it_was_sent():
     """Unless it opened its present one before the snapshot was sent."""
     snapshots = SentSnapshots()
     snapshots.add(2, 50, 5.0)
@@ -37,7 +37,7 @@ def test_an_answer_may_be_lost_with_the_connection_of_the_receiver():
     assert (snapshots.take(7.0), snapshots.receivers) == ([(3, False)], [2])
 
 
-def test_a_snapshot_without_an_answer_is_given_up():
+def test_unacknowledged_snapshot_times_out():
     """After a while, counted from the newest one that was sent."""
     snapshots = SentSnapshots()
     snapshots.add(2, 50, 0.0)

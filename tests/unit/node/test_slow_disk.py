@@ -42,12 +42,12 @@ def test_a_leader_whose_disk_is_always_slow_hands_over_leadership(every):
 
 
 @pytest.mark.parametrize(("own", "every"), [(0, 1), (2, 1), (14, 150)])
-def test_a_quick_disk_and_single_late_writes_change_nothing(own, every):
+def test_occasional_slow_writes_do_not_trigger_a_leadership_transfer(own, every):
     assert not handovers(own=own, others=1, every=every)
 
 
 @pytest.mark.parametrize("every", [1, 100])
-def test_the_leader_stays_if_all_disks_are_slow(every):
+def test_leader_keeps_leadership_if_all_members_disks_are_slow(every):
     """No election would end: a vote has to be written within an election timeout."""
     assert not handovers(own=3, others=2, every=every)
     assert not handovers(own=80, others=20, every=every)

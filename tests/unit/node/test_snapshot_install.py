@@ -200,7 +200,9 @@ def removal(index, member_id):
     return Entry(1, index, encoded.entry_type, encoded.encode())
 
 
-async def test_rule_05_each_step_is_durable_before_the_next(nursery, autojump_clock, host):
+async def test_rule_05_each_snapshot_install_step_is_durable_before_the_next(
+    nursery, autojump_clock, host
+):
     """Mark, log, state, and only then the answer; the commit index is written with the log."""
     node = node_of(host)
     nursery.start_soon(node.run)
@@ -295,7 +297,7 @@ async def test_rule_02_entries_superseded_by_a_snapshot_are_never_applied(
     assert not node._applying._queue
 
 
-async def test_rule_02_changes_that_the_membership_has_already_are_not_made_again(
+async def test_rule_02_conf_changes_included_in_the_snapshot_are_not_reapplied(
     nursery, autojump_clock, host
 ):
     """Up to the index that the snapshot's membership is from; behind it they are."""
@@ -317,7 +319,7 @@ async def test_rule_02_changes_that_the_membership_has_already_are_not_made_agai
     assert node._raw.conf_state == ConfState((1, 2))
 
 
-async def test_a_restart_goes_by_the_membership_of_the_snapshot(nursery, autojump_clock):
+async def test_restart_uses_the_membership_from_the_snapshot(nursery, autojump_clock):
     """The log has the older change still in front of it; it is not made then either."""
     newer = Cluster(cluster_id=7, index=52, members=CLUSTER.members)
     host = Host()
@@ -347,7 +349,9 @@ async def test_an_unreadable_snapshot_is_not_installed(nursery, autojump_clock, 
     assert node.applied == 50
 
 
-async def test_a_log_that_has_the_entry_needs_no_snapshot(nursery, autojump_clock):
+async def test_snapshot_is_acknowledged_but_not_installed_if_the_log_has_its_entry(
+    nursery, autojump_clock
+):
     """It is answered for, and nothing is thrown away."""
     host = Host(last=9)
     node = node_of(host)
@@ -411,7 +415,9 @@ async def test_rule_01_a_snapshot_carries_the_current_membership(nursery, autoju
     assert (Cluster.from_record(members), state) == (node.cluster, b"state")
 
 
-async def test_a_peer_waits_until_its_snapshot_is_installed(nursery, autojump_clock, host):
+async def test_replication_to_a_peer_pauses_until_it_acknowledges_the_snapshot(
+    nursery, autojump_clock, host
+):
     """That it left says nothing; the peer's own answer for its index goes on with entries."""
     node = await leading(nursery, host)
     await refuse(node, host)
@@ -451,7 +457,9 @@ async def test_rule_07_a_lost_snapshot_is_sent_again(nursery, autojump_clock, ho
     assert len(host.of(MessageType.SNAP)) == 2
 
 
-async def test_without_a_state_there_is_no_snapshot_yet(nursery, autojump_clock, host):
+async def test_snapshot_is_postponed_until_the_state_machine_can_provide_one(
+    nursery, autojump_clock, host
+):
     """The peer is asked again later, and gets it then."""
     node = await leading(nursery, host)
     host.first_index = 1
@@ -476,7 +484,7 @@ async def test_a_snapshot_too_large_for_a_frame_is_not_made(
 # Cutting the log
 
 
-async def test_rule_06_the_log_is_cut_behind_a_sync_and_at_most_at_what_was_applied(
+async def test_rule_06_log_is_truncated_after_a_sync_and_never_past_the_applied_index(
     nursery, autojump_clock
 ):
     """What the core has still to read stays, whatever the machine says."""
@@ -496,7 +504,7 @@ async def test_rule_06_the_log_is_cut_behind_a_sync_and_at_most_at_what_was_appl
     assert host.log.first_index() == 8
 
 
-async def test_a_cut_that_a_crash_prevented_is_made_at_start(nursery, autojump_clock):
+async def test_log_truncation_missed_due_to_a_crash_is_done_at_startup(nursery, autojump_clock):
     """The machine knows that it needs less than the log holds."""
     host = Host(applied=9, last=9)
     host.first_index = 8

@@ -88,7 +88,7 @@ async def left_behind(cluster, *, away="c"):
     return feed
 
 
-async def test_a_purge_cuts_every_log_at_the_same_entry(open_stores):
+async def test_purge_truncates_every_members_log_at_the_same_index(open_stores):
     """After a purge all members have the same first file, purged set and first entry."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         feed = Feed((await cluster.elect("a")).node)
@@ -131,7 +131,7 @@ async def test_a_log_truncation_interrupted_by_a_crash_is_completed_after_the_re
         await same(cluster, "b", "c")
 
 
-async def test_a_database_lost_behind_a_purge_is_made_anew(open_stores, tmp_path):
+async def test_database_lost_after_a_purge_is_rebuilt(open_stores, tmp_path):
     """From what is left of the log and what was kept when it was cut."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         feed = Feed((await cluster.elect("a")).node)
@@ -158,7 +158,7 @@ async def test_a_database_lost_after_a_join_is_rebuilt(open_stores, tmp_path):
         await same(cluster, "d")
 
 
-async def test_a_full_disk_does_not_keep_the_log_from_being_cut(open_stores):
+async def test_log_truncation_works_on_a_full_disk(open_stores):
     """The cut frees space; without room the start of the log is not stored this time."""
 
     def full(_start):
@@ -175,7 +175,7 @@ async def test_a_full_disk_does_not_keep_the_log_from_being_cut(open_stores):
         await same(cluster, "b", "c")
 
 
-async def test_a_member_that_was_away_too_long_catches_up(open_stores):
+async def test_member_offline_during_a_purge_catches_up_from_a_snapshot(open_stores):
     """It installs the start of the log and gets all that is retained, byte for byte."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         feed = await left_behind(cluster)
@@ -229,7 +229,7 @@ async def test_a_member_that_caught_up_from_a_snapshot_starts_again(open_stores)
         assert back.stores.snapshots.make() == mine
 
 
-async def test_a_fresh_member_joins_behind_the_purge_point(open_stores):
+async def test_new_member_can_join_after_the_log_was_purged(open_stores):
     """An added member begins with the snapshot, is promoted, and can be restarted."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         await left_behind(cluster)
@@ -351,7 +351,7 @@ async def test_a_member_gets_a_second_snapshot_if_the_log_is_purged_during_the_f
         assert back.log.first_index() == later
 
 
-async def test_a_snapshot_that_is_not_understood_is_not_installed(open_stores):
+async def test_snapshot_in_an_unknown_format_is_not_installed(open_stores):
     """Refused before anything is touched, and the member goes on as it is."""
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         await left_behind(cluster)

@@ -95,7 +95,7 @@ async def test_a_follower_acknowledges_an_append_without_a_task_switch(nursery, 
     )
 
 
-async def test_a_small_batch_does_not_overtake_a_large_one(nursery, mock_clock):
+async def test_small_append_waits_for_a_preceding_large_append(nursery, mock_clock):
     """The large one goes to a thread, and what follows waits for it."""
     bench = await follower(nursery, Writer())
     large = Entry(1, 2, data=bytes(STEADY_BYTES_MAX + 1))
@@ -123,7 +123,7 @@ async def test_appends_that_arrive_together_share_one_write(nursery, mock_clock)
     assert (bench.log.writes - writes, acknowledged(bench)[-1]) == (1, 513)
 
 
-async def test_a_write_that_stalls_is_acknowledged_once_it_has_ended(nursery, mock_clock):
+async def test_stalled_log_write_is_acknowledged_only_after_it_completes(nursery, mock_clock):
     """Heartbeats are answered meanwhile, and nothing is written twice."""
     writer = Writer()
     bench = await follower(nursery, writer)
@@ -142,7 +142,7 @@ async def test_a_write_that_stalls_is_acknowledged_once_it_has_ended(nursery, mo
     assert bench.log.writes == writes + 2
 
 
-async def test_a_write_that_found_no_room_is_repeated(nursery, mock_clock):
+async def test_log_write_is_retried_after_a_disk_full_error(nursery, mock_clock):
     """By the append task, which can wait for space."""
     writer = Writer()
     bench = await follower(nursery, writer)
@@ -153,7 +153,7 @@ async def test_a_write_that_found_no_room_is_repeated(nursery, mock_clock):
     assert (bench.disk.entries[1:], acknowledged(bench)) == ([FIRST], [2])
 
 
-async def test_a_write_that_fails_ends_the_node(mock_clock):
+async def test_failed_log_write_stops_the_node(mock_clock):
     """It is neither repeated nor acknowledged."""
     writer = Writer()
     with pytest.RaisesGroup(FatalStorageError):
@@ -164,7 +164,7 @@ async def test_a_write_that_fails_ends_the_node(mock_clock):
     assert bench.disk.entries[1:] == acknowledged(bench) == []
 
 
-async def test_nothing_is_applied_while_the_disk_is_full(nursery, mock_clock):
+async def test_entries_are_not_applied_while_the_disk_is_full(nursery, mock_clock):
     """The database has used up its ballast."""
 
     class Room:
@@ -185,7 +185,7 @@ async def test_nothing_is_applied_while_the_disk_is_full(nursery, mock_clock):
     assert bench.machine.data == [b"x"]
 
 
-async def test_a_new_commit_index_is_not_answered_but_a_probe_is(nursery, mock_clock):
+async def test_follower_acknowledges_a_probe_but_not_a_commit_only_append(nursery, mock_clock):
     """The leader probes with the same message if it has lost the acknowledgement."""
     bench = await follower(nursery, Writer())
     bench.append(FIRST)
@@ -196,9 +196,7 @@ async def test_a_new_commit_index_is_not_answered_but_a_probe_is(nursery, mock_c
     assert acknowledged(bench) == [2, 2]
 
 
-async def test_a_commit_is_announced_to_the_proposer_then_to_members_then_to_readers(
-    nursery, mock_clock
-):
+async def test_commit_notifies_the_proposer_then_followers_then_local_readers(nursery, mock_clock):
     """A member without readers learns the commit index with the next message."""
     bench = await leader(nursery, Writer())
     seen = []
@@ -211,7 +209,7 @@ async def test_a_commit_is_announced_to_the_proposer_then_to_members_then_to_rea
     assert (appends(bench), bench.machine.flushed) == ([(2, 0, 2), (3, 0, 1)], 2)
 
 
-async def test_a_follower_says_whether_it_has_readers(nursery, mock_clock):
+async def test_follower_reports_in_each_ack_whether_it_has_readers(nursery, mock_clock):
     """In each acknowledgement, so that a new reader waits for no heartbeat."""
     bench = await follower(nursery, Writer())
     bench.machine.is_read = False
@@ -221,7 +219,7 @@ async def test_a_follower_says_whether_it_has_readers(nursery, mock_clock):
     assert [each.context for each in bench.transport.sent] == [UNHURRIED, b""]
 
 
-async def test_a_member_that_is_down_leaves_the_others_on_the_steady_path(nursery, mock_clock):
+async def test_fast_path_stays_in_use_while_one_member_is_down(nursery, mock_clock):
     """It is probed once."""
     bench = await leader(nursery, Writer())
     bench.node.report_unreachable(3)
@@ -235,7 +233,9 @@ async def test_a_member_that_is_down_leaves_the_others_on_the_steady_path(nurser
     assert [to for to, _, _ in appends(bench)].count(3) == 1
 
 
-async def test_a_leader_whose_write_is_late_needs_two_other_disks(nursery, mock_clock):
+async def test_leader_with_a_stalled_write_commits_only_after_both_followers_acknowledge(
+    nursery, mock_clock
+):
     """And it applies only what it has written."""
     writer = Writer()
     bench = await leader(nursery, writer)
@@ -257,7 +257,7 @@ async def slow(make, nursery):
     return bench, writer
 
 
-async def test_a_follower_whose_writes_are_late_stays_on_the_steady_path(nursery, mock_clock):
+async def test_follower_with_slow_disk_writes_stays_on_the_fast_path(nursery, mock_clock):
     """Also if the next entry, its commit index and a tick come first. No task has to run."""
     bench, writer = await slow(follower, nursery)
     bench.append(FIRST)
@@ -272,7 +272,7 @@ async def test_a_follower_whose_writes_are_late_stays_on_the_steady_path(nursery
         assert writer.runs == index - 1
 
 
-async def test_a_leader_whose_writes_are_late_stays_on_the_steady_path(nursery, mock_clock):
+async def test_leader_with_slow_disk_writes_stays_on_the_fast_path(nursery, mock_clock):
     """Also if the others commit meanwhile. It knows how long its write takes."""
     bench, writer = await slow(leader, nursery)
     for index in range(2, 6):
@@ -301,7 +301,7 @@ async def test_a_proposer_can_use_the_fast_path_right_after_a_general_path_propo
     assert bench.node.propose_steady(b"y", lambda _: None)
 
 
-async def test_a_follower_returns_to_the_steady_path_without_a_pause(nursery, mock_clock):
+async def test_follower_returns_to_the_fast_path_without_a_pause(nursery, mock_clock):
     """An entry that arrives during a write of the general path does not follow it there."""
     writer = Writer()
     bench = await follower(nursery, writer)
@@ -314,7 +314,9 @@ async def test_a_follower_returns_to_the_steady_path_without_a_pause(nursery, mo
     assert (acknowledged(bench), writer.runs) == ([2, 3], 1)
 
 
-async def test_entries_behind_a_late_write_share_the_next_one(nursery, mock_clock):
+async def test_entries_queued_behind_a_slow_write_are_batched_into_the_next_write(
+    nursery, mock_clock
+):
     bench, _ = await slow(follower, nursery)
     writes = bench.log.writes
     bench.runner.close()
@@ -349,7 +351,7 @@ async def test_a_queued_append_that_does_not_match_the_log_is_rejected(nursery, 
     assert [(each.index, each.reject) for each in bench.transport.sent] == [(2, False), (8, True)]
 
 
-async def test_an_error_after_a_late_write_ends_the_node(mock_clock):
+async def test_error_after_a_slow_write_stops_the_node(mock_clock):
     """Although it is raised outside of the node's tasks."""
     with pytest.RaisesGroup(ZeroDivisionError):
         async with trio.open_nursery() as nursery:
@@ -438,7 +440,7 @@ def test_the_event_loop_does_not_wait_for_a_disk_that_stalls():
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
-async def test_the_event_loop_hears_of_the_end_of_a_late_write(has_ended):
+async def test_writer_thread_notifies_the_event_loop_when_a_slow_write_finishes(has_ended):
     """Also if it has ended just before the loop asks."""
     writer, disk, heard = WriterThread(), threading.Event(), trio.Event()
     assert not writer.run(lambda event, seconds: event.wait(seconds), disk, 10)

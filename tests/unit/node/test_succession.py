@@ -34,7 +34,7 @@ def test_no_two_members_campaign_at_the_same_moment(voters):
 
 
 @pytest.mark.parametrize("now", [{"leader_id": 3, "term": 1}, {"leader_id": 0, "term": 2}])
-def test_the_succession_schedule_ends_with_the_next_election(now):
+def test_scheduled_early_election_is_cancelled_by_a_new_leader_or_a_vote(now):
     """Somebody leads, or this member has voted for somebody."""
     succession = Succession(1)
     succession.begin(voters=(1, 2, 3), leader_id=LEADER, term=1, now=0.0)
@@ -43,7 +43,9 @@ def test_the_succession_schedule_ends_with_the_next_election(now):
 
 
 @pytest.mark.parametrize("is_down", [True, False])
-async def test_only_a_leader_that_ended_is_replaced_at_once(nursery, autojump_clock, is_down):
+async def test_election_starts_early_only_if_the_leader_is_known_to_be_down(
+    nursery, autojump_clock, is_down
+):
     """One that is only unreachable has until the election timeout."""
     bench = Bench()
     bench.transport.of_peers = PeerFacts(is_down=is_down)

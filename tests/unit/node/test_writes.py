@@ -80,7 +80,7 @@ def test_a_new_commit_index_alone_needs_no_write():
     assert gather(deque([append(run(3, 11, 1))]), saved).needs_write
 
 
-def test_a_snapshot_begins_a_write_of_its_own():
+def test_snapshot_starts_a_new_write_batch():
     """What was appended before a snapshot is written first; what follows may go with it."""
     snapshot = Snapshot(index=20, term=3)
     queue = deque(
@@ -98,7 +98,7 @@ def test_a_snapshot_begins_a_write_of_its_own():
     assert [message.index for message in second.responses] == [2, 3]
 
 
-def test_a_write_has_a_limit():
+def test_write_batch_size_is_limited():
     """A long queue of large entries becomes several writes."""
     data = b"x" * (16 << 20)
     queue = deque(append([Entry(1, index, data=data)]) for index in range(1, 11))

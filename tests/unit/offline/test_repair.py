@@ -86,7 +86,7 @@ def test_repair_restores_a_corrupt_segment_from_a_peer(tmp_path, promised, peer,
     assert list(repair_directory(path, peer)) == []
 
 
-def test_a_damaged_database_is_made_anew(tmp_path, promised, peer, capsys):
+def test_repair_rebuilds_a_corrupt_database(tmp_path, promised, peer, capsys):
     """Put aside, as long as the log goes back to its beginning."""
     path = tmp_path / "whole"
     for table in [*(path / "state").glob("*.log"), *(path / "state").glob("*.sst")]:
@@ -105,7 +105,7 @@ def test_a_damaged_database_is_made_anew(tmp_path, promised, peer, capsys):
     assert list(repair_directory(path, peer)) == []
 
 
-def test_a_peer_of_another_cluster_is_not_asked(tmp_path, peer):
+def test_repair_does_not_fetch_from_a_peer_of_another_cluster(tmp_path, peer):
     """Its entries would be of another log."""
     peer.cluster_id = 5
 

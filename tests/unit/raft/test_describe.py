@@ -13,7 +13,7 @@ from kingbus.raft.types import (
 )
 
 
-def test_data_is_quoted_and_cut() -> None:
+def test_entry_data_is_quoted_and_truncated_in_descriptions() -> None:
     """Printable ASCII as it is, all else escaped, long data cut with its length told."""
     assert quote(b'a"b\\\n\x00\xff') == '"a\\"b\\\\\\n\\x00\\xff"'
     assert quote(b"x" * 1025) == '"' + "x" * 1024 + '"...(1025 bytes)'

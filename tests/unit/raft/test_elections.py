@@ -77,7 +77,7 @@ def test_granting_a_vote_restarts_the_election_timer() -> None:
     assert cluster[1].role is Role.FOLLOWER
 
 
-def test_only_the_first_answer_of_a_voter_counts() -> None:
+def test_only_the_first_vote_response_from_each_voter_counts() -> None:
     """A refusal is not overruled by a later grant, nor the other way round."""
     cluster = started(nodes=5)
     cluster[1].campaign()
@@ -100,7 +100,7 @@ def test_a_candidates_own_vote_counts_only_once_durable() -> None:
     assert cluster[1].role is Role.LEADER
 
 
-def test_pre_vote_of_a_lower_term_is_answered() -> None:
+def test_pre_vote_with_a_lower_term_is_rejected_with_the_current_term() -> None:
     """So that the asker learns of the term, and two such nodes do not wait for each other."""
     cluster = started(pre_vote=True)
     cluster.elect(1)
@@ -109,7 +109,7 @@ def test_pre_vote_of_a_lower_term_is_answered() -> None:
     assert (answer.type, answer.reject, answer.term) == (MessageType.PRE_VOTE_RESP, True, 2)
 
 
-def test_pre_vote_changes_nothing() -> None:
+def test_pre_vote_request_does_not_change_the_receivers_state() -> None:
     """Neither the asker's term nor the vote of whom it asks."""
     cluster = started(pre_vote=True)
     cluster[1].campaign()
@@ -143,7 +143,7 @@ def with_learner(**options: object) -> Cluster:
     return cluster
 
 
-def test_a_learner_does_not_hold_up_a_leader_without_quorum() -> None:
+def test_leader_that_hears_only_from_a_learner_steps_down() -> None:
     """The leader that hears only a learner steps down."""
     cluster = with_learner(check_quorum=True)
     for _ in range(2):
@@ -152,7 +152,7 @@ def test_a_learner_does_not_hold_up_a_leader_without_quorum() -> None:
     assert cluster[1].role is Role.FOLLOWER
 
 
-def test_a_learner_does_not_make_a_majority() -> None:
+def test_learner_does_not_count_towards_the_majority() -> None:
     """Its acknowledgement commits nothing."""
     cluster = with_learner()
     index = cluster.propose(1, b"x", 1, 4)
@@ -238,7 +238,7 @@ def test_election_timeouts_are_random() -> None:
     assert drawn == set(range(10, 20))
 
 
-def test_entries_of_older_terms_are_not_committed_by_counting() -> None:
+def test_entries_of_older_terms_are_not_committed_by_counting_replicas() -> None:
     """The case of figure 8 in the paper: on a majority, and still not safe."""
     cluster = started(nodes=5, max_size_per_msg=0)  # one entry in a message
     cluster.elect(1)
@@ -277,7 +277,7 @@ def test_a_leader_without_quorum_steps_down() -> None:
 
 
 @pytest.mark.parametrize("option", ["check_quorum", "pre_vote"])
-def test_a_leader_of_a_lower_term_learns_of_the_higher_one(option: str) -> None:
+def test_heartbeat_from_a_stale_leader_is_answered_with_the_higher_term(option: str) -> None:
     """A member with a higher term could not come back otherwise."""
     cluster = started(**{option: True})
     cluster.step(Message(MessageType.HEARTBEAT, 2, 1, term=7))

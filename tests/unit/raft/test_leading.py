@@ -60,7 +60,7 @@ def unavailable() -> Snapshot:
 # Flow control
 
 
-def test_messages_are_limited_in_bytes() -> None:
+def test_append_messages_respect_max_size_per_msg() -> None:
     """Entries beyond the limit go in further messages, each with at least one."""
     cluster = led(max_size_per_msg=250)
     for _ in range(7):
@@ -115,7 +115,7 @@ def test_appends_lost_with_a_full_inflight_window_are_resent_after_a_heartbeat()
     assert cluster[2].last_index == cluster[1].last_index
 
 
-def test_a_peer_far_behind_gets_small_entries_in_limited_numbers() -> None:
+def test_entry_count_per_append_is_limited_for_a_peer_far_behind() -> None:
     """By size alone, all would fit into each probe."""
     cluster = led(max_entries_per_msg=10, max_size_per_msg=10_000, max_inflight_bytes=30_000)
     leader, had = cluster[1], cluster[1].last_index
@@ -153,7 +153,7 @@ def test_uncommitted_payload_is_limited() -> None:
     cluster[1].propose(b"x")
 
 
-def test_an_unreachable_peer_is_probed() -> None:
+def test_report_unreachable_puts_the_peer_into_probe_state() -> None:
     """One message at a time until it answers again."""
     cluster = led()
     cluster[1].propose(b"lost")
@@ -235,7 +235,7 @@ def offered(cluster: Cluster) -> Message:
     return snapshot
 
 
-def test_a_peer_behind_the_log_start_gets_a_snapshot_and_goes_on() -> None:
+def test_peer_behind_the_compacted_log_gets_a_snapshot_and_resumes_replication() -> None:
     """Afterwards by ordinary appends, nothing twice, nothing missing."""
     cluster = lagging()
     message = offered(cluster)
@@ -249,7 +249,7 @@ def test_a_peer_behind_the_log_start_gets_a_snapshot_and_goes_on() -> None:
     assert cluster[3].status().conf_state == cluster[1].conf_state
 
 
-def test_a_snapshot_that_cannot_be_made_now_is_asked_for_again() -> None:
+def test_temporarily_unavailable_snapshot_is_requested_again() -> None:
     """Nothing goes to the peer meanwhile, and it is not taken for one that has a snapshot."""
     cluster = lagging()
     disk = cluster.hosts[1].disk
@@ -262,7 +262,7 @@ def test_a_snapshot_that_cannot_be_made_now_is_asked_for_again() -> None:
     assert offered(cluster).snapshot is not None
 
 
-def test_a_snapshot_is_installed_whatever_the_term_by_then() -> None:
+def test_snapshot_install_completes_even_if_the_term_changes_during_the_write() -> None:
     """The report of the write comes in a newer term: entries may be others now, a snapshot not."""
     cluster = lagging()
     cluster.step(offered(cluster))
@@ -335,7 +335,7 @@ def test_a_snapshot_of_entries_already_in_the_log_only_moves_the_commit_index() 
     assert cluster[2]._raft.log.unstable.snapshot is None
 
 
-def test_a_snapshot_without_the_receiver_is_ignored() -> None:
+def test_snapshot_whose_membership_lacks_the_receiver_is_ignored() -> None:
     """It would throw the node out of its own configuration."""
     cluster = led()
     foreign = Snapshot(50, 2, ConfState((1, 2)))
@@ -343,7 +343,7 @@ def test_a_snapshot_without_the_receiver_is_ignored() -> None:
     assert cluster[3].committed < 50
 
 
-def test_a_later_configuration_is_not_undone_by_older_changes() -> None:
+def test_conf_changes_older_than_the_snapshots_conf_index_are_ignored() -> None:
     """A snapshot may carry the configuration of a later index: changes up to there are over."""
     cluster = led(nodes=4, voters=3)
     later = Snapshot(20, 2, ConfState((1, 2, 3), learners=(4,)), conf_index=25)
@@ -383,7 +383,7 @@ def test_leadership_is_transferred_to_a_lagging_peer() -> None:
     assert cluster[2].last_index > cluster[3].applied - 1
 
 
-def test_transfer_ends_after_an_election_timeout() -> None:
+def test_leadership_transfer_is_aborted_after_an_election_timeout() -> None:
     """If the peer does not make it the leader goes on leading."""
     cluster = led()
     cluster[1].transfer_leader(2)
@@ -547,7 +547,7 @@ def test_a_read_waits_for_the_first_commit_of_the_term() -> None:
     assert read.index > index
 
 
-def test_a_single_node_reads_after_its_first_commit() -> None:
+def test_single_node_serves_read_index_only_after_its_first_commit_in_the_term() -> None:
     """Alone it asks nobody, but after a restart its commit index may be behind."""
     cluster = led(nodes=1)
     index = cluster.propose(1, b"x")
@@ -640,7 +640,7 @@ def test_a_new_leader_proposes_no_conf_change_until_inherited_entries_are_applie
     assert changes_in_log(cluster, 2)[-1] is EntryType.CONF_CHANGE
 
 
-def test_a_change_that_cannot_be_applied_is_not_proposed() -> None:
+def test_invalid_conf_change_is_not_proposed() -> None:
     """Committed, it would stop every node."""
     cluster = led(nodes=1)
     cluster[1].propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 1))
@@ -650,7 +650,7 @@ def test_a_change_that_cannot_be_applied_is_not_proposed() -> None:
     cluster.settle()
 
 
-def test_a_refused_change_does_not_block_the_next() -> None:
+def test_refused_conf_change_does_not_block_the_next_conf_change() -> None:
     """Neither one that was replaced nor one for which there was no room."""
     cluster = led(nodes=4, voters=3, max_uncommitted_entries_size=10)
     cluster[1].propose(b"x" * 10)
@@ -707,7 +707,7 @@ def test_a_joint_configuration_needs_both_majorities() -> None:
     assert cluster[1].committed == cluster[1].last_index
 
 
-def test_a_smaller_quorum_commits_at_once() -> None:
+def test_removing_a_voter_commits_entries_already_held_by_the_smaller_quorum() -> None:
     """What the remaining members have is committed when the removal is applied."""
     cluster = led(nodes=4)
     removal = cluster[1].propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 4))
@@ -735,7 +735,7 @@ def test_a_smaller_quorum_commits_at_once() -> None:
 
 
 @pytest.mark.parametrize("steps_down", [True, False])
-def test_a_removed_leader_takes_no_proposals(steps_down: bool) -> None:
+def test_removed_leader_rejects_proposals(steps_down: bool) -> None:
     """It becomes follower where that is chosen, and refuses in either case."""
     cluster = led(step_down_on_removal=steps_down)
     cluster[1].propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 1))
@@ -748,7 +748,7 @@ def test_a_removed_leader_takes_no_proposals(steps_down: bool) -> None:
 # Bad input
 
 
-def test_malformed_messages_are_refused_as_a_whole() -> None:
+def test_malformed_raft_message_raises_without_changing_the_log() -> None:
     """One error that says what was wrong; the node goes on."""
     cluster = led()
     before = cluster[2].last_index

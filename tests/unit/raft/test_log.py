@@ -54,7 +54,7 @@ def test_stable_and_unstable_are_one_sequence(
         assert sum(map(entry_size, taken[: len(some) + 1])) > limit
 
 
-def test_indexes_below_the_log_are_compacted_and_those_above_are_unavailable() -> None:
+def test_index_before_the_log_raises_compacted_and_after_it_raises_unavailable() -> None:
     """Below it is compacted, above it unavailable; the entry before the first has a term."""
     log = log_of(2, 2, stable=1, start=5)
     assert log.term(5) == 1
@@ -72,7 +72,9 @@ def test_indexes_below_the_log_are_compacted_and_those_above_are_unavailable() -
     ("term", "index", "expected"),
     [(2, 3, True), (3, 1, True), (2, 2, False), (1, 9, False), (2, 9, True)],
 )
-def test_up_to_date_compares_term_then_index(term: int, index: int, expected: bool) -> None:
+def test_is_up_to_date_compares_last_term_before_last_index(
+    term: int, index: int, expected: bool
+) -> None:
     """A higher last term wins, then the longer log (paper, 5.4.1)."""
     assert log_of(1, 1, 2).is_up_to_date(term, index) is expected
 
@@ -127,7 +129,7 @@ def test_an_append_needs_the_previous_entry_and_replaces_only_conflicting_entrie
     assert [log.term(index) for index in (1, 2, 3, 4)] == [1, 2, 4, 4]
 
 
-def test_commit_is_bounded_by_what_was_verified() -> None:
+def test_append_advances_commit_only_up_to_the_last_matched_entry() -> None:
     """Entries behind those of the message may differ from the leader's."""
     log = log_of(1, 1, 1)
     assert log.maybe_append(1, 1, entries((1, 2)), 3) == 2
@@ -144,7 +146,7 @@ def test_committed_entries_are_never_replaced() -> None:
         log.append(entries((2, 2)))
 
 
-def test_commit_moves_only_forward_and_within_the_log() -> None:
+def test_commit_index_never_decreases_or_exceeds_the_last_index() -> None:
     """A lower index says nothing, one beyond the log means that entries were lost."""
     log = log_of(1, 1, 1)
     log.commit_to(2)
@@ -154,7 +156,7 @@ def test_commit_moves_only_forward_and_within_the_log() -> None:
         log.commit_to(4)
 
 
-def test_only_entries_of_the_own_term_are_committed_by_counting() -> None:
+def test_only_entries_of_the_current_term_are_committed_by_counting_replicas() -> None:
     """Older ones go along with them (paper, 5.4.2)."""
     log = log_of(1, 1, 2)
     assert not log.maybe_commit(2, 2)
@@ -163,7 +165,7 @@ def test_only_entries_of_the_own_term_are_committed_by_counting() -> None:
     assert not log.maybe_commit(2, 3)
 
 
-def test_handing_out_committed_entries_is_limited() -> None:
+def test_next_committed_limits_the_bytes_being_applied_at_once() -> None:
     """At most so many bytes are under way; the rest waits until some are applied."""
     size = entry_size(Entry(1, 1, data=b"x" * 10))
     log = log_of(1, 1, 1, 1, 1, max_applying_size=2 * size)
@@ -180,7 +182,7 @@ def test_handing_out_committed_entries_is_limited() -> None:
     assert [entry.index for entry in log.next_committed(allow_unstable=True)] == [4, 5]
 
 
-def test_entries_beyond_a_page_wait_until_it_is_applied() -> None:
+def test_next_committed_pauses_after_a_partial_batch_until_it_is_applied() -> None:
     """After a limited page nothing more is handed out before something was applied."""
     size = entry_size(Entry(1, 1, data=b"x" * 10))
     log = log_of(1, 1, 1, max_applying_size=3 * size)
@@ -191,7 +193,7 @@ def test_entries_beyond_a_page_wait_until_it_is_applied() -> None:
     assert log.has_next_committed(allow_unstable=True)
 
 
-def test_unstable_entries_are_applied_only_where_allowed() -> None:
+def test_next_committed_returns_unstable_entries_only_with_allow_unstable() -> None:
     """With asynchronous writes an entry is applied when it is durable here."""
     log = log_of(1, 1, 1, stable=2)
     log.commit_to(3)
@@ -217,7 +219,7 @@ def test_a_restored_snapshot_replaces_the_log() -> None:
     assert log.unstable.snapshot is None
 
 
-def test_applied_never_passes_committed() -> None:
+def test_applied_index_never_exceeds_the_commit_index() -> None:
     """Reports beyond what was handed out are a mistake of the host."""
     log = log_of(1, 1)
     log.commit_to(1)
@@ -227,7 +229,7 @@ def test_applied_never_passes_committed() -> None:
         log.accept_applying(2, 0, allow_unstable=True)
 
 
-def test_unapplied_conf_change_is_found() -> None:
+def test_has_unapplied_conf_change_finds_committed_unapplied_conf_changes() -> None:
     """Among committed entries that are not applied, over any number of pages."""
     log = log_of(1, 1, 1, stable=2, max_applying_size=1)
     log.append([Entry(1, 4, EntryType.CONF_CHANGE), Entry(1, 5)])
@@ -242,7 +244,9 @@ def test_unapplied_conf_change_is_found() -> None:
 @pytest.mark.parametrize(
     ("count", "size"), [(SEARCHED_ENTRIES_MAX + 1, 0), (2, SEARCHED_BYTES_MAX)]
 )
-def test_a_long_backlog_is_searched_in_parts(count: int, size: int) -> None:
+def test_search_for_unapplied_conf_changes_scans_a_long_log_incrementally(
+    count: int, size: int
+) -> None:
     """A host must not wait while a log of any length is read, or read any of it twice."""
     log, data = log_of(), bytes(size)
     log.append([Entry(1, index, data=data) for index in range(1, count + 1)])
@@ -267,7 +271,7 @@ def unstable(*ids: tuple[int, int], in_progress: int = 0) -> Unstable:
     return tail
 
 
-def test_entries_are_handed_out_once() -> None:
+def test_unstable_entries_are_returned_for_writing_only_once() -> None:
     """What was handed out stays until it is durable, and is not handed out again."""
     tail = unstable((1, 5), (1, 6))
     assert [entry.index for entry in tail.next_entries()] == [5, 6]
@@ -302,7 +306,7 @@ def test_a_durability_report_for_replaced_entries_is_ignored() -> None:
         ([(2, 6)], [(1, 5), (2, 6)], 6),
     ],
 )
-def test_append_replaces_from_its_first_index(
+def test_append_overwrites_unstable_entries_from_its_first_index(
     new: list[tuple[int, int]], expected: list[tuple[int, int]], in_progress: int
 ) -> None:
     """And what is replaced has to be handed out again."""
@@ -314,13 +318,13 @@ def test_append_replaces_from_its_first_index(
     assert [entry.term for entry in handed_out] == [1, 1], "slices do not change behind the back"
 
 
-def test_gap_is_refused() -> None:
+def test_append_that_leaves_an_index_gap_is_rejected() -> None:
     """Entries follow each other."""
     with pytest.raises(AssertionError, match="gap"):
         unstable((1, 5)).truncate_and_append(entries((1, 7)))
 
 
-def test_snapshot_is_handed_out_once() -> None:
+def test_unstable_snapshot_is_returned_for_writing_only_once() -> None:
     """As entries are."""
     tail = unstable((1, 5))
     tail.restore(Snapshot(8, 2))

@@ -47,7 +47,7 @@ def test_a_full_inflight_window_accepts_no_more_messages() -> None:
     assert (window.count, window.bytes, window.is_full) == (0, 0, False)
 
 
-def test_probe_sends_one_message_at_a_time() -> None:
+def test_probe_state_pauses_a_peer_after_one_append_with_entries() -> None:
     """A message with entries pauses a probe, an empty one does not."""
     peer = progress()
     peer.note_sent_entries(0, 0)
@@ -59,7 +59,7 @@ def test_probe_sends_one_message_at_a_time() -> None:
     assert not peer.is_paused
 
 
-def test_replicate_streams_until_the_window_is_full() -> None:
+def test_replicate_state_streams_appends_until_the_inflight_window_is_full() -> None:
     """next runs ahead of match; the window pauses, an acknowledgement resumes."""
     peer = progress()
     peer.become_replicate()
@@ -120,7 +120,7 @@ def test_a_fresh_rejection_lowers_the_next_index_and_a_stale_rejection_is_ignore
     assert peer.is_paused_by_flow == (expected is None or state is ProgressState.REPLICATE)
 
 
-def test_acknowledgement_never_moves_back() -> None:
+def test_stale_append_ack_does_not_lower_the_match_index() -> None:
     """An old acknowledgement changes nothing, a far one moves next as well."""
     peer = progress(next=9)
     assert not peer.maybe_update(5)
@@ -154,7 +154,7 @@ def test_the_text_of_a_progress_shows_every_property_that_is_set() -> None:
     assert str(full) == "StateReplicate match=5 next=9 paused inflight=3[full]"
 
 
-def test_copy_is_independent() -> None:
+def test_changing_a_progress_copy_leaves_the_original_unchanged() -> None:
     """A change computed on copies leaves no trace in the original."""
     peer = progress()
     peer.become_snapshot(9)

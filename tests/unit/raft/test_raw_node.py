@@ -55,7 +55,7 @@ def work(node: RawNode, storage: MemoryStorage) -> list[Ready]:
     return readys
 
 
-def test_bootstrap_makes_a_cluster_that_can_elect() -> None:
+def test_bootstrap_commits_initial_members_as_entries_of_term_1() -> None:
     """The members are entries of term 1, committed and active; the first Ready carries them."""
     node, storage = make()
     node.bootstrap([(1, b"a"), (2, b"b")])
@@ -75,14 +75,14 @@ def test_bootstrap_makes_a_cluster_that_can_elect() -> None:
         node.bootstrap([(1, b"a")])
 
 
-def test_bootstrap_needs_members() -> None:
+def test_bootstrap_without_members_raises() -> None:
     """A cluster of nobody could never be changed."""
     node, _ = make()
     with pytest.raises(RaftError, match="at least one"):
         node.bootstrap([])
 
 
-def test_a_single_node_commits_alone() -> None:
+def test_single_node_cluster_elects_itself_and_commits_proposals() -> None:
     """propose tells the index, and the entry comes back to be applied."""
     node, storage = make()
     node.bootstrap([(1, b"")])
@@ -113,7 +113,7 @@ def test_a_restarted_node_resumes_from_its_stored_state() -> None:
     assert again.conf_index == index
 
 
-def test_must_sync_only_when_something_must_be_durable() -> None:
+def test_must_sync_is_set_for_a_vote_but_not_for_a_new_commit_index() -> None:
     """A new commit index alone may be lost; a vote may not."""
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(3, 1, ConfState((1, 2, 3))))
@@ -135,7 +135,7 @@ def test_must_sync_only_when_something_must_be_durable() -> None:
     assert not ready.must_sync
 
 
-def test_ready_waits_for_advance() -> None:
+def test_second_ready_without_advance_fails_an_assertion() -> None:
     """With synchronous writes one Ready is done before the next."""
     node, _ = make()
     node.bootstrap([(1, b"")])
@@ -201,7 +201,7 @@ def test_status_shows_progress_on_the_leader_only() -> None:
     assert status.last_index < node.last_index
 
 
-def test_hard_state_must_fit_the_log() -> None:
+def test_hard_state_with_commit_index_beyond_the_log_fails_an_assertion() -> None:
     """A commit index beyond the log means that entries were lost."""
     storage = MemoryStorage()
     storage.set_hard_state(HardState(2, 0, 7))
@@ -223,7 +223,9 @@ def test_hard_state_must_fit_the_log() -> None:
         ({"read_only_option": ReadOnlyOption.LEASE_BASED}, "raft.read_only_option"),
     ],
 )
-def test_wrong_parameters_are_named(options: dict[str, object], key: str) -> None:
+def test_raft_config_error_names_the_invalid_parameter(
+    options: dict[str, object], key: str
+) -> None:
     """One error with all that is wrong."""
     values: dict[str, object] = {
         "id": 1,

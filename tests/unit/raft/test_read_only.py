@@ -39,7 +39,7 @@ def test_responses_to_two_heartbeat_rounds_form_a_quorum_for_the_older_read() ->
     assert read_only.release(five, 1) == reads
 
 
-def test_invalid_acknowledgements_are_ignored() -> None:
+def test_read_index_ignores_acks_from_non_voters_or_with_invalid_context() -> None:
     """Of learners, unknown nodes, without context, with a number that was never given."""
     read_only, reads = waiting(1)
     context = read_only.heartbeat_context

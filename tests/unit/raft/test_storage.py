@@ -41,14 +41,16 @@ def test_reading_outside_the_stored_range_raises_compacted_or_unavailable() -> N
         ([], [4, 5, 6]),
     ],
 )
-def test_append_replaces_from_its_first_index(new: list[tuple[int, int]], terms: list[int]) -> None:
+def test_append_overwrites_existing_entries_from_its_first_index(
+    new: list[tuple[int, int]], terms: list[int]
+) -> None:
     """What lies before the first entry is left out."""
     storage = filled()
     storage.append([Entry(term, index) for term, index in new])
     assert [storage.term(index) for index in range(4, storage.last_index() + 1)] == terms
 
 
-def test_append_leaves_no_gap() -> None:
+def test_append_with_an_index_gap_fails_an_assertion() -> None:
     """A hole would be a lost entry."""
     with pytest.raises(AssertionError, match="gap"):
         filled().append([Entry(9, 8)])

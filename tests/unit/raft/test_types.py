@@ -44,7 +44,7 @@ def test_conf_change_v2_survives_encoding(change: ConfChangeV2) -> None:
     assert decode_conf_change(entry) == change
 
 
-def test_encoding_is_protobuf() -> None:
+def test_conf_change_encoding_matches_etcd_protobuf_bytes() -> None:
     """The bytes are those of the fields in etcd's raft.proto."""
     v1 = ConfChange(ConfChangeType.REMOVE_NODE, 300, b"c", 5)
     assert v1.encode() == bytes.fromhex("0805 1001 18ac02 220163")
@@ -77,13 +77,13 @@ def test_decoding_anything_gives_a_change_or_one_error(data: bytes) -> None:
         (b"\x0b", "unknown wire type 3"),
     ],
 )
-def test_a_decoding_error_names_the_problem(data: bytes, message: str) -> None:
+def test_malformed_conf_change_raises_a_descriptive_decode_error(data: bytes, message: str) -> None:
     """The error says what was wrong."""
     with pytest.raises(DecodeError, match=message):
         ConfChange.decode(data)
 
 
-def test_unknown_fields_are_skipped() -> None:
+def test_conf_change_decoding_skips_unknown_protobuf_fields() -> None:
     """A field of a newer version does not hinder decoding."""
     data = ConfChange(ConfChangeType.ADD_NODE, 7).encode() + bytes.fromhex(
         "3801 42026869 4d01020304 510102030405060708"
@@ -148,7 +148,7 @@ def test_limit_size_is_the_longest_prefix_that_fits(lengths: list[int], limit: i
         assert sum(map(entry_size, entries[: len(taken) + 1])) > limit
 
 
-def test_checksum_does_not_take_part_in_equality() -> None:
+def test_entry_equality_ignores_the_checksum() -> None:
     """An entry is the same whether or not somebody computed its checksum."""
     assert Entry(1, 2, data=b"x", checksum=5) == Entry(1, 2, data=b"x")
 

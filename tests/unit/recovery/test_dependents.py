@@ -232,7 +232,7 @@ def test_no_dependents_remain_when_the_whole_dependency_chain_is_left_out(
 
 
 @pytest.mark.parametrize("table", ["t", "user", "role"])
-def test_a_mistake_in_statement_format_is_followed_whatever_its_table_is_called(table: str) -> None:
+def test_dependents_of_a_statement_format_update_are_found_for_any_table_name(table: str) -> None:
     found = found_in([f"UPDATE {table} SET a = 'wrong'", update(1, "wrong", "later", table)])
     assert numbers(found.dependent) == [2]
 

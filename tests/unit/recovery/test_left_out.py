@@ -10,7 +10,7 @@ from kingbus.recovery.left_out import for_request, from_request
 
 
 @pytest.mark.parametrize(("key", "tag"), [(b"u" * 16, ""), (b"u" * 16, "job"), (key_of(0, 1), "")])
-def test_a_large_set_is_packed(key: bytes, tag: str) -> None:
+def test_large_gtid_set_is_packed_for_a_request_and_round_trips(key: bytes, tag: str) -> None:
     gtids, number, draw = GtidSet(), 10**10, random.Random(1)
     gtids.add(key, tag, 1, 9)
     for _ in range(5000):

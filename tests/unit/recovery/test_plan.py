@@ -41,7 +41,7 @@ async def planned(node: RelayNode, backup: str, after: str, without: str = "") -
     return plan_recovery(node.relay.state, gtids(backup), end, left_out=gtids(without))
 
 
-async def test_a_plan_counts_the_transactions_that_the_backup_lacks(node: RelayNode) -> None:
+async def test_recovery_plan_counts_transactions_missing_from_the_backup(node: RelayNode) -> None:
     plan = await planned(node, "a:1-6", "a:10", "a:9")
     assert plan.end.executed == gtids("a:1-10")
     assert not plan.missing
@@ -95,7 +95,7 @@ async def test_a_backup_of_another_flavor_is_refused(node: RelayNode) -> None:
         plan_recovery(node.relay.state, GtidSet.parse("0-1-5"), end)
 
 
-async def test_a_log_without_gtids_is_refused(node: RelayNode) -> None:
+async def test_recovery_plan_is_refused_for_a_source_relayed_by_position(node: RelayNode) -> None:
     node.command(Command(source_config=SourceConfig(mode="position")))
     with pytest.raises(PlanError, match="needs GTIDs, but the source is relayed by position"):
         await planned(node, "a:1-6", "a:10")
@@ -128,7 +128,7 @@ async def test_a_backup_position_inside_a_transaction_is_refused(node: RelayNode
     assert inside
 
 
-async def test_a_position_outside_the_log_is_refused(node: RelayNode) -> None:
+async def test_backup_position_outside_the_stored_binlogs_is_refused(node: RelayNode) -> None:
     with pytest.raises(PlanError, match=r"at mysql-bin\.000009:4, which is neither in the log"):
         await gtids_before_position(node.relay, "mysql-bin.000009", 4)
     with pytest.raises(PlanError, match="past the end of that file"):
@@ -153,7 +153,7 @@ def maria(backup: str, end: str, without: str = "") -> Plan:
     return plan_recovery(MariaState(), GtidSet.parse(backup), at, left_out=left_out)
 
 
-def test_a_mariadb_position_contains_all_earlier_transactions() -> None:
+def test_mariadb_backup_position_covers_all_earlier_transactions_of_its_domain() -> None:
     plan = maria("0-1-8", "0-1-10,0-2-11..15,5-1-2", "0-2-12")
     assert plan.transactions == 2 + 4 + 2
     assert text_of(plan.end.executed) == "0-2-15,5-1-2"

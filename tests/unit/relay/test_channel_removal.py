@@ -25,7 +25,7 @@ def bound(name: str, channel: int) -> Command:
     return Command(user_changes=UserChanges(users=[User(name=name, channel=channel)]))
 
 
-def test_a_removed_channel_leaves_nothing(tmp_path: Path) -> None:
+def test_channel_removal_deletes_its_rows_checkpoint_and_users(tmp_path: Path) -> None:
     """No rows, no checkpoint, no users; others keep theirs; the same after a restart."""
     node = RelayNode(database=StateStore.open(tmp_path))
     one, two = add_channel(node, "one"), add_channel(node, "two")

@@ -107,7 +107,7 @@ def test_mixed_channels_come_to_what_each_comes_to_alone(actions: Actions) -> No
         assert same(again.channels[number].state, relay.state)
 
 
-def test_an_idle_channel_is_not_written_again_and_not_read_again() -> None:
+def test_idle_channel_is_not_checkpointed_again_or_replayed_at_restart() -> None:
     """Its checkpoint is old, and later log entries may be gone except those of other channels."""
     node = RelayNode()
     idle = add_channel(node, "idle")
@@ -123,7 +123,7 @@ def test_an_idle_channel_is_not_written_again_and_not_read_again() -> None:
     assert same(again.channels[1].state, idle.relay.state)
 
 
-def test_commands_of_a_channel_that_is_not_there_change_nothing() -> None:
+def test_commands_for_an_unknown_channel_are_ignored() -> None:
     """Every member ignores them, whatever it was told before."""
     node = RelayNode()
     before = node.relay.state.digest()
@@ -136,7 +136,7 @@ def test_commands_of_a_channel_that_is_not_there_change_nothing() -> None:
     assert node.relay.state.digest() == alone_state.digest() != before
 
 
-def test_cluster_commands_belong_to_no_channel() -> None:
+def test_named_channel_state_ignores_cluster_wide_commands() -> None:
     """A named channel's state ignores such commands. Only its listeners are its own."""
     node = RelayNode()
     named = add_channel(node, "one")
@@ -155,7 +155,9 @@ def test_cluster_commands_belong_to_no_channel() -> None:
     ("number", "name"),
     [(1, "one"), (2, "one"), (3, "two"), (2, "Two"), (2, ""), (2, "a" * 33), (2, "-a"), (0, "two")],
 )
-def test_a_channel_that_cannot_be_added_is_ignored(number: int, name: str) -> None:
+def test_adding_a_channel_with_a_taken_or_invalid_name_or_number_is_ignored(
+    number: int, name: str
+) -> None:
     """A name or number that is taken or invalid changes nothing."""
     node = RelayNode()
     add_channel(node, "one")
@@ -172,7 +174,7 @@ def test_the_number_of_channels_is_limited() -> None:
     assert len(node.relay.state.channels) == len(node.machine.named) == CHANNELS_MAX
 
 
-def test_an_older_program_refuses_commands_and_states_of_channels() -> None:
+def test_channel_commands_and_state_records_require_format_version_3() -> None:
     """Both have version 3, and what was written without channels has the same version as before."""
     node = RelayNode()
     node.hold(binlog(1, range(1, 3)))
@@ -205,7 +207,7 @@ def description(node: RelayNode) -> bytes:
     return file.events[0].data
 
 
-def test_a_cut_purges_stored_events_but_keeps_the_executed_set_and_resume_point() -> None:
+def test_purging_an_open_binlog_keeps_the_executed_gtids_and_resume_point() -> None:
     """Executed set, session and resume point stay, and the purged set becomes the executed one."""
     node, quiet = quiet_and_busy()
     state = quiet.relay.state
@@ -225,7 +227,7 @@ def test_a_cut_purges_stored_events_but_keeps_the_executed_set_and_resume_point(
     assert node.database.others[1].files == {}
 
 
-def test_a_cut_is_ignored_after_a_newer_batch_or_inside_an_open_transaction() -> None:
+def test_open_binlog_purge_is_ignored_after_a_newer_batch_or_mid_transaction() -> None:
     """A batch has come since the cut was proposed, or a transaction is open."""
     _, quiet = quiet_and_busy()
     state = quiet.relay.state
@@ -248,7 +250,7 @@ def test_a_cut_is_ignored_after_a_newer_batch_or_inside_an_open_transaction() ->
     assert state.files[0].cut_position == position
 
 
-async def test_a_cut_at_a_mark_keeps_the_events_after_the_mark() -> None:
+async def test_open_binlog_purge_at_a_marked_position_keeps_later_events() -> None:
     """Replicas that have what came before the mark continue in the file; others get error 1236."""
     node, quiet = quiet_and_busy()
     end = quiet.relay.state.visible.position
@@ -274,7 +276,7 @@ async def test_a_cut_at_a_mark_keeps_the_events_after_the_mark() -> None:
         assert fit.stored[1:] == [event.data for event in events]
 
 
-async def test_a_connector_opens_a_cut_file_but_never_skips_its_beginning_unasked() -> None:
+async def test_cdc_connector_can_open_a_partly_purged_binlog_but_never_skips_silently() -> None:
     """Flink CDC's `earliest-offset` names no file; `timestamp` needs each file's first event."""
     _, quiet = quiet_and_busy()
     state = quiet.relay.state
@@ -295,7 +297,7 @@ async def test_a_connector_opens_a_cut_file_but_never_skips_its_beginning_unaske
         assert not other.raw
 
 
-def test_a_mark_is_forgotten_with_its_file() -> None:
+def test_purge_mark_survives_a_restart_and_is_cleared_with_its_binlog_file() -> None:
     """Until then it is kept, also over a restart."""
     node, quiet = quiet_and_busy()
     cut(quiet, mark=True)
@@ -311,7 +313,7 @@ def test_a_mark_is_forgotten_with_its_file() -> None:
 
 
 @pytest.mark.parametrize("cuts", [1, 2])
-async def test_replicas_that_are_up_to_date_survive_a_cut_and_others_get_1236(cuts: int) -> None:
+async def test_open_binlog_purge_sends_error_1236_only_to_lagging_replicas(cuts: int) -> None:
     """By set and by position, waiting or connecting. The error names the missing set. Also after a
     second cut, before which nothing came.
     """
@@ -347,7 +349,7 @@ async def test_replicas_that_are_up_to_date_survive_a_cut_and_others_get_1236(cu
         assert stored == [begun_with, *rest]
 
 
-async def test_a_dump_that_starts_right_after_a_cut_waits_for_new_events() -> None:
+async def test_dump_started_right_after_an_open_binlog_purge_waits_for_new_events() -> None:
     """Nothing of the file is held then, but nothing is missing either."""
     _, quiet = quiet_and_busy()
     end = quiet.relay.state.visible.position
@@ -360,7 +362,7 @@ async def test_a_dump_that_starts_right_after_a_cut_waits_for_new_events() -> No
         assert len(empty.stored) == 1
 
 
-async def test_a_dump_that_was_behind_when_it_was_cut_ends_with_1236() -> None:
+async def test_lagging_dump_ends_with_error_1236_when_the_open_binlog_is_purged() -> None:
     """It is told no position that it does not have, even if nothing follows."""
     _, quiet = quiet_and_busy()
 

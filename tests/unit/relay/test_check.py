@@ -40,7 +40,7 @@ def change(path, write):
         database.close()
 
 
-def test_the_check_passes_on_a_members_own_data_and_changes_nothing(member):
+def test_state_check_passes_on_intact_member_data_without_modifying_files(member):
     """The check starts at the beginning of the log and changes nothing."""
     before = {path: path.read_bytes() for path in member.rglob("*") if path.is_file()}
 

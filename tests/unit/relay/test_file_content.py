@@ -26,7 +26,7 @@ def two_files() -> tuple[BinlogFile, BinlogFile]:
     return first, second
 
 
-async def test_each_byte_of_a_file_is_read_by_its_offset() -> None:
+async def test_read_chunk_returns_the_source_binlog_bytes_for_any_range() -> None:
     """Any range is that of the source's file, however the file was cut into batches."""
     files = two_files()
     node = RelayNode()
@@ -44,7 +44,7 @@ async def test_each_byte_of_a_file_is_read_by_its_offset() -> None:
             assert chunk.closed == (file is files[0])
 
 
-async def test_an_event_of_several_packets_is_put_together() -> None:
+async def test_read_chunk_reassembles_an_event_that_spans_several_packets() -> None:
     """Its packets may be in several batches, and a read may begin inside any of them."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     file.transaction(1)
@@ -61,7 +61,7 @@ async def test_an_event_of_several_packets_is_put_together() -> None:
             assert chunk.data == whole[start : start + size]
 
 
-async def test_a_large_event_is_not_read_up_to_the_requested_offset() -> None:
+async def test_read_chunk_skips_batches_of_a_large_event_before_the_requested_offset() -> None:
     """Batches that lie inside an event are skipped by their rows."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     file.transaction(1, (5 * PACKET_MAX,))
@@ -96,7 +96,7 @@ async def test_a_partly_stored_file_is_read_as_contiguous_bytes() -> None:
     assert position_at(row, packets[1].event.end - 1) == packets[1].event.end - 1
 
 
-async def test_an_open_transaction_is_no_part_of_the_file() -> None:
+async def test_read_chunk_excludes_an_unfinished_transaction() -> None:
     """A file ends at the visible end, even in the middle of a batch."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     file.transaction(1)
@@ -110,7 +110,7 @@ async def test_an_open_transaction_is_no_part_of_the_file() -> None:
     assert chunk.data == FILE_MAGIC + file.bytes(end=end)
 
 
-async def test_missing_content_has_distinct_errors() -> None:
+async def test_read_chunk_distinguishes_unknown_file_offset_past_end_and_purged_file() -> None:
     """An unknown file, an offset after the end, and a purged file have different answers."""
     first, second = two_files()
     node = RelayNode()

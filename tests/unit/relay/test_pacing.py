@@ -42,7 +42,9 @@ def semi_sync() -> Pacing:
     return pacing
 
 
-async def test_readers_share_a_part_of_the_time_while_commits_wait(autojump_clock) -> None:
+async def test_log_readers_share_a_limited_time_slice_while_semi_sync_commits_wait(
+    autojump_clock,
+) -> None:
     counts = await parts_read(semi_sync(), readers=10, growth=400)
     assert sum(counts) == pytest.approx(
         1 / (PAUSE_TO_WORK_RATIO * PART * LOOP_SECONDS_PER_BYTE), rel=0.1
@@ -51,7 +53,9 @@ async def test_readers_share_a_part_of_the_time_while_commits_wait(autojump_cloc
 
 
 @pytest.mark.parametrize(("pacing", "growth"), [(Pacing, 400), (semi_sync, 0)])
-async def test_readers_run_freely_if_no_commit_waits(autojump_clock, pacing, growth: int) -> None:
+async def test_log_readers_are_not_throttled_when_no_commit_waits(
+    autojump_clock, pacing, growth: int
+) -> None:
     assert min(await parts_read(pacing(), readers=10, growth=growth)) > 990
 
 

@@ -137,7 +137,7 @@ def test_a_crash_between_two_writes_of_an_apply_leaves_a_consistent_state(writes
     assert (database.rows, database.files) == (node.database.rows, node.database.files)
 
 
-async def test_every_entry_counts_as_applied() -> None:
+async def test_applied_index_advances_for_empty_conf_change_and_garbage_entries() -> None:
     """An entry of a new leader, a membership change, and data that is no command."""
     node = RelayNode()
     members = Members(cluster_id=7, index=2)
@@ -163,7 +163,7 @@ async def test_every_entry_counts_as_applied() -> None:
 
 
 @pytest.mark.parametrize("does_postponed", [True, False])
-def test_work_for_a_file_with_a_large_set_is_postponed(
+def test_binlog_rotation_with_a_large_gtid_set_defers_work_and_survives_a_crash(
     monkeypatch: pytest.MonkeyPatch, does_postponed: bool
 ) -> None:
     """The node does it in turns of their own. A crash before that loses nothing."""
@@ -191,7 +191,9 @@ def test_work_for_a_file_with_a_large_set_is_postponed(
         assert node.relay.state.digest() == before
 
 
-async def test_a_checkpoint_is_made_by_bytes_too(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_checkpoint_is_written_when_applied_bytes_reach_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """So a restart never reads more of the log than that."""
     monkeypatch.setattr(relay_module, "CHECKPOINT_BYTES", 1000)
     node = RelayNode()
@@ -208,7 +210,7 @@ async def test_a_checkpoint_is_made_by_bytes_too(monkeypatch: pytest.MonkeyPatch
     assert min(behind) == 0
 
 
-def test_applied_batches_are_counted_in_bytes() -> None:
+def test_relay_bytes_metric_counts_only_applied_event_batches() -> None:
     """Each node counts the packets that it applies; other entries do not count."""
     node = RelayNode()
     packets = packets_of(binlog(1).events)
@@ -221,7 +223,7 @@ def test_applied_batches_are_counted_in_bytes() -> None:
     )
 
 
-async def test_a_node_with_inconsistent_stores_does_not_start() -> None:
+async def test_startup_fails_when_state_database_and_raft_log_do_not_match() -> None:
     """The error names the database and both indexes."""
     node = RelayNode()
     node.hold(binlog(3), size=4)
@@ -252,7 +254,7 @@ async def test_startup_reads_only_entries_after_the_checkpoint() -> None:
 
 
 @pytest.mark.parametrize(("intervals", "is_heavy"), [(10, False), (10_000, True)])
-def test_an_entry_that_begins_a_file_weighs_as_much_as_the_executed_set(
+def test_apply_cost_of_a_binlogs_first_entry_grows_with_the_executed_gtid_set(
     intervals: int, is_heavy: bool
 ) -> None:
     """So that few such entries are applied in one turn of the event loop."""
@@ -295,7 +297,7 @@ async def test_every_waiting_reader_is_woken_when_the_visible_end_moves() -> Non
     assert set(seen) == {11}
 
 
-async def test_an_open_transaction_wakes_nobody() -> None:
+async def test_unfinished_transaction_does_not_wake_waiting_readers() -> None:
     """Only a new visible end wakes readers."""
     node = RelayNode()
     file = binlog(2)
@@ -373,7 +375,7 @@ async def test_concurrent_readers_of_a_batch_share_one_read() -> None:
     assert node.log.reads == 1
 
 
-async def test_a_purge_during_a_search_is_no_failure() -> None:
+async def test_position_lookup_tolerates_a_concurrent_purge() -> None:
     """The row in which a large event begins may be gone when the search gets to it."""
     node, file = RelayNode(), binlog(1, size=17 << 20)
     node.hold(file, size=5)
@@ -385,7 +387,7 @@ async def test_a_purge_during_a_search_is_no_failure() -> None:
     assert await node.relay.find_row(row, event.start) is None
 
 
-async def test_shared_batches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_shared_batch_cache_is_limited_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """They are bounded by bytes, and one large entry does not push out the others."""
     monkeypatch.setattr(channel_log, "SHARED_BYTES", 10_000)
     node = RelayNode()
@@ -432,7 +434,7 @@ def test_entries_applied_together_across_a_gap_leave_no_rows_from_before_the_gap
     assert again.state.digest() == alone.digest()
 
 
-async def test_reading_purged_data_names_the_cause() -> None:
+async def test_reading_a_purged_batch_raises_an_error_naming_the_log_entry() -> None:
     """The reader gets an error that names the cause."""
     node = RelayNode()
     node.hold(binlog(30), size=4)
@@ -442,7 +444,7 @@ async def test_reading_purged_data_names_the_cause() -> None:
         await node.relay.read_batch(Row(3, node.database.rows[3]))
 
 
-async def test_a_reader_that_is_cancelled_does_not_leave_the_others_waiting() -> None:
+async def test_cancelled_batch_read_is_taken_over_by_another_waiting_reader() -> None:
     """Another reader takes over."""
     node = RelayNode()
     node.hold(binlog(5), size=4)

@@ -38,7 +38,7 @@ def test_the_size_of_a_batch_includes_its_parsed_metadata() -> None:
     assert batch.size >= len(batch.data) + batch.meta.ByteSize() > 3 * len(previous.encode())
 
 
-def test_every_event_has_its_position() -> None:
+def test_batch_maps_packets_to_binlog_positions_and_back() -> None:
     """Each of these positions gives the packet again; other positions have none."""
     file = file_of(1, 2)
     file.transaction(3, sizes=[17 << 20, 5])
@@ -100,7 +100,7 @@ def test_a_batch_is_split_into_whole_transactions_to_send_and_to_skip() -> None:
     assert batch.cut(0, 10, gtids("a:2-4"), skipping=False) == [(0, 6, True), (6, 10, False)]
 
 
-def test_runs_of_several_sources_are_told_apart() -> None:
+def test_batch_gtid_filtering_distinguishes_source_uuids() -> None:
     """The numbers alone do not identify a transaction."""
     file = file_of(1, 2)
     file.uuid = UUID_B

@@ -132,7 +132,7 @@ def test_unusable_snapshots_are_refused_before_installation():
         snapshots.check(snapshot_of(record.SerializeToString()))
 
 
-async def test_an_installed_state_is_served(autojump_clock):
+async def test_snapshot_install_clears_cached_state_and_wakes_waiting_readers(autojump_clock):
     """Nothing of the old state remains in memory, and waiting readers look again."""
     node = RelayNode(in_memory=100)
     node.hold(*files(2))

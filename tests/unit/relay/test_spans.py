@@ -219,7 +219,9 @@ def test_every_reader_of_mariadb_gets_the_same(groups, pick: int) -> None:
 
 
 @pytest.mark.parametrize("is_abandoned", [False, True])
-async def test_a_transaction_that_begins_in_a_small_entry_stays_whole(is_abandoned: bool) -> None:
+async def test_span_indexing_keeps_a_transaction_that_starts_in_a_small_entry_whole(
+    is_abandoned: bool,
+) -> None:
     """The entry has a whole transaction before it, and follows others that can be joined."""
     node = RelayNode()
     feed = Committing(node)
@@ -257,7 +259,7 @@ async def noted(node: RelayNode) -> RelayNode:
     return node
 
 
-async def test_a_dump_reads_once_for_each_span() -> None:
+async def test_dump_reads_the_log_once_per_indexed_span() -> None:
     node = await noted(RelayNode())
     node.log.reads = 0
     replica = await node.dump(by_gtid())
@@ -288,7 +290,7 @@ async def test_a_search_reads_only_spans_that_may_match(criteria, expected) -> N
     assert node.log.reads <= len(expected) + 2  # the newest entries have no note
 
 
-async def test_names_match_in_any_case_of_any_alphabet() -> None:
+async def test_span_index_matches_non_ascii_table_names_case_insensitively() -> None:
     """With `lower_case_table_names`, statements have a name as typed, and rows in lower case."""
     node, file = RelayNode(), shop(30)
     changes.run(file, 31, "ALTER TABLE Заказы DROP COLUMN a")
@@ -316,7 +318,7 @@ def disk(tmp_path: Path):
     node.close()
 
 
-async def test_wrong_notes_change_nothing() -> None:
+async def test_lost_or_corrupt_span_layouts_do_not_change_dump_output() -> None:
     """Layouts that are lost, damaged, or of another place."""
     node = await noted(RelayNode())
     layouts = node.database.layouts
@@ -327,7 +329,7 @@ async def test_wrong_notes_change_nothing() -> None:
     assert b"".join((await node.dump(by_gtid())).stored) == shop().bytes()
 
 
-async def test_damage_in_a_span_is_named_and_never_sent(disk: DiskNode) -> None:
+async def test_corrupt_entry_in_a_span_raises_and_is_never_sent_to_replicas(disk: DiskNode) -> None:
     await noted(disk)
     event = next(each for each in shop().events if each.gtid == (UUID_A, "", 50))
     for path in disk.directory.glob("0*.segment"):
@@ -341,7 +343,7 @@ async def test_damage_in_a_span_is_named_and_never_sent(disk: DiskNode) -> None:
     assert (await here(disk, by_gtid("a:1-70"))).finished
 
 
-async def test_notes_go_on_after_damage() -> None:
+async def test_span_indexing_continues_past_a_corrupt_log_entry() -> None:
     node = RelayNode()
     hold_as_committed(node, shop())
     read = node.log.read
@@ -360,7 +362,9 @@ async def test_notes_go_on_after_damage() -> None:
 
 
 @pytest.mark.parametrize("level", [0, 1])
-async def test_the_notes_of_a_sealed_log_show_no_names(tmp_path: Path, level: int) -> None:
+async def test_span_index_of_an_encrypted_log_does_not_expose_table_names(
+    tmp_path: Path, level: int
+) -> None:
     key = RestKey.of(ClusterSecret.of(bytes(32)))
     node = DiskNode(tmp_path, at_rest=AtRest(level=level, key=key))
     try:
@@ -379,7 +383,9 @@ def all_bytes(directory: Path) -> bytes:
     return b"".join(each.read_bytes() for each in directory.rglob("*") if each.is_file())
 
 
-async def test_notes_stay_sealed_while_the_log_has_sealed_entries(tmp_path: Path) -> None:
+async def test_span_index_stays_encrypted_while_the_log_has_encrypted_entries(
+    tmp_path: Path,
+) -> None:
     key = RestKey.of(ClusterSecret.of(bytes(32)))
     node = DiskNode(tmp_path, at_rest=AtRest(key=key))
     hold_as_committed(node, shop())
@@ -393,7 +399,7 @@ async def test_notes_stay_sealed_while_the_log_has_sealed_entries(tmp_path: Path
         store.abandon()
 
 
-async def test_notes_keep_no_text_of_a_statement() -> None:
+async def test_span_index_stores_no_statement_text() -> None:
     node, file = RelayNode(), shop(20)
     changes.run(file, 21, "CREATE USER app IDENTIFIED BY 's3cret'")
     changes.run(file, 22, "DROP TABLE t")
@@ -404,7 +410,7 @@ async def test_notes_keep_no_text_of_a_statement() -> None:
     assert numbers(await found(node.relay, text="BY 'S3CRET'")) == [21]
 
 
-async def test_a_cut_before_a_reader_comes_to_the_file_is_an_error() -> None:
+async def test_filtered_log_scan_raises_if_its_next_binlog_file_was_purged() -> None:
     node, second = RelayNode(), new_file(2, 100)
     changes.change(second, 101, [("delete", "shop.users", 1)])
     hold_as_committed(node, shop(), second)
@@ -422,14 +428,14 @@ async def test_a_span_covers_a_limited_number_of_log_entries(monkeypatch) -> Non
     assert max(it.last_index - it.first_index for it in node.database.notes.values()) < 5
 
 
-async def test_nothing_is_noted_on_a_full_disk() -> None:
+async def test_span_index_is_not_written_on_a_full_disk() -> None:
     node = RelayNode()
     hold_as_committed(node, shop())
     await note_all(noter_of(node, may_write=lambda: False))
     assert not node.database.notes
 
 
-async def test_span_notes_are_deleted_with_their_entries(tmp_path: Path) -> None:
+async def test_span_index_records_are_deleted_on_purge_and_channel_removal(tmp_path: Path) -> None:
     """In a purge, and with a removed channel."""
     database = StateStore.open(tmp_path)
     try:

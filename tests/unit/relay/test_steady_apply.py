@@ -274,7 +274,7 @@ def data_of(command: Command, packets: bytes) -> bytes:
     return pack("<I", len(body)) + body + packets
 
 
-def test_each_field_is_checked_as_on_the_general_path() -> None:
+def test_fast_apply_path_validates_each_batch_field_like_the_general_path() -> None:
     for name, change in CHANGES.items():
         twins, command, packets = before_a_batch()
         change(command.event_batch)
@@ -313,7 +313,7 @@ def test_any_bytes_leave_the_same_state(batches, damage, kept) -> None:
         assert_same(twins, twins.steady)
 
 
-def test_anything_but_the_next_batch_is_left_to_the_general_path() -> None:
+def test_fast_apply_path_accepts_only_the_next_event_batch() -> None:
     twins, command, packets = before_a_batch()
     machine, entry = twins.steady.machine, twins.steady.entry(data_of(command, packets))
     for version in (0, COMMAND_VERSION + 1):
@@ -338,7 +338,7 @@ def test_a_batch_that_a_snapshot_contains_is_not_applied_again() -> None:
     assert_same(twins, twins.steady)
 
 
-def test_the_last_gtid_number_is_not_exceeded() -> None:
+def test_fast_and_general_apply_paths_agree_at_the_maximum_gtid_number() -> None:
     twins, command, packets = before_a_batch()
     for node in (twins, twins.steady):
         node.relay.state.executed.add(UUID_A, "", 2, GTID_NUMBER_MAX - 1)
@@ -371,7 +371,7 @@ def test_the_steady_path_writes_checkpoints_as_often_as_the_general_path(
     assert 5 < twins.steady.taken < 10
 
 
-def test_a_checkpoint_has_the_channels_that_only_the_steady_path_changed() -> None:
+def test_checkpoint_includes_channels_changed_only_by_the_fast_apply_path() -> None:
     twins = Twins()
     feed = at_the_end(add_channel(twins, "east"))
     add_channel(twins, "west")
@@ -468,7 +468,7 @@ async def test_batches_that_are_applied_together_are_sent_in_one_buffer() -> Non
         assert transactions_in(replica) == missing(feed, replica.request.gtid_set)
 
 
-async def test_a_dump_that_is_served_alone_needs_neither_disk_nor_database() -> None:
+async def test_individually_served_dump_gets_new_events_without_disk_or_database_reads() -> None:
     node, replica = SteadyNode(), waiting()
     feed, replica.sends_at_once = at_the_end(node), False
     async with sending(node) as attach:
@@ -481,7 +481,7 @@ async def test_a_dump_that_is_served_alone_needs_neither_disk_nor_database() -> 
         assert (node.taken, node.log.reads, node.database.reads) == (1, *reads)
 
 
-async def test_a_rotate_after_a_transaction_is_left_to_each_dump() -> None:
+async def test_rotate_event_is_sent_by_each_dump_instead_of_the_shared_sender() -> None:
     """Its session has to know that the file has ended, and under which name the next is served."""
     node, replica = SteadyNode(), waiting()
     feed = at_the_end(node)

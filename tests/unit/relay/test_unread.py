@@ -131,7 +131,7 @@ def test_batches_with_matching_sequence_ids_are_sent_straight_from_the_file(node
     assert replica.progress.file_bytes_sent == unread(node) > len(copied.raw) // 2
 
 
-def test_events_without_checksums_are_always_verified(node: DiskNode) -> None:
+def test_binlog_without_checksums_is_never_sent_with_sendfile(node: DiskNode) -> None:
     file = BinlogFile("binlog.000001", UUID_A, GtidSet(), crc=False)
     for number in range(1, 100):
         file.transaction(number, (10,))
@@ -305,7 +305,7 @@ def stored(file: BinlogFile, known: str) -> bytes:
     return description + b"".join(events)
 
 
-def test_unchecked_entries_are_read_before_they_are_sent(node: DiskNode) -> None:
+def test_log_entries_are_verified_by_a_read_before_their_first_sendfile(node: DiskNode) -> None:
     """Only the first dump reads it, and nothing of a damaged entry is sent."""
     hold(node, binlog(1, range(1, 200)), first=2, batch=50)
     hold(node, binlog(2, range(200, 210)), first=2, batch=50)
@@ -328,7 +328,7 @@ def test_unchecked_entries_are_read_before_they_are_sent(node: DiskNode) -> None
         trio.run(sent, node, by_gtid())
 
 
-def test_where_files_cannot_be_sent_everything_comes_through_memory(node: DiskNode) -> None:
+def test_dump_falls_back_to_buffered_sends_when_sendfile_is_unsupported(node: DiskNode) -> None:
     """The same bytes arrive, and each dump tries it only once."""
     hold(node, binlog(1, range(1, 200)), first=2, batch=50)
     hold(node, binlog(2, range(200, 210)), first=2, batch=50)
@@ -343,7 +343,7 @@ def test_where_files_cannot_be_sent_everything_comes_through_memory(node: DiskNo
     assert refused.asked == 1
 
 
-def test_an_open_transaction_is_not_sent_with_its_batch(node: DiskNode) -> None:
+def test_sendfile_never_sends_an_unfinished_or_abandoned_transaction(node: DiskNode) -> None:
     """Neither while it is open nor after it was abandoned. Once it has ended, its batch is sent
     unread.
     """

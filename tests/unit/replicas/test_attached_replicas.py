@@ -129,7 +129,7 @@ async def test_a_dump_ends_with_an_eof_or_error_packet_with_the_next_sequence_id
         assert (await client.error()).code == 1236
 
 
-async def test_the_same_replica_replaces_its_older_dump(listener: Listener) -> None:
+async def test_reconnecting_replica_ends_its_older_dump_with_error_1236(listener: Listener) -> None:
     """The older one is told why in a packet with the next number; the newer one is served."""
     async with listener.replica() as older, listener.client() as newer:
         await dump(newer)
@@ -179,7 +179,7 @@ async def test_replica_status_shows_position_last_gtid_and_bytes_sent(listener: 
     assert metrics.value("kingbus_dump_bytes_total") - before > visible.position
 
 
-async def test_a_client_that_leaves_is_noticed(listener: Listener) -> None:
+async def test_idle_replica_disconnect_removes_its_connection(listener: Listener) -> None:
     """At the end of the log, where nothing is sent that could fail."""
     async with listener.replica():
         pass

@@ -87,7 +87,7 @@ def digest_of(server: BinlogServer) -> bytes | None:
     return server.users.account("repl", server.users.find("repl", "127.0.0.1")).fast_digest
 
 
-async def test_a_second_login_takes_the_fast_path() -> None:
+async def test_second_login_uses_caching_sha2_fast_authentication() -> None:
     """The first one is checked against the verifier, and remembered until the password changes."""
     async with serving() as server:
         assert digest_of(server) is None
@@ -107,7 +107,7 @@ def test_a_cached_password_digest_is_ignored_after_the_password_changes() -> Non
     assert stored_user(new_user("repl", PASSWORD, native=False)).fast_digest is None
 
 
-async def test_a_first_login_needs_neither_tls_nor_the_servers_key() -> None:
+async def test_first_caching_sha2_login_needs_neither_tls_nor_the_rsa_public_key() -> None:
     """As a replica of MySQL 8 comes with default settings, also to a node that just started."""
     async with serving() as server:
         server.set_users([stored_user(new_user("repl", PASSWORD))])
@@ -136,7 +136,7 @@ async def test_a_login_with_a_wrong_password_user_or_database_is_refused(
         assert PASSWORD not in str(caught.value)
 
 
-async def test_failed_logins_are_slowed(autojump_clock) -> None:
+async def test_login_delay_grows_with_consecutive_failures_from_one_host(autojump_clock) -> None:
     """The more failures in a row from one host, the later the answer; a right login ends it, and
     waits as long, so that no answer tells nothing.
     """
@@ -152,7 +152,9 @@ async def test_failed_logins_are_slowed(autojump_clock) -> None:
 
 
 @pytest.mark.parametrize("user", ["root", "repl", "nobody"])
-async def test_wrong_logins_that_hang_up_are_slowed(autojump_clock, user: str) -> None:
+async def test_login_delay_applies_to_clients_that_disconnect_after_failed_fast_auth(
+    autojump_clock, user: str
+) -> None:
     """The request for the full password already tells that the scramble was wrong."""
     async with serving() as server:
         waits = []
@@ -173,7 +175,7 @@ async def test_wrong_logins_that_hang_up_are_slowed(autojump_clock, user: str) -
         assert waits == [0, 0, 0, 0, 0.25, 0.5, 1]
 
 
-async def test_a_full_login_is_counted_once_and_only_if_wrong() -> None:
+async def test_full_auth_counts_as_one_failed_login_only_if_the_password_is_wrong() -> None:
     """A user without a digest is asked for the right password in full, too."""
     async with serving() as server:
         with structlog.testing.capture_logs() as lines:
@@ -185,7 +187,7 @@ async def test_a_full_login_is_counted_once_and_only_if_wrong() -> None:
         assert [line["event"] for line in lines].count("a login was refused") == 1
 
 
-async def test_a_failed_handshake_is_logged(tmp_path: Path) -> None:
+async def test_failed_tls_handshake_is_logged_with_the_openssl_reason(tmp_path: Path) -> None:
     """With OpenSSL's reason, since the client often shows none."""
     context = read_pair(*issue(tmp_path)).server_context()
     async with serving(ssl_context=context) as server, await connect(server) as client:
@@ -200,7 +202,9 @@ async def test_a_failed_handshake_is_logged(tmp_path: Path) -> None:
         assert ("a client's TLS handshake failed", "HTTP_REQUEST") in told
 
 
-async def test_a_silent_client_is_disconnected(autojump_clock) -> None:
+async def test_client_that_does_not_log_in_is_disconnected_after_ten_seconds(
+    autojump_clock,
+) -> None:
     """After ten seconds without a login the connection is closed."""
     async with serving() as server, await connect(server) as client:
         await client.payload()
@@ -212,7 +216,7 @@ async def test_a_silent_client_is_disconnected(autojump_clock) -> None:
 
 
 @pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"])
-async def test_an_unfinished_handshake_is_dropped(
+async def test_unfinished_tls_handshake_is_dropped_at_the_login_timeout(
     autojump_clock: object, tmp_path: Path, sent: bytes
 ) -> None:
     """Within the time for the login, silent or halfway; others log in meanwhile."""
@@ -230,7 +234,7 @@ async def test_an_unfinished_handshake_is_dropped(
         await until(lambda: not len(server.connections))
 
 
-async def test_garbage_gets_one_error_and_harms_nobody() -> None:
+async def test_non_mysql_client_gets_one_error_and_other_connections_continue() -> None:
     """A client that speaks something else is told once; the others go on."""
     async with serving() as server, await replica(server) as other:
         async with await connect(server) as client:
@@ -256,7 +260,7 @@ async def test_a_client_can_log_in_over_tls(tmp_path: Path) -> None:
         assert await trio.to_thread.run_sync(lambda: login(server, ssl_disabled=True))
 
 
-async def test_a_client_is_told_whether_it_came_through_tls(tmp_path: Path) -> None:
+async def test_ssl_status_variables_show_whether_the_connection_uses_tls(tmp_path: Path) -> None:
     """By the status values that it asks for, and whether it could have."""
     certificate_file, key_file = certificate(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -295,7 +299,9 @@ async def test_every_login_method_works_over_tls(tmp_path: Path, plugin: str) ->
             await begin_dump(client)
 
 
-async def test_a_client_may_check_the_certificate_by_its_password(tmp_path: Path) -> None:
+async def test_mariadb_client_can_verify_the_tls_certificate_through_its_password(
+    tmp_path: Path,
+) -> None:
     """As MariaDB's clients do from 11.4 on; without TLS there is nothing to be told."""
     certificate_file, key_file = certificate(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -375,7 +381,7 @@ ZLIB, ZSTD = Capability.COMPRESS, Capability.ZSTD_COMPRESSION_ALGORITHM
 
 @pytest.mark.parametrize("wanted", [ZLIB, ZSTD, ZLIB | ZSTD])
 @pytest.mark.parametrize("inside_tls", [False, True])
-async def test_statements_and_dumps_are_compressed(
+async def test_compressed_protocol_carries_statements_and_binlog_dumps(
     tmp_path: Path, wanted: Capability, inside_tls: bool
 ) -> None:
     """Behind the login everything travels in frames; the packets in them are what they would be."""
@@ -404,7 +410,7 @@ async def test_statements_and_dumps_are_compressed(
         assert server.dumper.requests[0].non_blocking
 
 
-async def test_a_compressed_dump_is_ended_with_its_error() -> None:
+async def test_error_ending_a_compressed_dump_has_the_next_sequence_number() -> None:
     """What the client says meanwhile moves no number; the error carries on those of the dump."""
     async with serving() as server, await connect(server) as client, await replica(server) as other:
         assert await client.login("repl", PASSWORD, flags=FLAGS | ZLIB) == OK
@@ -474,7 +480,7 @@ async def test_an_invalid_compressed_frame_gets_one_error() -> None:
 # Commands --------------------------------------------------------------------------------------
 
 
-async def test_an_error_leaves_the_connection_open() -> None:
+async def test_statement_or_command_error_leaves_the_connection_usable() -> None:
     """Unknown statements and commands are errors; then the next one is answered."""
     async with serving() as server, await replica(server) as client:
         for payload, code in (
@@ -504,7 +510,7 @@ def execute(number: int) -> bytes:
     return b"\x17" + number.to_bytes(4, "little") + b"\0\x01\0\0\0"
 
 
-async def test_a_prepared_statement_is_answered_in_binary() -> None:
+async def test_prepared_statement_returns_binary_protocol_rows_until_closed() -> None:
     """As often as it is executed, until it is closed, which nobody answers."""
     async with serving() as server, await replica(server) as client:
         await client.send(b"\x16SELECT 'ab', NULL, 300, -2, NOW(), UNIX_TIMESTAMP()")
@@ -572,7 +578,7 @@ async def test_prepared_statements_per_connection_are_limited() -> None:
         statements.prepare(long)
 
 
-async def test_notes_are_counted_in_the_answer() -> None:
+async def test_ok_packet_warning_count_includes_notes() -> None:
     """So that a prompt says that there are some."""
     async with serving() as server, await replica(server, "root") as client:
         noted = bytes.fromhex("00000002000100")
@@ -619,7 +625,9 @@ async def test_the_dump_request_carries_all_the_clients_parameters() -> None:
 
 
 @pytest.mark.parametrize(("flags", "server_id"), [(1, 71), (0, 0)])
-async def test_a_non_blocking_dump_ends(flags: int, server_id: int) -> None:
+async def test_non_blocking_dump_ends_with_eof_and_closes_the_connection(
+    flags: int, server_id: int
+) -> None:
     """With the flag, or without a server id: EOF after the last event, then the close."""
     payload = encode_dump(
         BinlogDump(file="b", position=120, flags=DumpFlag(flags), server_id=server_id)
@@ -633,7 +641,7 @@ async def test_a_non_blocking_dump_ends(flags: int, server_id: int) -> None:
     assert (request.kind, request.gtid_set, request.non_blocking) == ("position", None, True)
 
 
-async def test_mariadb_means_something_else_by_the_heartbeat_flag() -> None:
+async def test_heartbeat_v2_dump_flag_is_ignored_for_mariadb_clients() -> None:
     """Its clients do not know the second form of heartbeats, though they set the bit."""
     async with serving() as server, await replica(server, uuid="") as client:
         await client.execute("SET @mariadb_slave_capability=4")
@@ -641,7 +649,7 @@ async def test_mariadb_means_something_else_by_the_heartbeat_flag() -> None:
         assert not server.dumper.requests[0].heartbeat_v2_accepted
 
 
-async def test_a_mariadb_replica_is_served_from_its_position() -> None:
+async def test_mariadb_dump_starts_at_the_gtid_position_ignoring_file_and_offset() -> None:
     """File and position of the command do not count beside it; no other form of dump is known."""
     properties = MemorySource(flavor="mariadb", version="10.11.19-MariaDB-log")
     async with serving(properties=properties) as server:
@@ -665,7 +673,7 @@ async def test_a_mariadb_replica_is_served_from_its_position() -> None:
                 assert (await client.error()).code == 1236
 
 
-def test_old_replicas_can_read_the_version_in_the_greeting_of_mariadb() -> None:
+def test_greeting_version_has_the_5_5_5_prefix_only_for_mariadb_10() -> None:
     """MariaDB 10 says so itself; from 11 on, and for MySQL, the version stands alone."""
     assert greeting_version("10.11.19-MariaDB-log") == "5.5.5-10.11.19-MariaDB-log"
     assert greeting_version("11.4.2-MariaDB") == "11.4.2-MariaDB"
@@ -712,7 +720,7 @@ async def test_a_failed_dump_affects_only_its_replica(failure: Exception, code: 
         assert [each.refusal for each in server.take_left()] == ["other" if code == 1236 else ""]
 
 
-async def test_a_client_that_leaves_ends_its_dump() -> None:
+async def test_client_disconnect_ends_its_dump_immediately() -> None:
     """It is noticed at once, not at the next event."""
     async with serving() as server:
         async with await replica(server) as client:
@@ -769,7 +777,7 @@ async def test_the_same_replica_replaces_its_older_dump(
         assert len(server.replicas()) == (1 if replaced else 2)
 
 
-async def test_a_replaced_dump_is_told_where_it_began() -> None:
+async def test_error_for_a_replaced_dump_names_its_start_file_and_position() -> None:
     """By file and position, as it had asked."""
     async with serving() as server, await replica(server) as first, await replica(server) as second:
         await begin_dump(first, dump_position("binlog.000002", 158))
@@ -778,7 +786,7 @@ async def test_a_replaced_dump_is_told_where_it_began() -> None:
         assert began in (await first.error()).message
 
 
-async def test_the_status_says_whether_autocommit_is_on() -> None:
+async def test_ok_and_eof_status_flags_reflect_autocommit() -> None:
     """In OK, in both EOFs of a result, and in the EOF that ends a dump; a reset turns it on."""
     off, on = bytes(7), OK
     async with serving() as server, await replica(server) as client:
@@ -847,7 +855,7 @@ async def test_an_administrator_can_kill_a_dump_but_another_user_cannot() -> Non
         assert server.properties.administration.noted == [(f"{kill} ('repl' from 127.0.0.1)", "")]
 
 
-async def test_a_reader_that_has_not_registered_has_no_port_to_dial() -> None:
+async def test_unregistered_dump_client_is_listed_with_port_zero() -> None:
     async with serving() as server, await replica(server) as client:
         await begin_dump(client)
         await until(server.replicas)
@@ -916,7 +924,7 @@ async def test_semi_sync_is_used_when_the_replica_requests_it_and_the_relay_offe
     assert f'replica="{REPLICA}"' not in metrics.exposition().decode()
 
 
-async def test_each_channel_measures_its_own_replicas_that_acknowledge() -> None:
+async def test_semi_sync_replica_metrics_are_tracked_per_channel() -> None:
     """A replica of two channels is there twice by the same uuid: what it has of each is shown, the
     number is of all together, and what ends at one listener ends nothing at the other."""
     name, clients = "second", "kingbus_dump_semi_sync_clients"
@@ -948,7 +956,7 @@ async def test_each_channel_measures_its_own_replicas_that_acknowledge() -> None
         assert (metrics.value(clients) - before, measured()) == (0, (False, False))
 
 
-async def test_semi_sync_that_is_not_offered_is_not_served() -> None:
+async def test_replica_semi_sync_request_is_ignored_when_the_relay_does_not_offer_it() -> None:
     """As with a source without the plugin: the variable may be set, and has no effect."""
     async with serving() as server, await replica(server) as client:
         assert (await client.execute("SET @rpl_semi_sync_replica = 1")) == OK
@@ -994,7 +1002,7 @@ async def test_a_client_that_stops_reading_cannot_delay_the_end_of_its_dump(auto
         assert not len(server.connections)
 
 
-async def test_the_listener_stops_and_starts() -> None:
+async def test_listener_stop_closes_clients_and_restart_reuses_the_address() -> None:
     """Stopping tells idle clients and closes dumps; it can start again, at the same place."""
     async with serving() as server, await replica(server) as idle, await replica(server) as dumping:
         await begin_dump(dumping)
@@ -1022,7 +1030,7 @@ async def test_changing_the_listen_address_leaves_connections_open() -> None:
         await (await connect(server)).stream.aclose()
 
 
-async def test_an_address_in_use_changes_nothing() -> None:
+async def test_moving_the_listener_to_an_address_in_use_fails_and_keeps_the_old_address() -> None:
     """The error names it, and the old place is still served."""
     async with serving() as server:
         [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
@@ -1049,7 +1057,9 @@ async def test_a_password_change_affects_only_new_logins() -> None:
 
 
 @pytest.mark.parametrize("channel", [1, 63, 64, 1000])
-def test_a_channel_of_any_number_has_thread_ids(channel: int) -> None:
+def test_thread_ids_of_any_channel_fit_32_bits_and_avoid_the_default_channel_range(
+    channel: int,
+) -> None:
     """They fit 32 bits, and are not those of connections that the default channel hands over."""
     first = first_thread_id(channel)
     assert first_thread_id(1) <= first < first + (1 << THREAD_ID_BITS) <= 1 << 32
@@ -1078,7 +1088,7 @@ def recovering(name: str = "recovery-1", channel: int = 0) -> ServerUser:
     return stored_user(user)
 
 
-async def test_the_user_of_a_recovery_is_shown_the_log_as_it_was() -> None:
+async def test_recovery_user_sees_the_binlog_only_up_to_the_recovery_end_point() -> None:
     """In answers and in dumps; nobody at the source waits for its acknowledgements."""
     async with serving(properties=MemorySource(semi_sync=True)) as server:
         server.set_users([*USERS, recovering()])
@@ -1115,7 +1125,7 @@ async def test_a_restored_server_does_not_end_the_dump_of_the_server_it_was_copi
                 await until(lambda: len(server.replicas()) == 2)
 
 
-async def test_a_recovery_applies_to_one_channel_only() -> None:
+async def test_recovery_user_can_log_in_only_on_its_own_channel() -> None:
     """Also of the default one: the port of another would show other files."""
     async with serving(channel=1) as server:
         server.set_users([recovering(), recovering("recovery-2", channel=1)])
@@ -1124,7 +1134,7 @@ async def test_a_recovery_applies_to_one_channel_only() -> None:
                 assert (await client.login(user, PASSWORD))[0] == code
 
 
-async def test_a_replica_that_left_is_reported_once_more() -> None:
+async def test_disconnected_replica_is_included_in_one_more_retention_report() -> None:
     """Whoever asks every few seconds learns of replicas that stayed for a moment."""
     async with serving() as server:
         async with await replica(server) as client:
@@ -1139,7 +1149,7 @@ async def test_a_replica_that_left_is_reported_once_more() -> None:
         assert server.take_left() == []
 
 
-async def test_a_one_time_reader_is_not_remembered_as_a_replica() -> None:
+async def test_non_blocking_dump_client_is_not_tracked_for_binlog_retention() -> None:
     """Like `mysqlbinlog`: no file is kept for it."""
     async with serving() as server:
         async with await replica(server) as client:

@@ -61,7 +61,7 @@ async def test_a_silent_client_of_another_channel_is_evicted_for_a_new_connectio
     assert named.enter("10.1.0.1") is not None
 
 
-async def test_one_address_cannot_fill_the_node_through_two_ports() -> None:
+async def test_per_address_connection_limit_applies_across_channel_ports() -> None:
     """Its three quarters apply to the sum too."""
     limiters = ChannelLimiters(PortLimits.within(1024))
     fill(limiters.of("shop"), "10.1.0.1")

@@ -20,7 +20,7 @@ class CountingSource(MemorySource):
         return self.files
 
 
-def test_replicas_that_read_the_same_file_are_measured_together() -> None:
+def test_lag_of_replicas_on_the_same_binlog_file_is_computed_together() -> None:
     """Status and metrics are made on the event loop, and the leader's heartbeats wait for them."""
     source = CountingSource(files=FILES)
     registry = ConnectionRegistry(source)

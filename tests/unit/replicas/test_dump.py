@@ -50,7 +50,7 @@ def two_files() -> tuple[RelayNode, BinlogFile, BinlogFile]:
     return node, first, second
 
 
-async def test_from_the_start_everything_is_sent_as_the_source_sends_it() -> None:
+async def test_dump_from_the_start_sends_binlog_files_byte_for_byte_like_the_source() -> None:
     """ROTATE, FORMAT_DESCRIPTION and the rest of each file, byte for byte."""
     node, first, second = two_files()
 
@@ -161,7 +161,7 @@ async def test_a_position_inside_an_event_is_refused_after_the_format_descriptio
     assert replica.progress.next_sequence == 3
 
 
-async def test_a_replica_that_lacks_purged_transactions_is_told_which() -> None:
+async def test_error_1236_names_the_purged_gtids_that_the_replica_lacks() -> None:
     """Text A names the replica's set and the missing one."""
     node, _, _ = two_files()
     node.command(Command(purge=Purge(first_index=len(node.log.entries) - 1)))
@@ -248,7 +248,7 @@ async def test_a_heartbeat_covers_a_skipped_range_at_the_end_of_the_log() -> Non
     ]
 
 
-async def test_events_that_follow_a_skipped_transaction_are_skipped_too() -> None:
+async def test_gtid_dump_also_skips_a_stop_event_after_a_skipped_transaction() -> None:
     """A Stop event too, as a source does; the heartbeat comes before the next file's ROTATE."""
     node = RelayNode()
     first, second = binlog(1, range(1, 3)), binlog(2, range(3, 4), "a:1-2")
@@ -281,7 +281,7 @@ async def test_whole_batches_are_skipped_without_being_read() -> None:
     assert node.log.reads == 2
 
 
-async def test_anonymous_transactions_are_in_no_set() -> None:
+async def test_gtid_dump_never_skips_anonymous_transactions() -> None:
     """Nobody has them already, so batches of them are sent whatever the replica knows."""
     node = RelayNode()
     file = binlog(1, range(1, 2))
@@ -333,7 +333,7 @@ async def test_a_gtid_dump_of_a_log_without_gtids_is_refused() -> None:
 # -- checksums ------------------------------------------------------------------------------
 
 
-async def test_a_client_that_announced_none_gets_all_but_the_first_rotate_with_checksums() -> None:
+async def test_checksum_none_strips_the_checksum_only_from_the_first_rotate_event() -> None:
     """Nothing is stripped."""
     node, _, _ = two_files()
 
@@ -377,7 +377,9 @@ async def test_a_log_without_checksums_is_sent_without_checksums() -> None:
 # -- waiting, heartbeats ----------------------------------------------------------------------
 
 
-async def test_a_blocking_dump_follows_the_log(autojump_clock: trio.testing.MockClock) -> None:
+async def test_blocking_dump_streams_new_transactions_as_they_complete(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     """What becomes visible is sent at once, whole transactions only."""
     node = RelayNode(in_memory=100)
     file = binlog(1, range(1, 4))
@@ -437,7 +439,7 @@ async def test_events_that_arrive_between_reading_and_waiting_are_sent() -> None
         assert b"".join(replica.stored) == file.bytes()
 
 
-async def test_an_abandoned_transaction_is_never_seen() -> None:
+async def test_dump_never_sends_a_transaction_abandoned_by_the_source_session() -> None:
     """A dump that stands in the very batch goes on with what the next session brings."""
     node = RelayNode()
     file = binlog(1, range(1, 4))
@@ -455,7 +457,9 @@ async def test_an_abandoned_transaction_is_never_seen() -> None:
         assert b"".join(replica.stored) == file.bytes()
 
 
-async def test_heartbeats_keep_the_period(autojump_clock: trio.testing.MockClock) -> None:
+async def test_heartbeats_are_sent_one_period_after_the_last_packet(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     """Counted from the last packet sent, with the last ROTATE's name and the end position."""
     node = RelayNode()
     file = binlog(1, range(1, 3))
@@ -479,7 +483,7 @@ async def test_heartbeats_keep_the_period(autojump_clock: trio.testing.MockClock
     assert [at - begun for at in replica.sent_at[-4:]] == [2.5, 5.0, 6.0, 8.5]
 
 
-async def test_without_a_period_there_is_no_heartbeat(
+async def test_dump_without_a_heartbeat_period_sends_no_heartbeats(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """Silence was asked for."""
@@ -565,7 +569,7 @@ async def test_heartbeats_past_4_gib_carry_the_full_position_or_are_not_sent(
     )
 
 
-async def test_behind_a_rotate_a_heartbeat_names_the_next_file(
+async def test_heartbeat_after_a_rotate_event_names_the_next_binlog_file(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """A real source never stands there; a replica compares with the last ROTATE it got."""
@@ -603,7 +607,7 @@ async def test_a_dump_of_an_empty_log_waits_for_the_first_file(
     [("", True), ("a:2-3", True), ("a:1", False), ("a:1-3", True), ("b:1", True)],
 )
 @pytest.mark.parametrize("size", [2, 5, 1 << 30])
-async def test_a_format_description_signals_a_restart_once(
+async def test_format_description_created_flag_is_cleared_for_a_replica_resuming_mid_file(
     known: str, size: int, created: bool
 ) -> None:
     """Not who has the file's first transaction: a replica would drop its temporary tables."""
@@ -625,7 +629,7 @@ async def test_a_format_description_signals_a_restart_once(
     assert later == ([second.events[0].data] if file is first else [])
 
 
-async def test_skipping_many_transactions_does_not_make_the_connection_look_dead(
+async def test_heartbeats_continue_while_a_dump_skips_many_transactions(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """While nothing is sent heartbeats keep coming, also when there is much to pass over."""
@@ -689,7 +693,7 @@ async def test_a_replica_ahead_of_a_lagging_node_waits_for_it(
     assert replica.progress.position == file.end
 
 
-async def test_a_replica_that_is_really_ahead_is_refused_at_once(
+async def test_replica_ahead_of_the_whole_cluster_is_refused_without_waiting(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """When this node has all that the cluster has, waiting is of no use."""
@@ -736,7 +740,7 @@ async def test_a_waiting_dump_starts_when_the_missing_entry_arrives(
 # -- names, gaps, purge -------------------------------------------------------------------------
 
 
-async def test_files_of_another_epoch_have_names_of_their_own() -> None:
+async def test_rotate_events_rename_binlogs_of_a_new_source_that_reuses_file_names() -> None:
     """In artificial ROTATEs and in the stored ones, which is all that differs from the source."""
     node, first, second = two_files()
     node.session(epoch=2, uuid=UUID_B)
@@ -770,7 +774,7 @@ async def test_files_of_another_epoch_have_names_of_their_own() -> None:
     assert b"".join(late.stored).replace(event, stored) == wanted
 
 
-async def test_a_file_is_asked_for_by_its_served_name() -> None:
+async def test_dump_by_position_accepts_an_epoch_prefixed_binlog_name() -> None:
     """The newest of that name, which is the only one."""
     node, _, _ = two_files()
     node.session(epoch=2, uuid=UUID_B)
@@ -876,7 +880,7 @@ def renamed_with_gap() -> tuple[RelayNode, BinlogFile]:
     return node, file
 
 
-async def test_a_position_counted_under_an_earlier_version_is_served() -> None:
+async def test_dump_accepts_a_position_summed_from_event_lengths_under_an_older_version() -> None:
     """It stands where the lengths of what it got end, in a file that only a relay calls so."""
     node, file = renamed_with_gap()
     name = "e2-" + file.name
@@ -905,7 +909,7 @@ async def test_the_error_for_a_position_in_a_gap_suggests_the_corrected_position
     assert f"followed the relay up to there is at {position + gap}" in refusal.message
 
 
-async def test_a_replica_that_counts_lengths_is_moved_before_anything_follows_a_gap() -> None:
+async def test_length_summing_replica_gets_a_corrected_position_before_events_after_a_gap() -> None:
     """It may leave then, and come back; the next file's ROTATE tells it of a gap at the end."""
     node = RelayNode()
     file = binlog(1, range(1, 5))
@@ -933,7 +937,7 @@ async def test_a_position_inside_a_gap_is_refused() -> None:
         assert b"".join(replica.stored[1:]) == b"".join(e.data for e in file.events[10:])
 
 
-async def test_a_gap_at_the_end_is_announced_before_anything_follows_it() -> None:
+async def test_position_gap_at_the_log_end_is_announced_before_the_next_event_arrives() -> None:
     """The transaction behind it is still open, or was abandoned."""
     node = RelayNode()
     file = binlog(1, range(1, 5))
@@ -953,7 +957,9 @@ async def test_a_gap_at_the_end_is_announced_before_anything_follows_it() -> Non
     assert b"".join(replica.stored) == b"".join(e.data for e in file.events[:2] + file.events[10:])
 
 
-async def test_a_gap_at_the_end_of_a_closed_file_is_announced_before_the_next() -> None:
+async def test_position_gap_at_the_end_of_a_closed_binlog_is_announced_before_the_next_file() -> (
+    None
+):
     """The receiver died there, and came back when the source had another file."""
     node = RelayNode()
     file = binlog(1, range(1, 5))
@@ -978,7 +984,7 @@ async def test_a_gap_at_the_end_of_a_closed_file_is_announced_before_the_next() 
 
 
 @pytest.mark.parametrize("kept", [2, 3])
-async def test_a_dump_inside_a_purged_file_ends(kept: int) -> None:
+async def test_dump_ends_instead_of_skipping_ahead_when_its_binlog_is_purged(kept: int) -> None:
     """It never goes on silently in a later one."""
     node, _, _ = two_files()
     third = binlog(3, range(6, 7), "a:1-5")
@@ -1073,7 +1079,7 @@ async def test_events_of_16_mib_go_out_in_the_packets_they_came_in(size: int) ->
     assert b"".join(resumed.stored[1:]) == b"".join(event.data for event in file.events[9:])
 
 
-async def test_a_slow_replica_slows_only_itself() -> None:
+async def test_stalled_replica_does_not_block_other_dumps() -> None:
     """Another dump of the same log ends while it stands."""
     node, first, second = two_files()
     stalled = trio.Event()
@@ -1096,7 +1102,7 @@ async def test_a_slow_replica_slows_only_itself() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_small_batches_go_out_together() -> None:
+async def test_dump_coalesces_small_batches_into_few_sends() -> None:
     """A log of single transactions does not cost a send each."""
     node = RelayNode()
     file = binlog(1, range(1, 1001))
@@ -1109,7 +1115,7 @@ async def test_small_batches_go_out_together() -> None:
     assert max(replica.sizes) <= 64 << 10
 
 
-async def test_a_large_batch_goes_out_in_slices() -> None:
+async def test_dump_sends_a_large_batch_in_bounded_slices() -> None:
     """What a dump copies at once is bounded, whatever an entry holds."""
     node = RelayNode()
     file = binlog(1, range(1, 2))
@@ -1166,7 +1172,7 @@ async def test_a_heartbeat_never_interrupts_an_event(monkeypatch: pytest.MonkeyP
     assert b"".join(replica.stored) == file.bytes()
 
 
-async def test_an_event_of_two_packets_inside_a_batch_has_a_position() -> None:
+async def test_dump_can_start_at_or_around_a_two_packet_event_inside_a_batch() -> None:
     """And so have the events around it."""
     node = RelayNode()
     file = binlog(1, range(1, 2))
@@ -1236,7 +1242,7 @@ async def test_a_semi_sync_replica_gets_the_same_events_with_semi_sync_headers()
 @pytest.mark.parametrize("events", [1, 40])
 @pytest.mark.parametrize("room", [7, 1 << 30])
 @pytest.mark.parametrize("period", [0, 30])
-async def test_the_end_of_the_log_is_acknowledged_four_times_a_second(
+async def test_semi_sync_ack_for_the_log_end_is_requested_before_the_heartbeat_is_due(
     events: int, room: int, period: int, autojump_clock: object
 ) -> None:
     """One heartbeat asks for the last transaction, long before it is due."""

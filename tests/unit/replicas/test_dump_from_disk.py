@@ -68,7 +68,7 @@ async def test_a_socket_receives_the_same_bytes_as_an_in_memory_sink(tmp_path: P
 
 
 @pytest.mark.parametrize("form", [AtRest(level=1), AtRest(level=1, key=KEY)])
-async def test_compressed_and_encrypted_entries_are_decoded_first(
+async def test_dump_decodes_compressed_and_encrypted_entries_instead_of_using_sendfile(
     tmp_path: Path, form: AtRest
 ) -> None:
     """Nothing of it is sent unread."""
@@ -107,7 +107,7 @@ async def test_committed_events_reach_attached_replicas(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("start", [2, 100])
-async def test_large_batches_are_sent_from_the_files(tmp_path: Path, start: int) -> None:
+async def test_dump_sends_large_batches_with_sendfile(tmp_path: Path, start: int) -> None:
     """In phase or brought into it; the bytes are the same each time."""
     async with dumping(tmp_path) as (node, dumper):
         file = binlog(1, range(1, 121), size=90_000)
@@ -220,7 +220,7 @@ async def test_an_installed_snapshot_ends_dumps(tmp_path: Path) -> None:
         assert b"".join(again.stored) == fresh.bytes()
 
 
-async def test_a_dump_that_is_ended_leaves_whole_packets(tmp_path: Path) -> None:
+async def test_cancelled_dump_stops_at_a_packet_boundary(tmp_path: Path) -> None:
     """And says with which number the next one goes on, so that an error can follow."""
     async with dumping(tmp_path) as (node, dumper):
         hold(node, bytes_=20_000)
@@ -245,7 +245,7 @@ async def test_a_client_that_stops_reading_cannot_delay_the_end_of_its_dump(tmp_
         assert (await dumped(dumper, by_gtid("a:1-55"))).finished
 
 
-async def test_a_client_that_leaves_ends_its_dump_only(tmp_path: Path) -> None:
+async def test_client_disconnect_does_not_affect_other_dumps(tmp_path: Path) -> None:
     """Whether or not the node has noticed it yet."""
     async with dumping(tmp_path) as (node, dumper):
         hold(node)

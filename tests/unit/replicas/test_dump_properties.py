@@ -193,7 +193,7 @@ def test_a_restarted_node_serves_the_same(
 
 
 @pytest.mark.parametrize("recent", [1, 3])
-def test_rows_evicted_from_memory_are_served_the_same(
+def test_dump_output_is_the_same_for_batch_rows_from_cache_and_database(
     recent: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether a row comes from memory or from the database makes no difference."""

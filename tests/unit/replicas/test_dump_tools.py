@@ -19,7 +19,7 @@ def test_a_dump_tool_that_identifies_itself_is_told_that_this_is_a_relay(name: s
 
 
 @pytest.mark.parametrize("name", ["mysqlbinlog", "mysqld", "mysql", "mysqlsh", "mysqldumpslow", ""])
-def test_readers_of_the_log_are_never_refused(name: str) -> None:
+def test_binlog_readers_and_interactive_clients_are_not_refused_as_dump_tools(name: str) -> None:
     """Nor people at a prompt."""
     assert refusal({"program_name": name}) is None
     assert refusal({}) is None

@@ -121,7 +121,9 @@ async def test_a_replica_ahead_is_refused_only_on_proof_that_the_source_lacks_it
         assert code_of(replica) == code and not replica.raw
 
 
-async def test_a_non_blocking_client_is_not_kept_waiting(autojump_clock: object) -> None:
+async def test_non_blocking_client_ahead_of_the_relay_gets_error_1105_instead_of_waiting(
+    autojump_clock: object,
+) -> None:
     scene = Scene(having("a:3"))
     async with scene.attached(scene.request("gtid")) as replica:
         await trio.sleep(2 * PATIENCE)
@@ -215,7 +217,7 @@ async def test_waiting_replicas_share_their_queries_to_the_source(autojump_clock
 
 
 @pytest.mark.parametrize("ending", ["replaced", "writable", "no new file"])
-async def test_a_former_primary_waits_for_the_change_of_source(
+async def test_former_primary_attached_as_replica_waits_until_the_relay_changes_source(
     ending: str, autojump_clock: object
 ) -> None:
     scene = Scene(having(""))

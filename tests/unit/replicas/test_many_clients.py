@@ -4,7 +4,7 @@ from kingbus.net.connection_limits import ConnectionLimiter, Limits
 from tests.support.replicas.binlog_server import OK, connect, replica, serving
 
 
-async def test_idle_unauthenticated_clients_lock_nobody_out() -> None:
+async def test_oldest_unauthenticated_connection_is_evicted_at_the_connection_limit() -> None:
     """Who has said nothing for the longest makes room; who is logged in stays, and then it is
     1040 in the form that a client knows before the greeting.
     """

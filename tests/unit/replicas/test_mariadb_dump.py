@@ -96,7 +96,7 @@ async def test_a_dump_by_gtid_skips_transactions_that_the_replica_has(number: in
     assert not [kind for kind in replica.kinds if kind.startswith("beat")]
 
 
-async def test_each_domain_is_left_out_up_to_its_own_end() -> None:
+async def test_mariadb_dump_skips_transactions_per_domain_up_to_the_replica_position() -> None:
     """A replica may be far in one domain and know nothing of another."""
     file = MariaDBFile().begin()
     file.insert(1, domain=0).insert(1, domain=7).insert(2, domain=0, server=2).insert(2, domain=7)
@@ -110,7 +110,7 @@ async def test_each_domain_is_left_out_up_to_its_own_end() -> None:
 
 @pytest.mark.parametrize("until", [{}, {"until": Position.parse("0-1-7")}])
 @pytest.mark.parametrize("last", range(1, 8))
-async def test_a_frozen_log_is_served_like_a_source_that_ends_at_that_point(
+async def test_dump_limited_to_a_recovery_end_point_matches_a_source_ending_there(
     last: int, until: dict[str, Position]
 ) -> None:
     """A replica is told the same; a position that comes later is not reached."""
@@ -130,7 +130,7 @@ async def test_a_frozen_log_is_served_like_a_source_that_ends_at_that_point(
         assert replica.finished == expected.finished == (last == 7 and bool(until))
 
 
-async def test_a_transaction_after_the_end_is_not_counted_in_its_row() -> None:
+async def test_batch_row_at_a_recovery_end_point_excludes_later_gtid_domains() -> None:
     """The row with the end says what it has up to there, and so names no later domain."""
     file = MariaDBFile().begin().insert(1).insert(2)
     end = LogEnd(ordinal=1, file=FILE, position=file.position, executed=GtidSet.parse("0-1-2"))
@@ -224,7 +224,7 @@ def two_domains(*, server: int = 1, first: int = 1) -> tuple[MariaDBFile, int]:
 
 
 @pytest.mark.parametrize("batch_bytes", [300, 16 << 20])
-async def test_the_gtids_before_each_position_are_known(
+async def test_binlog_gtid_pos_is_computed_for_every_binlog_position(
     batch_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As a source knows them, for a replica by position that is switched to GTIDs later."""
@@ -307,7 +307,7 @@ async def test_a_replica_waits_for_a_domain_that_only_the_source_has(
     assert [int.from_bytes(event[27:31], "little") for event in gtids] == [0, 0, 5]
 
 
-async def test_a_replica_that_ignores_duplicates_may_be_ahead() -> None:
+async def test_gtid_ignore_duplicates_lets_a_replica_be_ahead_of_the_relay() -> None:
     """It got there by another way; it gets what follows, once that is here."""
     file = MariaDBFile().begin()
     for number in range(1, 4):
@@ -428,7 +428,7 @@ async def test_replicas_of_all_versions_are_served_together(step: int) -> None:
 @pytest.mark.parametrize("size", [0xFFFFFF - 1, 0xFFFFFF + 9, 2 * 0xFFFFFF - 1])
 @pytest.mark.parametrize("batch_bytes", [300, 16 << 20])
 @pytest.mark.parametrize("capability", [0, 4])
-async def test_a_large_annotation_is_left_out_in_all_its_packets(
+async def test_multi_packet_annotate_rows_event_is_omitted_entirely(
     size: int, batch_bytes: int, capability: int
 ) -> None:
     """A statement of 16 MiB has an event as large, which lies in several entries."""
@@ -448,7 +448,7 @@ async def test_a_large_annotation_is_left_out_in_all_its_packets(
         assert max(map(len, replica.events)) < 1000
 
 
-async def test_a_client_of_mysql_gets_begin_for_a_gtid() -> None:
+async def test_mariadb_gtid_events_are_replaced_with_begin_for_mysql_clients() -> None:
     """So that it finds transactions where it knows them; a heartbeat is of the first form."""
     file = some_of_everything()
     request = by_position(FILE, heartbeat_v2_accepted=True)

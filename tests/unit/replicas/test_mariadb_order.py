@@ -235,7 +235,7 @@ async def test_an_accepted_gap_may_end_below_the_highest_number() -> None:
     assert mariadb_position(node.relay.state.resume_point()) == "0-1-4"
 
 
-async def test_a_position_from_before_the_start_is_no_hole() -> None:
+async def test_mariadb_gtid_position_from_before_the_relay_start_is_refused() -> None:
     """The relay began at 0-1-8, which came after 0-2-10; that server writes again later."""
     file = MariaDBFile().begin([(0, 2, 10), (0, 1, 8)]).insert(9).insert(11, server=2)
     node = holding(file, start="0-1-8")

@@ -89,7 +89,9 @@ class Members:
         nursery.cancel_scope.cancel()
 
 
-async def test_members_know_each_others_replicas(autojump_clock: trio.abc.Clock) -> None:
+async def test_members_exchange_their_lists_of_attached_replicas(
+    autojump_clock: trio.abc.Clock,
+) -> None:
     """By channel; what a member told is forgotten when it is gone, and nothing is said twice."""
     members = Members(2)
     first, second = members.running.values()
@@ -113,7 +115,9 @@ async def test_members_know_each_others_replicas(autojump_clock: trio.abc.Clock)
             assert second.replicas(1, 3) is None
 
 
-async def test_a_report_without_a_reply_is_corrected(autojump_clock: trio.abc.Clock) -> None:
+async def test_replica_list_report_is_corrected_after_an_unanswered_call(
+    autojump_clock: trio.abc.Clock,
+) -> None:
     """It has arrived, and the replica leaves again: all is as in the last report with a reply."""
     members = Members(2)
     _, second = members.running.values()
@@ -136,7 +140,7 @@ async def test_a_report_without_a_reply_is_corrected(autojump_clock: trio.abc.Cl
             assert second.replicas(1, 0) == ()
 
 
-async def test_a_listener_that_closes_sends_its_replicas_away(
+async def test_closing_listener_announces_draining_and_waits_for_replicas_to_move(
     autojump_clock: trio.abc.Clock,
 ) -> None:
     """All members know it at once; it waits for them, but not for ever and not in vain."""
@@ -194,7 +198,7 @@ async def test_a_member_is_drained_before_it_is_removed(autojump_clock: trio.abc
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}", b'{"replicas": {"x": []}, "leaving": []}'])
-async def test_an_unrecognized_report_changes_nothing(body: bytes) -> None:
+async def test_malformed_member_report_raises_and_changes_no_state(body: bytes) -> None:
     """Whoever sends it is told that the call failed."""
     member = Members(2).running[1]
     with pytest.raises((ValueError, KeyError, TypeError, AttributeError)):

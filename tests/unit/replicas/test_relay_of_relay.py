@@ -93,7 +93,7 @@ def test_a_relay_of_a_relay_holds_the_same(
     assert visible_bytes(relay) == held
 
 
-def test_an_upstream_batch_command_is_what_the_receiver_proposes() -> None:
+def test_chained_relay_batch_command_carries_the_upstream_packets_unchanged() -> None:
     """The entry holds the packets behind the meta, so that what was ingested is what is served."""
     feed = history([("commit", [5]), ("send", 100)])
     relay = RelayNode()

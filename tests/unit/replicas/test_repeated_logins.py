@@ -57,13 +57,17 @@ async def test_repeated_logins_of_a_tool_delay_no_other_client(
         assert await attempt(server, PASSWORD, program="mysqld") == (OK, 0)
 
 
-async def test_an_answer_without_delay_says_nothing_about_the_password(autojump_clock) -> None:
+async def test_undelayed_repeated_login_gets_the_same_reply_for_right_and_wrong_password(
+    autojump_clock,
+) -> None:
     async with serving() as server:
         await attempt(server, "wrong")
         assert await attempt(server, PASSWORD) == await attempt(server, "another")
 
 
-async def test_guesses_under_a_tools_name_are_slowed(autojump_clock) -> None:
+async def test_password_guesses_using_a_tools_program_name_get_growing_delays(
+    autojump_clock,
+) -> None:
     """Only a new process has its password checked, and repetitions do not reset the count."""
     async with serving() as server:
         delays = []
@@ -74,7 +78,9 @@ async def test_guesses_under_a_tools_name_are_slowed(autojump_clock) -> None:
         assert delays == GROWING_DELAYS
 
 
-async def test_other_programs_may_correct_their_password(autojump_clock) -> None:
+async def test_mysqld_client_can_retry_with_the_right_password_after_the_login_delay(
+    autojump_clock,
+) -> None:
     async with serving() as server:
         delays = [(await attempt(server, "wrong", program="mysqld"))[1] for _ in GROWING_DELAYS]
         assert delays == GROWING_DELAYS

@@ -66,7 +66,9 @@ async def test_a_replica_with_the_sources_server_id_is_refused_at_once(
 
 
 @pytest.mark.parametrize("more", [{"is_server": False}, {"server_id": SERVER_ID + 1}])
-async def test_programs_and_other_servers_are_served(more: dict[str, Any]) -> None:
+async def test_cdc_clients_and_servers_with_a_different_server_id_may_dump(
+    more: dict[str, Any],
+) -> None:
     """A CDC client may have any server id, since it skips nothing."""
     node, file = held()
 
@@ -132,7 +134,9 @@ class Identity:
 
 
 @pytest.mark.parametrize(("state", "is_served"), [("running", False), ("connecting", True)])
-async def test_a_copy_of_the_source_is_refused(state: str, *, is_served: bool) -> None:
+async def test_replica_with_the_sources_server_uuid_is_refused_unless_the_source_is_down(
+    state: str, *, is_served: bool
+) -> None:
     """A copied auto.cnf. If the source is away, it is the source itself that came back."""
     node, _ = held()
     request = by_gtid("a:1-3", **a_server(replica_uuid=A, server_id=13))
@@ -153,14 +157,16 @@ async def test_a_copy_of_the_source_is_refused(state: str, *, is_served: bool) -
         ({}, False),
     ],
 )
-def test_servers_are_known_by_their_attributes(
+def test_replica_servers_are_recognized_by_connection_attributes(
     attributes: dict[str, str], *, expected: bool
 ) -> None:
     assert is_server(attributes) is expected
 
 
 @pytest.mark.parametrize(("program", "name"), [(False, "mariadb-server-1"), (True, "server id 1")])
-def test_a_program_is_not_taken_for_the_source(*, program: bool, name: str) -> None:
+def test_binlog_client_with_the_sources_server_id_is_not_mistaken_for_the_source(
+    *, program: bool, name: str
+) -> None:
     """MariaDB has no uuids, and `mariadb-binlog --stop-never` has server id 1, as many sources do.
     The relay would no longer pull from a source that seems to be its replica."""
     connections = ConnectionRegistry(MemorySource(flavor="mariadb"))

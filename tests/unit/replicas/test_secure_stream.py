@@ -54,7 +54,7 @@ async def read(client: trio.SSLStream, count: int) -> bytes:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_small_buffer_leaves_at_once(
+async def test_tls_sink_sends_a_small_buffer_without_yielding_to_the_event_loop(
     version: ssl.TLSVersion, connected: Callable[..., object]
 ) -> None:
     """Without a turn of the event loop, and the client can read all of it."""
@@ -94,7 +94,7 @@ async def test_bytes_that_do_not_fit_a_full_socket_are_sent_later_in_order(
 
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("says_so", [False, True])
-async def test_a_client_that_leaves_ends_the_stream(
+async def test_tls_stream_ends_on_client_close_with_or_without_close_notify(
     version: ssl.TLSVersion, connected: Callable[..., object], *, says_so: bool
 ) -> None:
     """Whether it takes leave, as TLS asks, or just closes, as MySQL's clients do."""
@@ -132,7 +132,7 @@ class InFile:
 
 
 @pytest.mark.parametrize("is_cached", [True, False])
-async def test_packets_of_a_file_are_encrypted(
+async def test_send_file_over_tls_delivers_exactly_the_files_packets(
     connected: Callable[..., object], tmp_path: Path, *, is_cached: bool
 ) -> None:
     """All of them and nothing else, in several pieces."""
@@ -146,7 +146,7 @@ async def test_packets_of_a_file_are_encrypted(
         assert await read(client, 3) == b"end"
 
 
-async def test_a_file_that_ends_early_breaks_the_sink(
+async def test_tls_send_of_a_truncated_file_raises_and_marks_the_sink_broken(
     connected: Callable[..., object], tmp_path: Path
 ) -> None:
     """No error packet may follow, because the replica may have half a packet."""
@@ -158,7 +158,9 @@ async def test_a_file_that_ends_early_breaks_the_sink(
         assert sink.is_broken
 
 
-async def test_a_client_that_is_gone_breaks_the_sink(connected: Callable[..., object]) -> None:
+async def test_tls_send_to_a_disconnected_client_raises_and_marks_the_sink_broken(
+    connected: Callable[..., object],
+) -> None:
     """The rest of the buffer tells."""
     async with connected(ssl.TLSVersion.TLSv1_3) as (sink, client):
         await client.aclose()

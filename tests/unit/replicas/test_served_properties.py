@@ -48,7 +48,9 @@ def properties_of(node: RelayNode) -> ServedProperties:
         ("position", "ON", "ON_PERMISSIVE"),
     ],
 )
-async def test_replicas_are_told_a_gtid_mode_that_fits(mode: str, said: str, answered: str) -> None:
+async def test_gtid_mode_reported_to_replicas_follows_the_relays_source_mode(
+    mode: str, said: str, answered: str
+) -> None:
     """A replica compares it with its own, and ON promises dumps by set, which a relay that goes by
     positions does not give."""
     node = RelayNode()
@@ -91,7 +93,7 @@ async def test_gtids_in_the_newest_file_update_gtid_mode_before_the_source_is_qu
     assert properties.gtid_mode == "ON_PERMISSIVE"
 
 
-async def test_a_frozen_view_of_the_log_has_one_end() -> None:
+async def test_recovery_view_reports_the_same_end_for_files_gtid_sets_and_events() -> None:
     """Files, sets and events, by every way to ask; the rest is as the server is now."""
     node = RelayNode()
     first, second, third = (binlog(n, range(3 * n - 2, 3 * n + 1)) for n in (1, 2, 3))

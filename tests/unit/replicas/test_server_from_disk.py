@@ -68,7 +68,7 @@ async def events(client: RawClient, count: int = EVENTS) -> None:
         assert (await client.payload())[:1] == b"\0"
 
 
-async def test_a_dump_ends_as_the_node_ends_it(tmp_path: Path) -> None:
+async def test_dump_from_disk_ends_with_an_eof_or_error_packet(tmp_path: Path) -> None:
     """EOF for a non-blocking one, numbered on; errors before the first event come as ever."""
     async with serving(tmp_path) as (server, _):
         async with client_of(server) as client:
@@ -81,7 +81,7 @@ async def test_a_dump_ends_as_the_node_ends_it(tmp_path: Path) -> None:
             assert (await client.error()).code == 1236
 
 
-async def test_the_same_replica_replaces_its_older_dump(tmp_path: Path) -> None:
+async def test_reconnecting_replica_ends_its_older_dump_with_error_1236(tmp_path: Path) -> None:
     """The older one is told why in a packet with the next number; the newer one is served."""
     async with serving(tmp_path) as (server, _), client_of(server) as older:
         await dump(older)
@@ -130,7 +130,7 @@ async def test_the_status_shows_the_details_of_an_attached_replica(tmp_path: Pat
     assert metrics.value("kingbus_dump_bytes_total") - before > visible.position
 
 
-async def test_a_client_that_leaves_is_noticed(tmp_path: Path) -> None:
+async def test_idle_replica_disconnect_removes_its_connection(tmp_path: Path) -> None:
     """At the end of the log, where nothing is sent that could fail."""
     async with serving(tmp_path) as (server, _):
         async with client_of(server) as client:

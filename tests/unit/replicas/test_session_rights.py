@@ -64,7 +64,7 @@ async def test_a_session_ends_when_its_credentials_are_no_longer_valid(
         assert await is_closed(client)
 
 
-async def test_the_same_password_stored_again_interrupts_nobody() -> None:
+async def test_setting_the_same_password_again_keeps_existing_sessions_open() -> None:
     """Its salt is new, and that is all that is."""
     async with serving() as server:
         server.set_users([stored_user(new_user("reader", PASSWORD, ()))])

@@ -120,7 +120,7 @@ def facts(replica: Replica) -> tuple[object, ...]:
 
 
 @pytest.mark.parametrize("sizes", [(5, 70), (5,) * 40], ids=["few packets", "many"])
-async def test_replicas_at_the_end_are_sent_new_bytes_together(sizes) -> None:
+async def test_shared_sender_delivers_new_events_to_all_caught_up_replicas(sizes) -> None:
     """Each with its own sequence numbers; counters and positions as if it were alone."""
     feed, many = one_transaction(), [Together(waiting()) for _ in range(300)]
     for number, replica in enumerate(many):
@@ -141,7 +141,7 @@ async def test_replicas_at_the_end_are_sent_new_bytes_together(sizes) -> None:
             assert replica.progress.next_sequence == (numbers[-1] + 1) & 255
 
 
-async def test_a_slow_replica_delays_nobody_and_rejoins() -> None:
+async def test_slow_replica_does_not_delay_others_and_rejoins_the_shared_sender() -> None:
     """The rest goes out first, then what came meanwhile, and then it is served with all others."""
     feed, slow, quick = one_transaction(), Together(waiting()), Together(waiting())
     async with sending(feed) as (sender, nursery):
@@ -181,7 +181,7 @@ async def test_a_replica_joins_the_shared_sender_under_continuous_writes() -> No
         assert transactions_in(replica) == missing(feed, gtids("a:1"))
 
 
-async def test_a_dump_that_is_ended_gets_nothing_more() -> None:
+async def test_shared_sender_sends_nothing_more_to_a_cancelled_dump() -> None:
     """Not even if the sender is in the middle of its round; a packet that has begun is finished."""
     feed, many = (
         one_transaction(),
@@ -297,7 +297,9 @@ def looked_at(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     return said
 
 
-async def test_special_batches_are_handled_by_each_dump(looked_at: list[object]) -> None:
+async def test_rotations_large_batches_and_gaps_bypass_the_shared_sender(
+    looked_at: list[object],
+) -> None:
     """The next file, the ROTATE before it, what is large or behind a gap; then all are together
     again.
     """
@@ -331,7 +333,7 @@ async def test_special_batches_are_handled_by_each_dump(looked_at: list[object])
         assert together.kinds[-5].startswith("beat")
 
 
-async def test_a_transaction_that_a_replica_has_is_not_sent_to_it() -> None:
+async def test_shared_sender_skips_transactions_already_in_a_replicas_gtid_set() -> None:
     """Which others at the same place lack."""
     feed = one_transaction()
     has, lacks = Together(waiting("a:1,b:3")), Together(waiting())
@@ -387,7 +389,7 @@ async def test_a_failing_dump_does_not_affect_other_dumps() -> None:
 
 
 @pytest.mark.parametrize("ends", [False, True])
-async def test_a_full_socket_keeps_packets_whole(*, ends: bool) -> None:
+async def test_shared_sender_keeps_packets_intact_when_socket_buffers_fill(*, ends: bool) -> None:
     """With real sockets: some readers stop, one is killed with half a packet, and all is whole."""
     feed = one_transaction()
     readers = [Attached(waiting()) for _ in range(6)]

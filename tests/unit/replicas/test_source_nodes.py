@@ -156,7 +156,7 @@ async def test_replicas_leave_a_stuck_node_only_for_a_healthy_node(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_silent_node_leaves_the_list_until_it_is_back() -> None:
+async def test_unresponsive_node_is_omitted_from_the_source_list_until_it_reconnects() -> None:
     """One that refuses connections delays nobody, and an isolated node expels nobody."""
     state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:2", n3="10.0.0.3:3")
     neighbours = Neighbours(transport=NoCalls(), member_id=N1, listeners=dict, connected=set)

@@ -22,7 +22,7 @@ from kingbus.storage.errors import StorageError
 from tests.support.disk_node import NotSendable
 
 
-async def test_a_cancelled_send_is_finished_first(autojump_clock) -> None:
+async def test_cancelled_send_completes_the_current_buffer(autojump_clock) -> None:
     """The current buffer is sent completely after a cancellation, and nothing after it."""
     ours, theirs = trio.testing.lockstep_stream_pair()
     sink = SendingSink(ours)
@@ -38,7 +38,9 @@ async def test_a_cancelled_send_is_finished_first(autojump_clock) -> None:
     assert not sink.is_broken
 
 
-async def test_a_send_that_the_client_does_not_read_breaks_the_sink(autojump_clock) -> None:
+async def test_send_to_a_non_reading_client_times_out_and_marks_the_sink_broken(
+    autojump_clock,
+) -> None:
     """The send ends after its limit. Half a packet may have been sent, and the sink says so."""
     ours, _theirs = trio.testing.lockstep_stream_pair()
     sink = SendingSink(ours)
@@ -133,7 +135,7 @@ async def pairs() -> AsyncIterator[Callable[[], Pair]]:
 SMALL = bytes(range(250)) * 200  # no divisor of what a socket takes: the last one is taken in part
 
 
-async def test_small_buffers_are_whole_although_the_socket_is_full(pairs) -> None:
+async def test_small_buffers_arrive_intact_and_in_order_when_the_socket_is_full(pairs) -> None:
     """The rest of a buffer follows, in order, as soon as the socket takes it."""
     pair, count = pairs(), 100
     with trio.fail_after(20):
@@ -154,7 +156,7 @@ async def small_buffers_to_a_full_socket(pair: Pair, count: int) -> None:
         assert await pair.read(count * len(SMALL)) == count * SMALL
 
 
-async def test_a_small_buffer_is_finished_although_it_is_cancelled(pairs) -> None:
+async def test_cancelled_send_of_a_small_buffer_still_delivers_the_whole_buffer(pairs) -> None:
     """Whether it was sent at once or has to wait, it stays whole and nothing follows it."""
     pair, sent = pairs(), 0
 
@@ -177,7 +179,7 @@ async def test_a_small_buffer_is_finished_although_it_is_cancelled(pairs) -> Non
     assert not pair.sink.is_broken
 
 
-async def test_a_client_that_is_gone_breaks_the_sink(pairs) -> None:
+async def test_send_to_a_disconnected_client_raises_and_marks_the_sink_broken(pairs) -> None:
     """It is noticed with the second small buffer at the latest."""
     pair = pairs()
     await pair.far.aclose()
@@ -200,7 +202,7 @@ LARGE = bytes(range(256)) * (64 << 10)  # 16 MiB: far more than a socket takes a
 
 @pytest.mark.parametrize("is_resident", [True, False])
 @pytest.mark.parametrize("size", [1, 5000, len(LARGE)])
-async def test_packets_go_from_a_file_to_the_socket(
+async def test_sendfile_delivers_exactly_the_requested_packets_and_closes_the_file(
     tmp_path: Path, pairs, size: int, *, is_resident: bool
 ) -> None:
     """Exactly these packets arrive, in however many steps, and the file is closed after that."""
@@ -213,7 +215,7 @@ async def test_packets_go_from_a_file_to_the_socket(
     assert not packets.open_now
 
 
-async def test_a_file_that_cannot_be_sent_is_refused_with_nothing_sent(pairs) -> None:
+async def test_unsupported_sendfile_raises_before_sending_and_leaves_the_sink_usable(pairs) -> None:
     """The sink can still be used: the packets may go through memory."""
     pair = pairs()
     with pytest.raises(FileNotSendableError):
@@ -223,7 +225,7 @@ async def test_a_file_that_cannot_be_sent_is_refused_with_nothing_sent(pairs) ->
     assert await pair.read(5) == b"whole"
 
 
-async def test_a_cancelled_send_from_a_file_is_finished_first(tmp_path: Path, pairs) -> None:
+async def test_cancelled_sendfile_completes_the_current_packets(tmp_path: Path, pairs) -> None:
     """Also if the socket was full, and if the file has been removed."""
     pair, packets = pairs(), PacketsIn(tmp_path / "file", LARGE)
     with trio.CancelScope() as scope:
@@ -240,7 +242,7 @@ async def test_a_cancelled_send_from_a_file_is_finished_first(tmp_path: Path, pa
     assert not packets.open_now
 
 
-async def test_a_file_send_that_the_client_does_not_read_breaks_the_sink(
+async def test_sendfile_to_a_non_reading_client_times_out_and_marks_the_sink_broken(
     tmp_path: Path, pairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the time limit for a buffer, or earlier if the dump is being ended."""
@@ -259,7 +261,7 @@ async def test_a_file_send_that_the_client_does_not_read_breaks_the_sink(
     assert not packets.open_now
 
 
-async def test_a_client_that_is_gone_ends_a_send_from_a_file(tmp_path: Path, pairs) -> None:
+async def test_sendfile_to_a_disconnected_replica_raises(tmp_path: Path, pairs) -> None:
     """Before or during the send, with the same error as for a send of bytes."""
     for first in (0, 1):
         pair, packets = pairs(), PacketsIn(tmp_path / "file", LARGE)
@@ -280,7 +282,9 @@ async def test_a_client_that_is_gone_ends_a_send_from_a_file(tmp_path: Path, pai
         assert not packets.open_now
 
 
-async def test_a_missing_file_does_not_break_the_sink(tmp_path: Path, pairs) -> None:
+async def test_sendfile_of_a_purged_file_raises_and_leaves_the_sink_usable(
+    tmp_path: Path, pairs
+) -> None:
     """Nothing was sent, so the client can still be told."""
     pair, packets = pairs(), PacketsIn(tmp_path / "file", b"packets")
     (tmp_path / "file").unlink()
@@ -291,7 +295,9 @@ async def test_a_missing_file_does_not_break_the_sink(tmp_path: Path, pairs) -> 
     assert await pair.read(3) == b"why"
 
 
-async def test_a_file_that_ends_too_soon_breaks_the_sink(tmp_path: Path, pairs) -> None:
+async def test_sendfile_of_a_truncated_file_raises_and_marks_the_sink_broken(
+    tmp_path: Path, pairs
+) -> None:
     """Half a packet may have been sent."""
     pair, packets = pairs(), PacketsIn(tmp_path / "file", b"packets", length=100)
     with pytest.raises(StorageError, match="ends where packets should be"):

@@ -120,7 +120,9 @@ async def test_a_slow_channel_does_not_block_purging_the_log(autojump_clock) -> 
 
 
 @pytest.mark.parametrize("named", [True, False])
-async def test_the_channel_that_fills_the_reserve_is_not_cut(autojump_clock, named: bool) -> None:
+async def test_open_binlog_of_the_channel_that_fills_the_disk_reserve_is_not_purged(
+    autojump_clock, named: bool
+) -> None:
     """Neither the named one nor the default one: the receiver stops for it, as it always did."""
     rig = SharedLog(goes_on=True, size=5000 if named else 10)
     rig.reserve_for(3 if not named else 12)
@@ -152,7 +154,9 @@ async def test_a_channels_files_are_purged_according_to_its_own_replicas_only(
         assert rig.files == rig.all
 
 
-async def test_files_of_a_channel_are_purged_by_hand(autojump_clock) -> None:
+async def test_manual_purge_of_a_named_channel_leaves_the_default_channel_untouched(
+    autojump_clock,
+) -> None:
     """By their names in that channel."""
     rig = SharedLog(goes_on=True)
     rig.named.hold(binlog(2, range(5, 7)))
@@ -162,7 +166,7 @@ async def test_files_of_a_channel_are_purged_by_hand(autojump_clock) -> None:
         assert rig.files == rig.all
 
 
-async def test_a_slow_channel_keeps_its_recent_events(autojump_clock) -> None:
+async def test_purging_a_low_traffic_channel_keeps_its_newest_events(autojump_clock) -> None:
     """It is marked now and then, and cut at the last mark: its newest batches stay."""
     rig = SharedLog(goes_on=False)
     rig.reserve_for(len(rig.node.held.log.entries) + 40)
@@ -187,7 +191,7 @@ async def test_a_slow_channel_keeps_its_recent_events(autojump_clock) -> None:
         assert state.purged != state.executed
 
 
-async def test_a_channel_that_stays_idle_is_cut_again_whenever_space_is_needed(
+async def test_open_binlog_of_an_idle_channel_is_purged_again_whenever_space_is_needed(
     autojump_clock,
 ) -> None:
     """Nothing of it is held since it was cut, and yet the log cannot begin behind it: as the log
@@ -264,7 +268,7 @@ async def test_purging_files_after_an_open_file_that_fills_the_reserve_frees_no_
     assert not slow.purger.has_purged_all
 
 
-async def test_growth_of_a_named_channel_triggers_checks_too(autojump_clock) -> None:
+async def test_growth_of_a_named_channel_triggers_a_disk_usage_check(autojump_clock) -> None:
     """As by the default one, of which nothing has come for long."""
     rig = SharedLog(goes_on=True)
     async with running(rig):

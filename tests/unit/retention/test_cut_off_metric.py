@@ -4,7 +4,9 @@ from kingbus import metrics
 from tests.support.relay.purger import Rig
 
 
-async def test_a_replica_without_bytes_left_is_not_cut_off_yet(autojump_clock) -> None:
+async def test_seconds_until_cut_off_metric_is_not_zero_while_the_binlog_still_exists(
+    autojump_clock,
+) -> None:
     """0 seconds would fire the alert that says its file is purged."""
     rig = Rig()
     rig.attached = [("slow", rig.all[0])]

@@ -27,7 +27,7 @@ def test_the_time_to_write_a_given_size_is_estimated_from_recent_growth() -> Non
     assert growth.is_settled
 
 
-def test_packing_makes_the_reserve_last_longer() -> None:
+def test_segment_packing_lengthens_the_estimated_time_until_the_reserve_is_full() -> None:
     """The rate is that of writing, also if a segment shrinks between two looks."""
     usage = Usage(
         starts=(1,), sizes=(500,), segment_bytes=1000, reserve_bytes=1 << 20, index_bytes=0
@@ -43,7 +43,7 @@ def test_packing_makes_the_reserve_last_longer() -> None:
     assert growth.seconds_for(2000, 30) == 20, "large entries stay as they are"
 
 
-def test_the_index_grows_with_the_log() -> None:
+def test_log_size_target_allows_for_projected_index_growth() -> None:
     """Once the log is large enough to tell by how much."""
     usage = Usage(
         starts=(1,), sizes=(8 << 30,), segment_bytes=0, reserve_bytes=90 << 30, index_bytes=2 << 30

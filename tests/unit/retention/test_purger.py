@@ -41,7 +41,9 @@ async def test_the_leader_purges_files_that_exceed_the_reserve(autojump_clock) -
         assert len(rig.node.held.log.entries) == before
 
 
-async def test_many_names_are_packed_once_every_member_can_read_them(autojump_clock) -> None:
+async def test_binlog_name_list_is_compacted_only_once_all_members_support_it(
+    autojump_clock,
+) -> None:
     """A member that is older, or has not announced its version, would stop at the command."""
     rig = Rig(others=(SECOND,))
     rig.members.says(SECOND)
@@ -60,7 +62,7 @@ async def test_many_names_are_packed_once_every_member_can_read_them(autojump_cl
         assert len(rig.node.held.log.entries) == entries
 
 
-async def test_only_a_leader_purges(autojump_clock) -> None:
+async def test_follower_reports_disk_usage_but_does_not_purge(autojump_clock) -> None:
     """A follower measures and answers."""
     rig = Rig()
     rig.reserve_for(1)
@@ -76,7 +78,9 @@ async def test_only_a_leader_purges(autojump_clock) -> None:
     }
 
 
-async def test_the_smaller_reserve_of_a_member_that_catches_up_counts(autojump_clock) -> None:
+async def test_purge_honours_the_smaller_disk_reserve_of_a_catching_up_member(
+    autojump_clock,
+) -> None:
     """Its log says nothing yet, and it has announced nothing."""
     rig = Rig(others=(SECOND,))
     rig.reserve_for(len(rig.node.held.log.entries) - rig.index_of(2) + 4)
@@ -107,7 +111,7 @@ async def test_purging_respects_the_member_with_the_least_space(autojump_clock) 
         await rig.until(lambda: rig.files == rig.all[2:])
 
 
-async def test_a_member_with_an_invalid_answer_is_ignored(autojump_clock) -> None:
+async def test_purge_ignores_a_member_that_sends_an_invalid_reply(autojump_clock) -> None:
     """An older version, or a broken answer, neither stops purging nor ends the node."""
     rig = Rig(others=(SECOND, 3, 4))
     rig.members.answers = {
@@ -135,7 +139,9 @@ async def test_purging_by_age_waits_for_the_replicas_of_all_members(autojump_clo
         await rig.until(lambda: rig.files == rig.all[3:])
 
 
-async def test_a_forgotten_replica_is_not_waited_for(autojump_clock) -> None:
+async def test_purge_by_age_does_not_wait_for_a_replica_the_operator_removed(
+    autojump_clock,
+) -> None:
     """On every member. One that is attached cannot be forgotten, nor one that nobody knows."""
     rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
     rig.now = LATER
@@ -152,7 +158,7 @@ async def test_a_forgotten_replica_is_not_waited_for(autojump_clock) -> None:
         assert told[3:] == [0, "", 1]
 
 
-async def test_a_replica_that_became_the_source_is_not_waited_for(autojump_clock) -> None:
+async def test_purge_by_age_does_not_wait_for_a_replica_promoted_to_source(autojump_clock) -> None:
     rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
     rig.now = LATER
     promoted = [rig.node.state.source.source_uuid, rig.index_of(2), 60.0]
@@ -318,7 +324,7 @@ async def test_a_slow_member_is_waited_for_before_a_channel_is_removed(autojump_
     assert await rig.purger.replicas.replicas_now(0) == ["there"]
 
 
-async def test_refused_replicas_are_remembered() -> None:
+async def test_replicas_whose_dump_was_refused_stay_in_the_replica_list() -> None:
     """Servers, and programs that have read before. They can be forgotten at once."""
     rig = Rig()
     rig.left = [

@@ -85,7 +85,7 @@ def test_a_refusal_is_known_everywhere_until_the_replica_is_back() -> None:
     assert decode_needs([["a", 1, 1.0, 0, "", 0, 99]])[0].refusal == "other"
 
 
-def test_absent_replicas_are_forgotten() -> None:
+def test_replica_entries_expire_by_age_channel_removal_or_table_limit() -> None:
     """After the given time, or earlier if its channel is removed or there are too many."""
     clock = Clock()
     table = ReplicaNeeds(clock)
@@ -134,7 +134,7 @@ def test_one_invalid_entry_does_not_discard_the_other_entries(
     assert "malformed entries" in caplog.text
 
 
-def test_names_are_text_of_a_bounded_length() -> None:
+def test_replica_names_from_peers_are_escaped_and_truncated_to_255_characters() -> None:
     """Also names that an older member passes on."""
     [need] = decode_needs([["\x1b[2J" + "x" * (1 << 20), 1, 1.0]])
     assert need.replica.startswith(r"\x1b[2Jxx")

@@ -71,7 +71,7 @@ def test_every_row_is_counted(data: st.DataObject, columns: list[str]) -> None:
 
 
 @pytest.mark.parametrize("count", [1, MANY])
-def test_a_row_of_defaults_has_no_bytes(count: int) -> None:
+def test_minimal_row_image_without_columns_counts_as_one_row(count: int) -> None:
     """In a minimal row image. Bytes without columns would have no end."""
     head = bytes(6) + b"\x01\x00\x02\x00" + b"\x02\x00"
     event = build_event(WRITE_ROWS, head, server_id=1, crc=False)
@@ -82,7 +82,7 @@ def test_a_row_of_defaults_has_no_bytes(count: int) -> None:
 
 
 @pytest.mark.parametrize("count", [1, MANY])
-def test_an_event_that_does_not_fit_its_table_is_an_error(count: int) -> None:
+def test_row_event_that_does_not_match_its_table_map_raises(count: int) -> None:
     head = bytes(6) + b"\x01\x00\x02\x00" + b"\x01\x01"
     event = build_event(WRITE_ROWS, head + b"\x00\x01\x02", server_id=1, crc=False)
     with pytest.raises(MalformedEventError, match="does not fit"):
@@ -91,7 +91,7 @@ def test_an_event_that_does_not_fit_its_table_is_an_error(count: int) -> None:
         table(["INT", "INT"]).count([event] * count)
 
 
-def test_a_truncated_event_is_an_error() -> None:
+def test_truncated_payload_or_row_event_raises_malformed_event_error() -> None:
     """Of the kinds that are read before their rows. A search then goes on without the number."""
     event = build_event(EventType.TRANSACTION_PAYLOAD, b"\x02", server_id=1, crc=False)
     with pytest.raises(MalformedEventError, match="shorter than its content"):

@@ -91,7 +91,7 @@ async def test_an_end_time_among_ordered_commits_causes_no_warning(
     assert await log.end(13.5) == (2, [])
 
 
-async def test_a_source_that_lags_is_dated_by_its_own_commits() -> None:
+async def test_end_time_on_a_lagging_source_uses_its_own_commit_times_and_warns() -> None:
     """The doubt names both sides, and the end that the first server had at that time."""
     log = Log()
     for here, there in ((10.1, 10), (60, 20), (61, 25), (62, 40)):
@@ -132,7 +132,7 @@ async def test_a_statement_that_began_before_the_end_time_is_excluded_if_it_ende
     assert await log.end(25) == end
 
 
-async def test_the_second_of_the_end_is_left_out_if_only_seconds_are_known() -> None:
+async def test_end_time_excludes_its_own_second_when_timestamps_lack_fractions() -> None:
     log = Log()
     log.add(10, exact=False, took=0)
     log.add(20, exact=False, took=0)
@@ -158,7 +158,7 @@ async def test_a_timestamp_in_the_future_does_not_end_the_search(
     ("ahead", "until", "end"),
     [(-3600, 105, (2, ["after 3", "before 3"])), (300, 399, (3, ["before 2", "after 3"]))],
 )
-async def test_a_new_source_with_a_different_clock_applies_nothing_later_without_a_warning(
+async def test_clock_skew_after_failover_never_includes_later_transactions_without_warning(
     ahead: int, until: int, end: tuple[int, list[str]]
 ) -> None:
     """By whichever clock the time is meant, nothing later is applied in silence."""
@@ -170,7 +170,7 @@ async def test_a_new_source_with_a_different_clock_applies_nothing_later_without
     assert await log.end(until) == end
 
 
-async def test_an_archived_file_is_bounded_by_its_last_receipt() -> None:
+async def test_time_search_bounds_an_archived_binlog_by_its_last_receive_time() -> None:
     log = Log()
     log.add(10_000, exact=False, received=10)
     log.rotate(11)

@@ -114,7 +114,7 @@ def test_every_end_is_right_after_a_transaction(
         trio.run(check)
 
 
-async def test_an_end_that_is_not_in_the_log_is_refused() -> None:
+async def test_recovery_end_point_outside_the_log_is_refused_with_a_reason() -> None:
     """Each with a reason of its own."""
     node = RelayNode()
     with pytest.raises(EndError, match="no transactions yet"):
@@ -155,7 +155,7 @@ async def test_an_older_source_provides_commit_times_only_in_seconds() -> None:
     assert end.time == START + 20
 
 
-async def test_a_gtid_of_mariadb_names_one_transaction() -> None:
+async def test_mariadb_gtid_as_recovery_end_point_selects_a_single_transaction() -> None:
     """As a set it would include all before it."""
     node = RelayNode()
     file = BinlogFile("binlog.000001", key_of(0, 5), GtidSet(), time=START)
@@ -176,7 +176,7 @@ async def _found(node: RelayNode, text: str) -> Sequence[Found]:
     return await Search(node.relay, question.criteria, limit=10).step() or ()
 
 
-async def test_an_open_transaction_is_not_included_in_the_end() -> None:
+async def test_recovery_end_point_excludes_an_unfinished_transaction() -> None:
     """The end is the visible one, and its set has nothing of what is still coming."""
     node = RelayNode()
     file = BinlogFile("binlog.000001", UUID_A, gtids(""), time=START)

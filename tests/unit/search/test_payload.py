@@ -18,7 +18,7 @@ from tests.support.binlog.row_events import event
 from tests.support.changes import WRITE_ROWS, compressed_transaction
 
 
-def test_memory_does_not_grow_with_the_transaction() -> None:
+def test_payload_decompression_memory_does_not_grow_with_transaction_size() -> None:
     row, packer = event(WRITE_ROWS, bytes(1 << 20), crc=False), zstandard.ZstdCompressor()
     stream = packer.compressobj()
     packed = b"".join(stream.compress(row) for _ in range(100)) + stream.flush()
@@ -50,7 +50,7 @@ def test_a_compressed_payload_is_decoded_wherever_packets_and_frames_are_split(
     assert reader.is_complete
 
 
-def test_a_transaction_is_no_larger_than_it_states() -> None:
+def test_compressed_transaction_larger_than_its_declared_size_raises() -> None:
     packed = zstandard.compress(event(WRITE_ROWS, bytes(100), crc=False))
     with pytest.raises(MalformedEventError, match="larger than it states"):
         list(PayloadReader().take(compressed_transaction(packed, 50)))
@@ -70,7 +70,7 @@ def test_only_the_head_of_a_large_statement_is_decompressed() -> None:
         uncompressed(packed, 0, bytes_max=UNPACKED_BYTES_MAX)
 
 
-def test_a_chunk_that_states_a_larger_size_is_not_decompressed() -> None:
+def test_archive_chunk_declaring_a_larger_size_than_expected_is_not_decompressed() -> None:
     stored = pack(bytes(CHUNK_BYTES + 1), "zstd")
     with pytest.raises(DamagedError, match=f"has {CHUNK_BYTES + 1} bytes instead of 5"):
         unpack(stored[:20], "zstd", 5)

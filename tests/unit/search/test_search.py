@@ -64,7 +64,7 @@ async def test_a_search_finds_a_drop_table_with_its_thread_id_and_server_id() ->
         ("quiet", None, [10]),
     ],
 )
-async def test_a_table_is_found_by_any_of_its_names(
+async def test_search_follows_a_table_through_renames(
     name: str, since: int | None, wanted: list[int]
 ) -> None:
     """A name that is used again is another table's."""
@@ -240,11 +240,11 @@ async def test_a_search_filters_by_an_inclusive_time_range_or_a_gtid_set(node: R
     assert looking.progress.size < 5000
 
 
-async def test_a_limit_ends_the_search(node: RelayNode) -> None:
+async def test_search_stops_at_the_result_limit(node: RelayNode) -> None:
     assert numbers(await found(node.relay, limit=6)) == [1, 2, 3, 4, 5, 6]
 
 
-async def test_text_is_found_in_statements_and_comments() -> None:
+async def test_text_search_matches_statements_and_comments_case_insensitively() -> None:
     """Whatever its case, and also in the statement that a source logs beside its rows."""
     node, file = RelayNode(), new_file(1, 0)
     run(file, 1, "UPDATE orders SET state = 'Paid' WHERE id = 5")
@@ -312,5 +312,5 @@ async def test_tables_are_found_by_wildcards_and_exclusions(
     assert numbers(every) == wanted
 
 
-def test_a_single_unquoted_name_may_still_begin_with_an_exclamation_mark() -> None:
+def test_single_table_name_starting_with_an_exclamation_mark_is_not_an_exclusion() -> None:
     assert Question({"table": "!a.b"}, limit=1).criteria == Criteria(tables=(Table("!a", "b"),))

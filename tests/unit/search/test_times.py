@@ -109,7 +109,9 @@ def test_an_ambiguous_daylight_saving_time_is_refused_and_both_times_are_named()
     assert list(map(moment, told)) == ["2026-10-25T00:30:00", "2026-10-25T01:30:00"]
 
 
-def test_the_local_zone_is_the_systems(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_time_is_parsed_using_the_tz_environment_variable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Any TZ that the system knows, also one that is no name, and with its clock changes."""
     for name in ("Europe/Berlin", "CET-1CEST,M3.5.0,M10.5.0/3"):
         monkeypatch.setenv("TZ", name)

@@ -27,7 +27,7 @@ async def search_of(node: ArchivedNode, answer_seconds: float = math.inf) -> Sea
     return Search(log, Criteria(), limit=1000)
 
 
-async def test_a_store_that_hangs_is_an_error(
+async def test_search_raises_when_the_archive_store_hangs(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, ended = await ready(), threading.Event()
@@ -40,7 +40,9 @@ async def test_a_store_that_hangs_is_an_error(
         ended.set()
 
 
-async def test_a_store_that_comes_back_is_read(autojump_clock: object) -> None:
+async def test_search_retries_and_completes_after_a_brief_archive_store_outage(
+    autojump_clock: object,
+) -> None:
     node = await ready()
     search = await search_of(node)
     node.store.calls_left = 0
@@ -57,7 +59,9 @@ async def test_a_store_that_comes_back_is_read(autojump_clock: object) -> None:
     assert found == node.node.relay.state.executed.count()
 
 
-async def test_a_store_that_stays_away_is_an_error(autojump_clock: object) -> None:
+async def test_search_raises_when_the_archive_store_stays_unreachable(
+    autojump_clock: object,
+) -> None:
     node = await ready()
     search = await search_of(node)
     node.store.calls_left = 0

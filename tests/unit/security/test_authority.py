@@ -62,7 +62,7 @@ def test_both_members_see_the_peers_id_cluster_and_role(tmp_path: Path) -> None:
     assert {(each.cluster_id, each.role) for each in seen} == {(0xC, MEMBER)}
 
 
-def test_another_cluster_is_refused(tmp_path: Path) -> None:
+def test_tls_handshake_fails_for_a_certificate_from_another_cluster(tmp_path: Path) -> None:
     """Another key makes another authority."""
     stranger = context(tmp_path, ClusterSecret.of(b"s" * 32), server=False)
     with pytest.raises(ssl.SSLError):
@@ -78,7 +78,7 @@ def test_future_ca_generations_are_trusted_and_past_generations_are_not(tmp_path
         identities(behind, context(tmp_path, OURS, server=True, generation=2))
 
 
-def test_a_certificate_expires(tmp_path: Path) -> None:
+def test_expired_member_certificate_fails_the_tls_handshake(tmp_path: Path) -> None:
     """One that was not renewed is refused."""
     old = context(tmp_path, OURS, server=False, now=NOW - timedelta(days=91))
     with pytest.raises(ssl.SSLError, match="expired"):

@@ -66,12 +66,12 @@ def test_clients_that_trust_an_earlier_ca_can_still_connect(authority: Authority
     assert shakes_hands(client, admin_api())
 
 
-def test_another_cluster_is_still_refused() -> None:
+def test_client_trusting_another_clusters_ca_fails_the_handshake() -> None:
     other = trusted(ClusterSecret.of(b"3" * 32), 1)
     assert not shakes_hands(ssl.create_default_context(cadata=other), admin_api())
 
 
-def test_a_ca_change_locks_no_replica_out(tmp_path: Path) -> None:
+def test_client_certificate_from_the_previous_ca_is_accepted_after_rotation(tmp_path: Path) -> None:
     """A certificate of the authority before the present one counts, and none that is older."""
     server = admin_api()
     server.load_verify_locations(cadata=NOW.of_clients())

@@ -41,7 +41,7 @@ def test_each_tls_requirement_admits_only_matching_connections(
 NONE_STORED = type(Requirement(kind="ANY").to_record())()
 
 
-def test_an_unmet_requirement_is_named() -> None:
+def test_connection_tls_properties_print_in_require_clause_syntax() -> None:
     """As it would be written after REQUIRE."""
     assert str(PLAIN) == "no TLS"
     assert str(TLS) == "TLSv1.3, TLS_AES_256_GCM_SHA384, no certificate"

@@ -32,7 +32,7 @@ def test_what_is_sealed_opens_with_the_same_key_and_purpose_only(text: str, purp
         ClusterSecret.generate().open(sealed, purpose)
 
 
-def test_a_changed_sealed_text_is_refused() -> None:
+def test_tampered_ciphertext_or_nonce_raises_wrong_key_error() -> None:
     """A flipped bit of the ciphertext, or a nonce of the wrong size, is a wrong key error."""
     secret = ClusterSecret.generate()
     sealed = secret.seal("hello", "p")
@@ -48,7 +48,7 @@ def test_a_changed_sealed_text_is_refused() -> None:
             secret.open(changed, "p")
 
 
-def test_a_stored_key_is_private_and_reads_back(tmp_path: Path) -> None:
+def test_cluster_key_file_has_mode_0600_and_round_trips(tmp_path: Path) -> None:
     """The key file has mode 0600, holds the key, and a wider mode is refused."""
     path = tmp_path / "cluster.key"
     secret = ClusterSecret.generate()
@@ -62,7 +62,7 @@ def test_a_stored_key_is_private_and_reads_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-def test_a_full_disk_changes_no_key(tmp_path: Path) -> None:
+def test_storing_a_cluster_key_on_a_full_disk_fails_and_keeps_the_old_key(tmp_path: Path) -> None:
     """What was kept stays as it is, and one error names file and cause."""
     with small_disk(tmp_path / "disk", megabytes=1) as disk:
         path = disk.path / "cluster.key"
@@ -76,7 +76,7 @@ def test_a_full_disk_changes_no_key(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"zz", b"00" * 31, b"\xff" * 10])
-def test_a_malformed_key_file_is_named(tmp_path: Path, content: bytes) -> None:
+def test_malformed_key_file_error_names_the_file(tmp_path: Path, content: bytes) -> None:
     """Whatever is not a key gives one error that names the file."""
     path = tmp_path / "cluster.key"
     path.write_bytes(content)
@@ -86,7 +86,7 @@ def test_a_malformed_key_file_is_named(tmp_path: Path, content: bytes) -> None:
         ClusterSecret.load(path)
 
 
-def test_the_announced_check_tells_the_right_key_from_others() -> None:
+def test_key_check_value_verifies_only_with_the_matching_cluster_key() -> None:
     """The announced check verifies with its key and no other, even under a forged id."""
     secret = ClusterSecret.generate()
     announced = secret.announce()
@@ -97,7 +97,7 @@ def test_the_announced_check_tells_the_right_key_from_others() -> None:
         other.verify(announced)
 
 
-def test_secrets_do_not_print() -> None:
+def test_secrets_are_hidden_in_repr_str_and_format() -> None:
     """Neither the text of a Secret nor the key shows in repr, str or format."""
     secret = Secret("hunter2")
     key = ClusterSecret.generate()
@@ -108,7 +108,7 @@ def test_secrets_do_not_print() -> None:
     assert repr(key.key) not in repr(key)
 
 
-def test_a_password_file_is_its_first_line(tmp_path: Path) -> None:
+def test_password_file_reader_returns_only_the_first_line(tmp_path: Path) -> None:
     """The line end is not part of the password; spaces are."""
     path = tmp_path / "password"
     path.write_bytes(b" pass word \r\nsecond")
@@ -118,7 +118,7 @@ def test_a_password_file_is_its_first_line(tmp_path: Path) -> None:
         read_secret_file(tmp_path / "none")
 
 
-def test_root_may_give_a_service_access_to_a_key_file() -> None:
+def test_root_owned_group_readable_key_file_counts_as_private() -> None:
     """As Kubernetes does with `fsGroup`, whatever mode the manifest asks for."""
     assert is_private(mode=0o440, owner=0, reader=999)
     for mode, owner in ((0o444, 0), (0o660, 0), (0o440, 999), (0o440, 1000)):

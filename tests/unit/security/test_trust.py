@@ -21,7 +21,7 @@ def shown_by(secret: ClusterSecret, generation: int) -> bytes:
 
 
 @pytest.mark.parametrize("generation", [3, 3 + GENERATIONS_AHEAD, 50])
-def test_a_member_that_was_away_follows_the_others(generation: int) -> None:
+def test_returning_member_adopts_the_ca_generation_or_key_shown_by_peers(generation: int) -> None:
     """By what they show, within a generation or to the next key."""
     trust = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
     assert trust.after_seeing(shown_by(PRESENT, generation)) == Trust(
@@ -31,7 +31,7 @@ def test_a_member_that_was_away_follows_the_others(generation: int) -> None:
     assert trust.after_seeing(shown_by(ClusterSecret.generate(), 3)) == trust
 
 
-def test_earlier_generations_are_not_accepted() -> None:
+def test_trust_bundle_excludes_earlier_ca_generations() -> None:
     """The coming ones are, and those of the next key."""
     trust = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
     accepted = x509.load_pem_x509_certificates(trust.accepted().encode())

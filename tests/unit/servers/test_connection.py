@@ -52,7 +52,7 @@ def test_whatever_a_peer_says_first_only_ends_the_login(payload: bytes) -> None:
     trio.run(main)
 
 
-async def test_a_login_ends_when_it_is_cancelled_though_tls_has_begun() -> None:
+async def test_source_login_can_be_cancelled_during_the_tls_handshake() -> None:
     """Or the source would hold up a failover for a minute just because it hangs."""
     [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = listener.socket.getsockname()[1]
@@ -125,7 +125,7 @@ async def test_the_password_is_not_sent_in_clear_text(plugin: str) -> None:
 
 @pytest.mark.parametrize("tls", [False, True])
 @pytest.mark.parametrize("way", WAYS)
-async def test_only_a_trusted_server_learns_the_password(way: str, tls: bool) -> None:
+async def test_plaintext_password_is_sent_only_to_a_trusted_server(way: str, tls: bool) -> None:
     """However it asks. PAM, LDAP and a user who is not in MySQL's cache need the password."""
     for is_trusted in (False, True):
         with (
@@ -145,7 +145,9 @@ async def test_only_a_trusted_server_learns_the_password(way: str, tls: bool) ->
 
 
 @pytest.mark.parametrize("demand", Demand)
-def test_a_verified_certificate_is_enough(demand: Demand) -> None:
+def test_verify_ca_tls_permits_plaintext_password_auth_to_an_untrusted_server(
+    demand: Demand,
+) -> None:
     check_demand(demand, is_trusted=False, tls_mode="verify-ca", is_encrypted=True)
 
 
@@ -167,7 +169,7 @@ async def test_nothing_is_sent_after_a_partly_sent_packet() -> None:
 
 
 @pytest.mark.parametrize(("configured", "waited"), [(5, 30), (60, 60), (120, 120)])
-async def test_a_dump_may_be_silent_for_as_long_as_a_login(
+async def test_dump_read_timeout_is_at_least_the_login_timeout(
     autojump_clock: object, configured: int, waited: int
 ) -> None:
     """A source sends nothing while it searches its files for the beginning."""

@@ -14,7 +14,7 @@ THEIRS, OWN = b"t" * 32, b"o" * 32
 
 
 @pytest.mark.parametrize("doublings", [0, 3])
-def test_the_signature_fits_the_key_that_the_server_keeps(doublings):
+def test_parsec_signature_verifies_with_the_servers_stored_public_key(doublings):
     """Of both sides' random bytes, and only with the right password."""
     key = hashlib.pbkdf2_hmac("sha512", b"secret", SALT, 1024 * 2**doublings, 32)
     kept = Ed25519PrivateKey.from_private_bytes(key).public_key()
@@ -27,7 +27,7 @@ def test_the_signature_fits_the_key_that_the_server_keeps(doublings):
 
 
 @pytest.mark.parametrize("salt", [b"", b"P\0", b"Q\0" + SALT, b"P\x0b" + SALT])
-def test_an_unknown_method_is_refused(salt):
+def test_parsec_refuses_an_unknown_key_derivation_or_excessive_iterations(salt):
     """Also one that would take minutes."""
     with pytest.raises(SourceRefusedError, match="unknown method"):
         response(b"secret", salt, theirs=THEIRS, own=OWN)

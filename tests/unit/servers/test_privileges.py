@@ -101,7 +101,7 @@ def test_the_guard_is_granted_the_privileges_that_its_procedures_declare(server:
     assert statement in " ".join(text_of("guard").split())
 
 
-def test_grants_are_read() -> None:
+def test_show_grants_lines_are_parsed_into_table_privileges() -> None:
     def allow(*lines: str) -> bool:
         return Grants(lines=lines).allow("TRIGGER", Table("my_shop", "t"))
 
@@ -124,7 +124,7 @@ def test_grants_are_read() -> None:
         ("`my%`.`t`", False),
     ],
 )
-def test_only_a_grant_on_a_schema_has_wildcards(on: str, allows: bool) -> None:
+def test_wildcards_apply_only_in_schema_level_grants(on: str, allows: bool) -> None:
     grants = Grants(lines=[f"GRANT TRIGGER ON {on} TO u"])
     assert grants.allow("TRIGGER", Table("my-shop", "t")) == allows
 
@@ -138,13 +138,15 @@ def test_a_partial_revoke_limits_only_the_global_grant() -> None:
 
 
 @pytest.mark.parametrize(("schema", "sees_all"), [("shop", False), ("mysql", True)])
-def test_a_partial_revoke_hides_tables(schema: str, sees_all: bool) -> None:
+def test_partial_revoke_fails_the_check_that_all_tables_are_visible(
+    schema: str, sees_all: bool
+) -> None:
     lines = ["GRANT ALL PRIVILEGES ON *.* TO u", f"REVOKE ALL PRIVILEGES ON `{schema}`.* FROM u"]
     assert Grants(lines=lines).meet(restore.INSPECT, SERVERS["MySQL 8 and 9"]) == sees_all
     assert Grants(lines=lines).allow("PROCESS")
 
 
-def test_a_refusal_names_each_purpose_of_a_privilege() -> None:
+def test_missing_privilege_error_lists_every_purpose_of_the_privilege() -> None:
     with pytest.raises(KingbusError, match="remove replication; to set GTIDs and workers"):
         Grants().check(restore.ALWAYS, SERVERS["MariaDB"], address="db", error=KingbusError)
 
@@ -177,7 +179,7 @@ def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
     assert "= 0; GRANT INSERT ON `mysql`.`plugin` TO 'a'@'%'; SET" in refusal.value.hint
 
 
-def test_an_old_mariadb_has_super_instead_of_its_parts() -> None:
+def test_mariadb_10_4_needs_super_instead_of_fine_grained_privileges() -> None:
     assert grantable(PROMOTE, Dialect.of_server("10.4.34-MariaDB")) == [
         "REPLICATION CLIENT, SUPER, RELOAD ON *.*"
     ]

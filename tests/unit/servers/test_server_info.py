@@ -76,7 +76,7 @@ def point(**changed):
     return ResumePoint(**{**values, **changed})
 
 
-def test_dump_commands_are_those_of_real_replicas():
+def test_dump_command_bytes_match_those_captured_from_real_replicas():
     """The captured command by position, and the captured empty set of the other form."""
     assert dump_command(point(), server_id=71) == (
         constants.Command.BINLOG_DUMP,
@@ -89,7 +89,7 @@ def test_dump_commands_are_those_of_real_replicas():
     )
 
 
-def test_past_four_gigabytes_the_gtid_form_carries_the_position():
+def test_position_past_4_gib_is_requested_with_com_binlog_dump_gtid():
     """File name, whole position, and an empty set, so that nothing is skipped."""
     command, body = dump_command(point(dump_position=(1 << 32) + 5), server_id=71)
 
@@ -137,7 +137,7 @@ def test_after_an_accepted_gap_a_new_epoch_begins_at_the_same_source():
     assert plan_session(state, config(), source_info(), new_epoch=False).epoch == 2
 
 
-def test_registration_is_that_of_a_real_replica():
+def test_com_register_slave_bytes_match_those_captured_from_a_real_replica():
     """The captured bytes of COM_REGISTER_SLAVE."""
     wanted = (
         bytes.fromhex("47000000 08") + b"rep-host" + bytes.fromhex("0000 2f81 00000000 00000000")
@@ -173,7 +173,7 @@ def test_registration_is_that_of_a_real_replica():
         ({"start_from": f"{UUID}:1-5", "flavor": "mariadb"}, "no GTID set of a mariadb source"),
     ],
 )
-def test_unsupported_features_are_refused_by_name(changed, words):
+def test_unsupported_source_settings_are_refused_with_a_reason(changed, words):
     """Each setting that would do nothing is refused in one sentence."""
     reason = config_problem(config(**changed))
     assert words in reason and bool(reason) == bool(words), reason
@@ -191,7 +191,7 @@ def test_unsupported_features_are_refused_by_name(changed, words):
         ({"server_id": 99}, "equal server ids"),
     ],
 )
-def test_an_unfit_source_is_told_what_it_lacks(changed, words):
+def test_unsuitable_source_is_refused_with_the_offending_setting_named(changed, words):
     """gtid_mode, binary log, flavor and identities are looked at before anything else."""
     reason = unfit_source(source_info(**changed), own_id=99, own_uuid=OTHER)
     assert words in reason and bool(reason) == bool(words), reason
@@ -343,7 +343,7 @@ def test_mariadb_positions_are_compared_per_domain(has, words):
     assert words in str(error) and (error is not None) == bool(words), error
 
 
-def test_a_mariadb_that_knows_none_of_the_relays_domains_is_not_its_source():
+def test_mariadb_source_lacking_all_of_the_relays_gtid_domains_is_refused():
     """As one that was emptied, or restored from elsewhere: it may yet write everything anew."""
     for executed in ("", "5-1-7"):
         emptied = mariadb_info(gtid_executed=gtids(executed), gtid_purged=GtidSet())
@@ -387,7 +387,7 @@ LISTENERS = {
         ((), "10.0.0.9:3306", ("here", 0)),
     ],
 )
-def test_a_source_is_told_where_replicas_connect(members, source, told):
+def test_address_registered_with_the_source_prefers_this_members_listener(members, source, told):
     """This member's listener first; all members are the same to a replica."""
     servers = {
         number: ServerConfig(member_id=number, address=address, started=started)
@@ -446,7 +446,7 @@ def test_transactions_awaiting_semi_sync_are_not_errant():
         ("what a later version may say", ""),
     ],
 )
-def test_a_set_of_owned_transactions_is_read_without_their_threads(text, expected):
+def test_gtid_owned_is_parsed_without_its_thread_ids(text, expected):
     """Whatever cannot be read says nothing."""
     assert owned_set(text) == gtids(expected)
 

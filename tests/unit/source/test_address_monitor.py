@@ -34,7 +34,7 @@ class Server:
 
 
 @pytest.mark.parametrize("error", [SourceLoginError("denied"), SourceRefusedError("locked")])
-async def test_only_a_poll_tries_a_refused_login_again(error, autojump_clock):
+async def test_refused_login_is_retried_only_after_a_successful_login_check(error, autojump_clock):
     server = Server(error)
     assert not await server.connects_within(300)
     assert (server.logins, server.monitor.login.refusal) == (1, error)
@@ -59,7 +59,7 @@ async def test_a_revoked_privilege_stays_reported_and_does_not_stop_polling(auto
     assert server.monitor.login.problem("db:1") is not None
 
 
-async def test_a_server_that_does_not_answer_is_tried_again(autojump_clock):
+async def test_unreachable_server_is_retried_with_exponential_backoff(autojump_clock):
     server = Server(SourceUnreachableError("no answer"))
     assert not await server.connects_within(24)
     assert (server.logins, server.monitor.login.refusal) == (5, None)  # at 0, 1, 3, 7, 15 s

@@ -41,7 +41,7 @@ def checks(
     return {each.name: each for each in found}
 
 
-def test_a_source_with_the_right_settings_is_fit() -> None:
+def test_source_with_recommended_settings_passes_all_checks() -> None:
     found = checks()
     assert {each.verdict for each in found.values()} == {"ok"}
     assert found["retention"].value == "30 days"
@@ -122,7 +122,7 @@ def test_a_setting_that_the_receiver_would_refuse_is_an_error() -> None:
     assert taken.verdict == "warning" and "db2:3306" in taken.problem
 
 
-def test_rds_has_a_retention_of_its_own() -> None:
+def test_rds_binlog_retention_hours_are_checked_and_null_is_an_error() -> None:
     """NULL is its default, and keeps nothing."""
     for hours, verdict in (("NULL", "error"), ("5", "warning"), ("48", "ok"), (None, "warning")):
         found = checks(replace(SURVEY, is_rds=True, rds_retention=hours))["retention"]
@@ -173,7 +173,7 @@ def test_clock_skew_and_an_unencrypted_remote_connection_cause_warnings() -> Non
     assert "30 s behind" in late.problem
 
 
-def test_mariadb_has_settings_of_its_own() -> None:
+def test_mariadb_source_is_checked_for_mariadb_specific_settings() -> None:
     variables = {"gtid_strict_mode": "OFF", "expire_logs_days": "0.5", "binlog_format": "MIXED"}
     found = checks(
         replace(SURVEY, variables=variables),

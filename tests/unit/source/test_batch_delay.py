@@ -24,7 +24,7 @@ def pause_after(gathering, count, now, *, in_flight=0, is_awaited=False, write_s
     )
 
 
-def test_a_transaction_that_comes_alone_does_not_wait():
+def test_single_transaction_is_proposed_without_batching_delay():
     """However recent the last batch is, once that is applied."""
     gathering = BatchTimer()
     assert pause_after(gathering, TRANSACTION, 1.0) is None
@@ -44,7 +44,7 @@ def test_batching_delay_is_bounded(in_flight):
     assert pause_after(gathering, 0, due, in_flight=in_flight) is None
 
 
-def test_no_batch_is_queued_behind_a_slow_write():
+def test_batch_spacing_starts_only_after_a_slow_log_write_ends():
     """The spacing begins at its end, and nothing is left of it once the batch is applied."""
     gathering = BatchTimer()
     gathering.proposed(0.0)
@@ -54,21 +54,21 @@ def test_no_batch_is_queued_behind_a_slow_write():
     assert pause_after(gathering, 0, 0.036, write_seconds=0.05) is None
 
 
-def test_a_leader_whose_disk_stalls_still_feeds_the_others():
+def test_batching_delay_is_capped_when_the_leaders_disk_stalls():
     gathering = BatchTimer()
     gathering.proposed(0.0)
     now = WRITE_SECONDS_MAX + SPACING_SECONDS
     assert pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=now) is None
 
 
-def test_no_small_batch_is_added_to_too_many_in_flight():
+def test_small_batch_waits_while_the_in_flight_limit_is_reached():
     gathering = BatchTimer()
     gathering.proposed(0.0)
     assert pause_after(gathering, TRANSACTION, 60.0, in_flight=IN_FLIGHT_MAX) is not None
     assert pause_after(gathering, 0, 61.0, in_flight=IN_FLIGHT_MAX - 1) is None
 
 
-def test_nothing_waits_if_nothing_was_received():
+def test_no_batching_delay_applies_when_no_events_were_received():
     """So that a source that has fallen silent is noticed."""
     assert pause_after(BatchTimer(), 0, 1.0, in_flight=IN_FLIGHT_MAX) is None
 
@@ -81,7 +81,7 @@ def test_a_burst_of_events_is_batched_until_it_ends():
     assert pause_after(gathering, TRANSACTION, 1.002) is None
 
 
-def test_a_slow_stream_does_not_hold_its_first_transaction_back():
+def test_batching_delay_for_a_continuous_event_stream_is_capped():
     gathering = BatchTimer()
     assert pause_after(gathering, STREAM_BYTES, 0.0).is_for_stream
     assert pause_after(gathering, STREAM_BYTES, STREAM_SECONDS_MAX) is None

@@ -78,13 +78,13 @@ def test_a_lagging_candidate_is_told_to_attach_unless_it_is_already_a_replica() 
     assert "replica sql" in judge(behind, state, is_replica=False).hint
 
 
-def test_a_member_of_a_group_is_not_told_to_attach() -> None:
+def test_lagging_group_replication_member_gets_no_hint_to_attach_to_the_relay() -> None:
     member = candidate(f"{UUID}:1-4", group=Group(members=("a:1",), role="secondary"))
     found = judge(member, relay(f"{UUID}:1-9"), is_replica=False)
     assert (found.verdict, found.hint) == ("behind", "")
 
 
-def test_a_busy_source_has_lost_nothing() -> None:
+def test_in_flight_commits_of_a_busy_source_are_not_reported_as_lost() -> None:
     """It waits for the acknowledgement of one transaction, and another came after its answer."""
     source = source_info(
         gtid_executed=GtidSet.parse(f"{UUID}:1-7"), gtid_owned=GtidSet.parse(f"{UUID}:8")
@@ -99,14 +99,14 @@ def test_a_candidate_that_the_receiver_would_refuse_is_unfit() -> None:
     assert (found.verdict, "log_bin" in found.reason) == ("unfit", True)
 
 
-def test_of_mariadb_a_domain_counts_only_if_its_last_transaction_is_missing() -> None:
+def test_mariadb_domain_is_missing_only_if_its_last_transaction_is_missing() -> None:
     """A replica that was seeded later knows nothing of the servers that wrote before."""
     told = candidate("0-1-5,0-2-7", version="10.11.18-MariaDB")
     assert str(sets_of(told).lacking(GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None)) == "0-1-8..9"
     assert not sets_of(told).lacking(GtidSet.parse("0-1-6,0-2-7"), None)
 
 
-def test_the_best_candidates_are_listed_first() -> None:
+def test_candidates_are_ranked_by_fewest_missing_gtids() -> None:
     state = relay(f"{UUID}:1-9")
     sets = {"a:1": f"{UUID}:1-2", "b:1": f"{UUID}:1-8", "c:1": f"{UUID}:1-9"}
     found = [

@@ -76,7 +76,9 @@ def test_rows_are_compared_by_table_values_and_time(
         (b"INSERT INTO t VALUES (1)", b"INSERT INTO t VALUES (2)", True),
     ],
 )
-def test_a_replica_may_reword_a_statement(one: bytes, other: bytes, is_other: bool) -> None:
+def test_transaction_comparison_tolerates_statements_rewritten_by_a_replica(
+    one: bytes, other: bytes, is_other: bool
+) -> None:
     assert (
         is_different_transaction(read(statement(one)), read(statement(other)), is_origin=False)
         == is_other
@@ -114,7 +116,9 @@ def test_empty_and_housekeeping_transactions_are_recognized() -> None:
         (read([BEGIN, XID]), False),
     ],
 )
-def test_a_fingerprint_finds_a_transaction_again(found: TransactionSample, is_same: bool) -> None:
+def test_transaction_fingerprint_matches_the_same_transaction_without_storing_rows(
+    found: TransactionSample, is_same: bool
+) -> None:
     fingerprint = fingerprint_of(read(STORED))
     assert has_fingerprint(found, fingerprint) == is_same
     assert b"row1" not in fingerprint.SerializeToString()

@@ -132,7 +132,7 @@ EXAMPLES = {
 }
 
 
-def test_a_filtered_client_with_the_uuid_of_the_source_does_not_stop_it() -> None:
+def test_filtered_client_using_the_sources_uuid_does_not_stop_the_receiver() -> None:
     assert asked(server(A), choice=FILTERED).pulls
 
 
@@ -163,11 +163,13 @@ def test_each_row_of_the_decision_table_has_a_matching_example(code: str, action
         (server(B, read_only=True, replication="none"), "lost", False),
     ],
 )
-def test_only_a_promoted_server_takes_over(told: SourceInfo, health: str, is_taken: bool) -> None:
+def test_relay_switches_source_only_to_a_promoted_server(
+    told: SourceInfo, health: str, is_taken: bool
+) -> None:
     assert asked(told, health=health).pulls == is_taken
 
 
-def test_a_retired_server_returns_only_after_it_has_followed_its_successor() -> None:
+def test_former_source_is_accepted_again_only_with_its_successors_transactions() -> None:
     later = f"{A}:1-5,{B}:1"
     assert asked(server(A, later), **REPLACED, has=later, health="lost").code == "promoted"
     assert asked(server(A), **REPLACED, has=later, health="lost").code == "retired"
@@ -178,7 +180,7 @@ def test_a_retired_server_returns_only_after_it_has_followed_its_successor() -> 
     assert asked(server(A, f"{A}:1-6"), source=B, choice=by_itself, health="demoted").pulls
 
 
-def test_a_replica_stands_in_only_for_a_replica_and_without_semi_sync() -> None:
+def test_replica_can_replace_the_source_only_if_that_is_a_replica_without_semi_sync() -> None:
     reader, on_purpose = server(B, read_only=True, replication="running"), {"is_replica": True}
     assert asked(reader, choice=on_purpose, health="lost").code == "peer"
     assert asked(reader, choice=on_purpose, is_stalled=True).code == "peer"
@@ -187,7 +189,7 @@ def test_a_replica_stands_in_only_for_a_replica_and_without_semi_sync() -> None:
     assert not asked(reader, choice=on_purpose, health="lost", is_attached=True).pulls
 
 
-def test_a_server_is_trusted_without_a_comparison_only_until_it_has_sent_something() -> None:
+def test_accept_unproven_expires_once_the_server_has_sent_a_new_transaction() -> None:
     trusted = {"choice": {"unproven_at": 5}, "proof": None}
     assert asked(server(A), **trusted).pulls
     assert asked(server(A, f"{A}:1-6"), has=f"{A}:1-6", **trusted).code == "uncompared"
@@ -223,7 +225,7 @@ def from_mariadb(told: SourceInfo, *runs: tuple[int, int, int]) -> Decision:
 
 @pytest.mark.parametrize("read_only", [False, True])
 @pytest.mark.parametrize(("has", "may_replicate"), [("0-1-5", True), ("0-1-5,0-3-7", False)])
-def test_a_mariadb_server_that_has_gone_on_is_not_told_to_replicate(
+def test_diverged_mariadb_server_gets_a_give_up_hint_instead_of_a_replicate_hint(
     has: str, *, may_replicate: bool, read_only: bool
 ) -> None:
     told = mariadb(2, has, replication="none", read_only=read_only)
@@ -252,7 +254,7 @@ def test_a_candidate_is_told_to_attach_only_if_the_relay_has_its_missing_gtids(
 
 @pytest.mark.parametrize("state", ["0-1-5,0-2-19", "0-2-19"])
 @pytest.mark.parametrize("replication", ["none", "running"])
-def test_a_write_at_a_mariadb_replica_is_missed_even_if_more_came_after_it(
+def test_mariadb_candidate_missing_a_replica_local_write_is_refused_despite_later_gtids(
     state: str, replication: Any
 ) -> None:
     before = (1, 1, 5) if "0-1-5" in state else (2, 1, 5)
@@ -497,7 +499,7 @@ def test_the_relay_has_what_the_primary_has_or_says_that_it_does_not(
     assert not is_green or estate.history == estate.primary.history
 
 
-def test_a_former_source_that_took_over_again_too_early_is_named() -> None:
+def test_former_source_promoted_before_catching_up_is_refused_with_a_hint() -> None:
     """Its successor is its replica now, and has one more transaction, which the relay has too."""
     again = server(A, f"{A}:1-6,{B}:1-2")
     has = f"{A}:1-6,{B}:1-3"

@@ -70,7 +70,7 @@ def test_the_lag_of_a_replica_that_cannot_connect_is_unknown() -> None:
     assert (found.seconds_behind, found.reason) == (None, "b:1 cannot connect to relay:1")
 
 
-def test_a_newer_release_comes_last_and_is_named() -> None:
+def test_candidate_with_a_newer_server_version_ranks_last_and_is_flagged() -> None:
     newer = Judgement(address="a:1", verdict="ready", version="9.7.4")
     patched = Judgement(address="b:1", verdict="ready", version="8.4.6")
     lagging = Judgement(address="c:1", verdict="behind", version="8.4.2")

@@ -40,7 +40,7 @@ def test_a_partitioned_member_is_distinguished_from_an_idle_one(
     assert bool(group.problem) == bool(part) and part in group.problem
 
 
-def test_a_server_with_the_plugin_alone_is_in_no_group() -> None:
+def test_server_with_inactive_group_replication_plugin_is_not_a_group_member() -> None:
     """Unless nobody may write there: then it was stopped, and the others go on. One that is set up
     for a group and takes writes was started without it: they never get those."""
     assert group_of(rows("OFFLINE"), A, read_only=False, name="") == NONE
@@ -48,7 +48,7 @@ def test_a_server_with_the_plugin_alone_is_in_no_group() -> None:
     assert group_of(rows("OFFLINE"), A, read_only=False, name="g") == OUTSIDE
 
 
-def test_a_group_is_remembered_for_the_source_through_which_it_was_found() -> None:
+def test_discovered_group_members_are_stored_per_configured_source() -> None:
     """Not for another one that an operator stores later. Its own source is asked again and again:
     one that was stopped, or may not tell, does not make the relay forget the others."""
     stored = CONFIG.addresses[0]

@@ -64,7 +64,7 @@ def _asks_often(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-async def test_another_member_is_pulled_from_when_the_first_is_lost() -> None:
+async def test_receiver_switches_to_another_group_member_when_its_source_stops() -> None:
     async with pulling_from_a_group() as (pull, first, other):
         assert first.server is not None
         await first.server.stop()
@@ -87,7 +87,7 @@ async def test_the_relay_leaves_a_partitioned_member_even_though_it_answers() ->
         assert len(first.requests) == asked
 
 
-async def test_a_group_that_regains_its_majority_needs_no_operator() -> None:
+async def test_receiver_resumes_automatically_when_the_group_regains_its_majority() -> None:
     """For whom the receiver would wait, as long as it takes."""
     async with pulling_from_a_group() as (pull, first, other):
         for each in (first, other):
@@ -102,7 +102,7 @@ async def test_a_group_that_regains_its_majority_needs_no_operator() -> None:
         await pull.until_status("running")
 
 
-async def test_a_member_that_is_written_to_outside_of_the_group_is_not_taken(
+async def test_writable_server_that_left_the_group_is_not_chosen_automatically(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Not even if no other answers; only if an operator chooses it, and then it is no member."""
@@ -153,7 +153,7 @@ def follows(pull: Pull) -> str:
     return group_role.followed_role(pull.node.state.source_config, pull.node.state.source)
 
 
-async def test_the_primary_is_followed_if_it_was_named() -> None:
+async def test_receiver_follows_primary_elections_if_configured_with_the_primary() -> None:
     async with pulling_from_a_group() as (pull, first, other):
         await pull.until(lambda: follows(pull) == "primary", "its role")
         elect(other, first)
@@ -162,7 +162,7 @@ async def test_the_primary_is_followed_if_it_was_named() -> None:
         await until_at(pull, first)
 
 
-async def test_a_secondary_that_is_named_is_kept_until_it_is_elected() -> None:
+async def test_receiver_stays_on_a_configured_secondary_until_it_becomes_primary() -> None:
     """Also if it is only stored as the first candidate, without a failover."""
     async with pulling_from_a_group() as (pull, first, other):
         pull.node.configure(pull.config(other.address))
@@ -173,7 +173,7 @@ async def test_a_secondary_that_is_named_is_kept_until_it_is_elected() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["behind", "stopped"])
-async def test_a_session_does_not_end_for_a_primary_that_cannot_be_pulled_from(
+async def test_receiver_keeps_its_session_when_the_new_group_primary_is_unusable(
     trouble: str,
 ) -> None:
     async with pulling_from_a_group() as (pull, first, _):

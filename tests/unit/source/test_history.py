@@ -37,7 +37,7 @@ KNOWN = ReceiverSession(source_uuid=SOURCE, epoch=1)
         (f"{SOURCE}:1-12:x:1-2", "", f"{SOURCE}:10-12:x:1-2"),
     ],
 )
-def test_a_server_cannot_lag_behind_what_it_wrote_itself(
+def test_only_missing_gtids_that_the_source_wrote_itself_count_as_lost(
     executed: str, owned: str, lost: str
 ) -> None:
     """Only that is lost; what others wrote may yet come."""
@@ -53,7 +53,7 @@ def test_an_empty_gtid_set_after_a_reset_is_not_yet_treated_as_a_loss() -> None:
     )
 
 
-def test_another_server_may_still_recover_its_own_transactions() -> None:
+def test_missing_own_gtids_of_a_server_other_than_the_source_do_not_count_as_lost() -> None:
     """One that was a source before, and is built anew as a replica."""
     present = ReceiverSession(source_uuid=OTHER)
     assert not sets_of(source_info()).lost_by(gtids(f"{SOURCE}:1-12"), present)
@@ -86,7 +86,9 @@ def test_mariadb_writers_are_identified_by_server_id(executed: str, lost: str) -
         ("0-1-95,1-2-200", ""),
     ],
 )
-def test_a_mariadb_that_took_over_too_early_never_gets_the_rest(has: str, lost: str) -> None:
+def test_gtids_skipped_by_a_prematurely_promoted_mariadb_server_count_as_lost(
+    has: str, lost: str
+) -> None:
     """Its own numbers have passed those that it lacks, and they only rise in a domain."""
     now = mariadb_info(server_id=2, server_uuid="mariadb-server-2", gtid_executed=gtids(has))
     before = ReceiverSession(source_uuid="mariadb-server-1")
@@ -106,7 +108,7 @@ def test_a_servers_last_own_gtid_is_found_for_each_tag_and_domain() -> None:
     assert sets_of(now).own_ends(had) == [(key_of(0, 1), "", 90), (key_of(3, 1), "", 4)]
 
 
-def test_nodes_of_a_galera_cluster_write_under_one_server_id() -> None:
+def test_lagging_galera_node_with_the_shared_server_id_has_no_lost_gtids() -> None:
     """So one that lags lost nothing, and what another wrote there cannot be told apart."""
     known = ReceiverSession(source_uuid="mariadb-server-1")
     had, now = gtids("0-1-95"), gtids("0-1-90")
@@ -135,7 +137,7 @@ def stamped(original: int, immediate: int | None = None) -> TransactionSample:
     return TransactionSample(event=bytes(event) + b"\xfc\x00\x01")
 
 
-def test_the_original_commit_s_time_is_the_same_everywhere() -> None:
+def test_original_commit_timestamp_is_parsed_with_or_without_an_immediate_timestamp() -> None:
     """Told once where both times are one, else behind the server's own."""
     assert stamped(17).committed == stamped(17, immediate=99).committed == 17
 
@@ -172,7 +174,7 @@ def test_only_transactions_still_in_the_sources_binlogs_are_requested() -> None:
     ]
 
 
-def test_a_source_is_asked_for_exactly_one_transaction() -> None:
+def test_sample_dump_request_omits_exactly_one_gtid_from_its_set() -> None:
     """By a set that lacks only it; the dump ends with the log."""
     told, command, body = dump_request_for(
         sample(), source_info(), gtids(f"{SOURCE}:1-3"), server_id=7, also=GtidSet()
@@ -209,7 +211,9 @@ def test_a_mariadb_sample_is_requested_with_the_preceding_gtid_position() -> Non
         (f"{SOURCE}:1-7,{OTHER}:1", ""),
     ],
 )
-def test_old_and_new_rows_are_distinguished_by_gtids_never_served(executed: str, gap: str) -> None:
+def test_divergence_gap_contains_only_source_gtids_that_the_relay_never_served(
+    executed: str, gap: str
+) -> None:
     """Which is there only once the source has passed all that the relay gave out."""
     assert sets_of(source_info()).gap_behind(gtids(executed)) == (gtids(gap) if gap else GtidSet())
 
@@ -223,13 +227,15 @@ def test_old_and_new_rows_are_distinguished_by_gtids_never_served(executed: str,
         ("0-1-90", "0-2-91..120,5-1-7"),
     ],
 )
-def test_on_mariadb_only_gtids_beyond_a_domains_end_count(executed: str, gap: str) -> None:
+def test_mariadb_divergence_gap_contains_only_gtids_past_each_domains_end(
+    executed: str, gap: str
+) -> None:
     """Its replicas say how far they are, and not what they have."""
     found = sets_of(mariadb_info()).gap_behind(gtids(executed))
     assert found == (gtids(gap) if gap else GtidSet())
 
 
-def test_the_message_names_the_loss_and_each_remedy() -> None:
+def test_history_divergence_error_names_the_lost_gtids_and_each_remedy() -> None:
     """In one line, whoever shows it."""
     text = HistoryDiffersError(
         differing(source_info(), Difference.LOST, gtids(f"{SOURCE}:4"))
@@ -259,7 +265,7 @@ def test_a_mariadb_relays_position_is_its_last_gtid_and_not_its_highest_number()
 
 
 @pytest.mark.parametrize("kind", Difference)
-def test_a_record_of_a_released_version_has_the_same_remedies(kind: Difference) -> None:
+def test_divergence_record_from_an_older_release_yields_the_same_remedies(kind: Difference) -> None:
     record = differing(source_info(), kind, gtids(f"{OTHER}:4"))
     released, reworded = copy_of(record), copy_of(record)
     released.ClearField("kind")
@@ -268,7 +274,7 @@ def test_a_record_of_a_released_version_has_the_same_remedies(kind: Difference) 
     assert remedies(released) == remedies(reworded) == remedies(record)
 
 
-def test_a_member_that_does_not_know_the_kind_stores_the_same_bytes() -> None:
+def test_divergence_record_serializes_identically_on_members_without_the_kind_field() -> None:
     """Otherwise the members of a cluster that is being upgraded would have different digests."""
     file = descriptor_pb2.FileDescriptorProto(name="released.proto", syntax="proto3")
     message = file.message_type.add()

@@ -17,7 +17,7 @@ from kingbus.source.monitor.lapses import AsyncCommitTracker
         (list(range(25)), [(10, 10), (10, 20)]),
     ],
 )
-def test_each_commit_is_reported_once(
+def test_each_commit_confirmed_without_semi_sync_is_reported_once(
     counters: list[int], reported: list[tuple[int | None, int]]
 ) -> None:
     lapses = AsyncCommitTracker()
@@ -25,7 +25,7 @@ def test_each_commit_is_reported_once(
     assert [(each.commits, each.total) for each in found if each] == reported
 
 
-def test_the_counter_of_another_server_is_not_compared() -> None:
+def test_async_commit_counter_restarts_when_the_server_uuid_changes() -> None:
     lapses = AsyncCommitTracker()
     lapses.note("db:1", "a", 3, 0)
     assert str(lapses.note("db:1", "b", 5, 1)).startswith("db:1 has confirmed 5 commits")

@@ -14,7 +14,7 @@ from kingbus.source.monitor.login_check import DENIED_SECONDS, LoginCheck
         (SourceRefusedError("locked"), "source-error", 60),
     ],
 )
-def test_a_refusal_stays_until_a_login_works(
+def test_login_refusal_is_reported_until_a_login_succeeds(
     error: SourceRefusedError, code: str, pause: float
 ) -> None:
     check = LoginCheck(retry_seconds=60, privilege_at=0)
@@ -31,7 +31,7 @@ def test_a_refusal_stays_until_a_login_works(
     assert check.privilege_at > check.retry_at
 
 
-def test_a_wrong_password_is_tried_ever_more_rarely() -> None:
+def test_retry_interval_grows_after_each_wrong_password() -> None:
     check = LoginCheck(retry_seconds=60, privilege_at=0)
     pauses = []
     for _ in range(5):

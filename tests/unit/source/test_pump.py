@@ -150,7 +150,7 @@ def since(before: list[float]) -> list[float]:
 
 
 @pytest.mark.parametrize("ending", ["quiet", "closed", "cancelled"])
-async def test_the_metrics_catch_up(autojump_clock, ending):
+async def test_receiver_metrics_eventually_count_all_received_events(autojump_clock, ending):
     async with caught_up() as session:
         before = counts()
         for cut in (0, 3, 100):
@@ -204,7 +204,9 @@ async def test_events_that_arrive_during_a_commit_share_the_next_batch(autojump_
 
 
 @pytest.mark.parametrize("has_headers", [False, True])
-async def test_steady_load_shares_a_batch_if_no_commit_waits(autojump_clock, has_headers):
+async def test_transactions_are_batched_by_interval_when_no_semi_sync_commit_waits(
+    autojump_clock, has_headers
+):
     async with caught_up(has_headers=has_headers) as session:
         session.asks = session.pump.acknowledger.is_on = False
         before = counts()
@@ -257,7 +259,7 @@ async def test_a_slow_commit_does_not_hold_up_the_next_batches(autojump_clock):
 
 
 @pytest.mark.parametrize("limits", [[5], [0], [5, 0, 3, 4]])
-async def test_a_short_send_is_completed_before_the_next(autojump_clock, limits):
+async def test_partly_sent_semi_sync_ack_is_completed_before_the_next_ack(autojump_clock, limits):
     async with caught_up(limits) as session:
         session.node.is_holding = True
         await session.send(session.transaction())
@@ -285,7 +287,7 @@ async def test_events_that_the_log_rejected_are_not_acknowledged(autojump_clock,
         assert session.heard() == b""
 
 
-async def test_nothing_is_acknowledged_after_the_session(autojump_clock):
+async def test_no_semi_sync_ack_is_sent_after_the_session_is_cancelled(autojump_clock):
     async with caught_up() as session:
         session.node.is_holding = True
         await session.send(session.transaction())
@@ -296,7 +298,7 @@ async def test_nothing_is_acknowledged_after_the_session(autojump_clock):
         assert session.heard() == b""
 
 
-async def test_a_full_reserve_stops_the_steady_path(autojump_clock):
+async def test_full_disk_reserve_ends_the_receiver_session_without_storing_events(autojump_clock):
     async with caught_up() as session:
         session.is_full = True
         await session.send(session.transaction())
@@ -306,7 +308,7 @@ async def test_a_full_reserve_stops_the_steady_path(autojump_clock):
 
 
 @pytest.mark.parametrize("cut", [None, 150])
-async def test_a_silent_source_is_detected(autojump_clock, cut):
+async def test_receiver_times_out_when_the_source_sends_nothing(autojump_clock, cut):
     """After a transaction, or in the middle of one."""
     async with caught_up() as session:
         await session.send(session.transaction()[:cut])

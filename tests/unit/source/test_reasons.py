@@ -41,14 +41,14 @@ def test_a_better_server_that_the_guard_excludes_gets_the_guards_reason() -> Non
     assert passed_over == "a:1 is not chosen: it has just failed"
 
 
-def test_no_reason_is_invented_for_a_choice_that_the_judgements_do_not_explain() -> None:
+def test_unexplained_candidate_choice_refers_to_the_guards_output() -> None:
     assert reasons_for("b:1", [BEST, OTHER], {}) == [
         "b:1 is chosen for reasons that only the guard's output shows",
         "a:1 is not chosen: it is fit too, and has caught up",
     ]
 
 
-def test_the_reasons_for_the_largest_site_fit_into_a_request() -> None:
+def test_candidate_choice_reasons_for_63_servers_fit_the_request_size_limit() -> None:
     unfit = [Judgement(verdict="unfit", address=f"h{at}:1", reason="x" * 9000) for at in range(62)]
     reasons = reasons_for("a:1", [*unfit, BEST], {})
     assert reasons[-1].startswith("not chosen either, and ranked last (46): h16:1, h17:1")

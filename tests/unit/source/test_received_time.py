@@ -30,7 +30,7 @@ def test_a_receiver_is_caught_up_after_a_heartbeat_or_fresh_events() -> None:
 
 
 @pytest.mark.parametrize(("step", "slower", "is_over"), [(600, 0, True), (0, 0.5, False)])
-def test_a_clock_that_is_set_differs_from_falling_behind(
+def test_caught_up_tracker_distinguishes_a_clock_step_from_growing_lag(
     step: int, slower: float, is_over: bool
 ) -> None:
     catching_up = CaughtUpTracker(0)

@@ -56,7 +56,7 @@ from tests.support.source.scripted_source import (
 )
 
 
-async def test_a_changed_password_is_noticed_while_the_dump_goes_on():
+async def test_changed_source_password_is_reported_while_the_dump_keeps_running():
     """The problem goes as soon as the new password is stored."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with pulling(source) as pull:
@@ -227,7 +227,7 @@ async def test_a_compressed_connection_delivers_the_same_events(compression: str
         assert pull.node.sessions() == 1
 
 
-async def test_compression_that_a_source_does_not_offer_is_refused() -> None:
+async def test_receiver_reports_an_error_if_the_source_lacks_the_configured_compression() -> None:
     """It is an operator's matter, and said in words; nothing is pulled without."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     with pytest.MonkeyPatch.context() as patch:
@@ -273,7 +273,7 @@ async def test_a_lost_connection_is_resumed_by_position():
         await pull.until_whole(file)
 
 
-async def test_a_stop_persists_and_a_start_resumes():
+async def test_receiver_stop_survives_a_leader_change_until_it_is_started_again():
     """A stop ends the session at once; a new leader does not start it; a start resumes."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
@@ -309,7 +309,7 @@ async def test_a_heartbeat_sets_the_time_up_to_which_everything_is_received():
         assert pull.receiver.status().received_until is None
 
 
-async def test_each_line_of_the_log_names_the_source():
+async def test_every_receiver_log_line_includes_the_source_address():
     """The first one too, although nothing is connected yet."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
@@ -430,7 +430,7 @@ async def test_a_different_file_under_the_same_name_begins_an_epoch():
         assert names == ["bin.000001", "e2-bin.000001"]
 
 
-async def test_a_source_may_use_the_name_of_a_purged_file_again() -> None:
+async def test_source_reusing_a_purged_binlog_name_starts_a_new_epoch() -> None:
     """It was reset and told what had been executed, and counts its files from 1: a new epoch."""
     first, second = one_file(), BinlogFile("bin.000002")
     first.rotate(second.name)
@@ -455,7 +455,7 @@ async def test_a_source_may_use_the_name_of_a_purged_file_again() -> None:
         assert names == ["bin.000002", "e2-bin.000001"]
 
 
-async def test_a_file_that_the_source_no_longer_has_is_asked_for_by_set():
+async def test_receiver_requests_by_gtid_set_after_error_1236_for_the_binlog_name():
     """Error 1236 for the file name: the next session asks by GTID set, in the same epoch."""
     file, follow = one_file(), BinlogFile("bin.000009")
     follow.begin(GtidSet.parse(f"{A_TEXT}:1-2")).transaction(A, 3, DDL)
@@ -518,7 +518,7 @@ async def test_the_receiver_is_not_shown_as_running_between_two_sessions() -> No
     assert seen == ["connecting"]
 
 
-async def test_a_source_that_cannot_read_on_at_all_needs_an_operator() -> None:
+async def test_source_binlog_damaged_mid_file_puts_the_receiver_in_error_state() -> None:
     """Its file is damaged before the end: it is not asked again and again without a pause."""
     crashed, _, half = crashed_file()
     source = crashed_source([*crashed.sent_from(4), *half], refusals=[TORN] * 100)
@@ -569,7 +569,7 @@ async def test_a_problem_that_needs_an_operator_is_shown_as_an_error_until_resol
         assert len(source.requests) == 3
 
 
-async def test_a_start_by_the_operator_tries_at_once():
+async def test_source_start_retries_immediately_from_the_error_state():
     """The same configuration applied again ends the wait in state `error`."""
     refusal = DumpRefusedError(1236, "HY000", "the source purged required binary logs")
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2", refusals=[refusal])
@@ -617,7 +617,7 @@ async def test_a_full_reserve_pauses_reading_until_there_is_room():
         await pull.until(lambda: pull.node.state.visible.position == file.position)
 
 
-async def test_a_reserve_that_is_full_for_a_moment_ends_no_session(monkeypatch):
+async def test_briefly_full_disk_reserve_pauses_reading_without_ending_the_session(monkeypatch):
     """A purge makes room: until then it only stops reading."""
     monkeypatch.setitem(globals(), "SHORT", replace(SHORT, full_wait=10))
     looks = []
@@ -761,7 +761,7 @@ async def test_the_header_of_a_partly_received_file_is_requested_by_position(had
     assert pull.node.files()[first.name].startswith(head)
 
 
-async def test_a_chosen_source_is_pulled_from_though_it_takes_several_sessions():
+async def test_operator_chosen_replica_stays_the_source_across_several_dump_sessions():
     """An operator has chosen a replica of the relay, whose dump begins inside a file."""
     first = some_of_everything(gtids=GtidSet.parse("0-1-5"), first=6, gathered=True)
     begins = next(e.start for e in first.events if e.gtid and e.gtid[2] == 6)
@@ -795,7 +795,7 @@ async def test_a_source_of_the_other_flavor_is_an_error_that_names_both():
         await pull.until_status("error", "a mysql source is configured")
 
 
-async def test_a_wrong_checksum_is_counted_and_read_again():
+async def test_event_with_a_wrong_checksum_is_counted_and_fetched_again():
     """Nothing of a corrupt event is stored; the next session reads it right."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
@@ -823,7 +823,7 @@ def wrong_size(event):
 
 
 @pytest.mark.parametrize("broken", [wrong_checksum, wrong_size])
-async def test_an_error_right_behind_a_transaction_is_acted_on_at_once(broken):
+async def test_stream_error_directly_after_a_transaction_triggers_an_immediate_reconnect(broken):
     """Both are read together, and the source has nothing more to say: it is asked again."""
     file = one_file(3)
     source = source_of(file, executed=f"{A_TEXT}:1-3", at_once=True)
@@ -1008,7 +1008,7 @@ async def test_without_gtids_start_from_now_begins_at_the_sources_current_file()
         assert source.requests[0].file_name == file.name
 
 
-async def test_without_gtids_a_lost_file_needs_an_operator():
+async def test_purged_source_binlog_in_position_mode_puts_the_receiver_in_error_state():
     """A source that purged the file of the relay cannot be gone on with, and no set can be asked
     for instead."""
     file = anonymous_file()
@@ -1084,7 +1084,7 @@ async def test_a_just_promoted_replica_is_not_mistaken_for_a_replication_loop(mo
         await pull.until(lambda: pull.node.sessions() > sessions)
 
 
-async def test_a_new_leader_goes_on_with_the_present_source():
+async def test_new_leader_keeps_the_current_source_instead_of_the_first_candidate():
     """And not with the first of the candidates, which was lost, and is there again; a new order of
     them is taken at its word."""
     file = one_file()
@@ -1195,7 +1195,7 @@ def acknowledged(source: ScriptedSource) -> tuple[str, int]:
     return "", 0
 
 
-async def test_nothing_is_acknowledged_before_it_is_committed():
+async def test_semi_sync_ack_is_sent_only_after_the_raft_commit():
     """The source waits as long as the entry does, and is then told the end of what is visible."""
     file = one_file()
     source = semi_sync_source(file, executed=f"{A_TEXT}:1-3")
@@ -1220,7 +1220,7 @@ async def test_nothing_is_acknowledged_before_it_is_committed():
 
 
 @pytest.mark.parametrize(("name", "other"), [("", "second"), ("second", "")])
-async def test_each_channel_counts_its_own_acknowledgements(name: str, other: str):
+async def test_semi_sync_ack_metrics_are_counted_per_channel(name: str, other: str):
     """Whether the source is acknowledged, and how often, is not written over another channel's."""
 
     def counted(channel: str) -> list[float]:
@@ -1324,7 +1324,7 @@ async def test_the_receiver_runs_without_semi_sync_if_the_source_lacks_it():
         assert acknowledged(source) == ("", 0)
 
 
-async def test_a_source_whose_semi_sync_is_off_does_not_wait(monkeypatch):
+async def test_source_with_semi_sync_disabled_is_reported_as_not_waiting_for_the_relay(monkeypatch):
     """As after a restart that has forgotten the setting: it sends semi-sync's form all the same."""
     name = "rpl_semi_sync_source_enabled"
     monkeypatch.setitem(TABLE, name, replace(TABLE[name], value="OFF"))
@@ -1336,7 +1336,7 @@ async def test_a_source_whose_semi_sync_is_off_does_not_wait(monkeypatch):
         assert not pull.receiver.status().semi_sync_active
 
 
-async def test_semi_sync_that_is_installed_later_is_used(monkeypatch):
+async def test_receiver_starts_using_semi_sync_once_the_source_installs_the_plugin(monkeypatch):
     """A dump that began without it is no replica for which the source could wait."""
     monkeypatch.setattr(source_watch, "ASK_SECONDS", 0.05)
     file = one_file()
@@ -1353,7 +1353,7 @@ async def test_semi_sync_that_is_installed_later_is_used(monkeypatch):
             assert len(source.requests) == 2
 
 
-async def test_semi_sync_is_asked_for_only_where_it_is_configured():
+async def test_receiver_requests_semi_sync_only_when_configured():
     """Though the source has it."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")

@@ -10,7 +10,7 @@ from kingbus.servers.errors import SourceRefusedError
 from tests.support.replicas.binlog_server import PASSWORD, serving
 
 
-async def test_the_missing_privilege_is_named() -> None:
+async def test_refused_replica_registration_names_the_missing_privilege() -> None:
     """The source's own answer is "Access denied", as if the password were wrong."""
     with trio.fail_after(20):
         async with serving() as server:

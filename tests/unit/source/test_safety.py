@@ -36,7 +36,7 @@ def test_commits_become_safe_only_once_the_relay_has_all_earlier_commits():
             assert now == (SAFE if holds and has_caught_up else before)
 
 
-def test_without_semi_sync_nothing_is_safe_and_a_lag_is_a_loss_until_it_is_gone():
+def test_without_semi_sync_commits_are_unsafe_and_lag_counts_as_data_loss():
     """A lag that hovers changes nothing, since each change is an entry of the log."""
     record, lost = UNKNOWN, []
     for lag in (0, 1, None, 4, 5, 4, None, 600, 1, 0, 4):
@@ -71,7 +71,7 @@ def test_a_disconnected_source_counts_as_a_loss_after_its_semi_sync_timeout(
     assert bool(loss) == is_lost
 
 
-def test_a_guard_may_act_only_if_a_source_that_is_cut_off_confirms_nothing():
+def test_automatic_failover_requires_that_an_isolated_source_cannot_confirm_commits():
     for record, settings, started, asks in itertools.product(
         RECORDS, SETTINGS, (True, False), (True, False)
     ):
@@ -85,7 +85,7 @@ def test_a_guard_may_act_only_if_a_source_that_is_cut_off_confirms_nothing():
     ("own", "predecessors", "may"),
     [({}, [FOR_GOOD], True), ({}, [OFF, FOR_GOOD], False), (TEN_SECONDS, [FOR_GOOD], False)],
 )
-def test_a_source_that_was_just_promoted_has_its_predecessors_settings(own, predecessors, may):
+def test_newly_promoted_source_inherits_its_predecessors_semi_sync_settings(own, predecessors, may):
     now = choice(SAFE, own, retired=[{"semi_sync": each} for each in predecessors])
     assert bool(safety.guard_obstacle(now, SourceConfig(started=True, semi_sync=True))) != may
     assert bool(safety.known_loss(now, SourceConfig(semi_sync=True), unseen_seconds=11)) != may

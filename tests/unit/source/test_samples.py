@@ -115,7 +115,7 @@ async def test_a_rolled_back_source_is_detected_after_an_interrupted_comparison(
         assert pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-5")
 
 
-async def test_a_source_that_always_refuses_the_comparison_is_pulled_from_only_when_told() -> None:
+async def test_source_refusing_the_history_comparison_requires_accept_unproven() -> None:
     def instead() -> bool:
         raise DumpRefusedError(1236, "HY000", PURGED)
 
@@ -130,7 +130,9 @@ async def test_a_source_that_always_refuses_the_comparison_is_pulled_from_only_w
         await pull.until(lambda: pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-20"))
 
 
-async def test_another_server_at_the_address_does_not_answer_for_the_source(monkeypatch) -> None:
+async def test_history_comparison_rejects_a_different_server_uuid_at_the_source_address(
+    monkeypatch,
+) -> None:
     monkeypatch.setattr(inquiry, "REACH_TRIES", 2)
 
     def instead() -> bool:

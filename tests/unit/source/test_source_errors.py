@@ -19,7 +19,7 @@ def test_transient_errors_are_retried(code):
 
 
 @pytest.mark.parametrize("code", sorted(OPERATOR_CODES | {1105, 1193, 2059, 2061}))
-def test_permanent_errors_need_an_operator(code):
+def test_permanent_source_errors_are_refusals_that_include_the_error_code(code):
     """With its number, by which it is found in the manual."""
     error = error_of("s:3306", pymysql.err.OperationalError(code, "its text"))
     assert isinstance(error, SourceRefusedError) and f"its text (error {code})" in str(error)

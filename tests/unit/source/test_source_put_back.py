@@ -75,7 +75,7 @@ async def test_a_binary_log_that_is_reset_under_a_dump_is_noticed(
         await pull.until_status("error", f"relay received from it: {SOURCE_UUID}:1-5 (")
 
 
-async def test_while_a_member_is_too_old_only_the_leader_remembers_the_divergence() -> None:
+async def test_source_divergence_is_kept_only_in_leader_memory_while_a_member_is_too_old() -> None:
     """The log cannot have it: that member would stop."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -164,7 +164,9 @@ async def test_restarted_binary_log_numbering_is_not_treated_as_a_loss() -> None
         assert pull.node.state.epoch == 2 and not pull.node.state.differing
 
 
-async def test_a_restored_source_is_resumed_on_request(monkeypatch) -> None:
+async def test_source_start_resumes_replication_after_the_lost_data_was_restored(
+    monkeypatch,
+) -> None:
     """Its right data was put back: an operator's start compares, and settles it."""
     file = file_of(ALL)
     source = source_with(file, "1-5")

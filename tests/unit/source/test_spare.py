@@ -10,7 +10,7 @@ from tests.support.source.scripted_source import A_TEXT, SHORT, one_file, pullin
 
 
 @pytest.mark.parametrize("voters", [1, 3, 5])
-def test_spare_connections_never_lock_the_leader_out(voters):
+def test_spare_source_connections_leave_enough_of_the_user_limit_for_the_leader(voters):
     assert allowed_spares(0, voters) == allowed_spares(100, voters) == SPARES
     for limit in range(1, 20):
         assert limit - voters * allowed_spares(limit, voters) >= min(limit, LEADER_CONNECTIONS)

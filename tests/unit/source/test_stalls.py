@@ -41,7 +41,7 @@ ALONE, HELD, LOGGING = pulse(clients=0), pulse(waiting=3), replace(PLAIN, loggin
         ([LOGGING] * POLLS_KEPT, False, SEVEN, "free space"),
     ],
 )
-def test_waiting_commits_are_reported_without_advice_that_would_release_them(
+def test_stalled_commit_report_never_advises_disabling_semi_sync_or_killing_sessions(
     pulses, acknowledges, unsent, action
 ):
     """No advice releases them: that would confirm what the relay lacks."""
@@ -77,7 +77,7 @@ def test_no_stall_is_reported_while_commits_proceed(acknowledges):
         assert stall("a:1", pulses, acknowledges=acknowledges, unsent=unsent) is None, name
 
 
-def test_a_source_that_goes_on_without_its_semi_sync_replicas_is_unprotected():
+def test_source_committing_without_its_semi_sync_replicas_is_reported():
     found = {name for name, pulses in CALM.items() if missing_replicas_problem("a:1", pulses)}
     assert found == {"timed out", "does not wait alone"}
     assert "semi-sync on" in missing_replicas_problem("a:1", CALM["timed out"]).action

@@ -88,7 +88,7 @@ async def test_the_number_of_users_changed_by_one_statement_is_limited() -> None
     assert len(source.administration.asked) == 2
 
 
-async def test_a_source_is_set() -> None:
+async def test_change_replication_source_sets_only_the_given_options() -> None:
     """What is said of it and nothing else; the rest is noted or refused, never taken in silence."""
     on, source = administrator()
     await ask(
@@ -156,7 +156,7 @@ async def test_options_that_a_relay_cannot_support_are_refused(option: str, code
     assert source.administration.asked == []
 
 
-async def test_the_receiver_is_controlled() -> None:
+async def test_start_and_stop_replica_control_the_receiver() -> None:
     """Started and stopped; the second time is noted as MySQL does; other channels are not there."""
     on, source = administrator()
     await ask("START REPLICA", on)
@@ -175,7 +175,7 @@ async def test_the_receiver_is_controlled() -> None:
     assert source.administration.asked == ["forget"]
 
 
-async def test_users_are_changed() -> None:
+async def test_create_grant_revoke_and_drop_user_each_issue_one_user_change() -> None:
     """Each statement is one order; CURRENT_USER is who asks."""
     on, source = administrator()
     await ask("CREATE USER IF NOT EXISTS a IDENTIFIED BY 'x'", on)
@@ -204,7 +204,7 @@ async def test_users_are_changed() -> None:
     assert "'a'@'%'" in str(await ask("SHOW WARNINGS", on))
 
 
-async def test_a_revoke_that_changes_nothing_reports_that() -> None:
+async def test_revoke_without_effect_produces_a_note() -> None:
     """And one after which the user can do the same, because another privilege includes it."""
     on, source = administrator()
     source.administration.others = [listed("a", {ADMIN}, "10.%"), listed("a", {ADMIN})]
@@ -216,7 +216,7 @@ async def test_a_revoke_that_changes_nothing_reports_that() -> None:
     ]
 
 
-async def test_a_password_that_no_replica_can_have_is_noted() -> None:
+async def test_password_longer_than_32_characters_is_accepted_with_a_note() -> None:
     """The user is made all the same: other clients take longer ones."""
     on, source = administrator()
     short, long = "x" * 32, "x" * 33
@@ -226,7 +226,7 @@ async def test_a_password_that_no_replica_can_have_is_noted() -> None:
     assert len(source.administration.asked) == 1
 
 
-async def test_a_user_changes_its_own_password_only() -> None:
+async def test_unprivileged_user_can_change_only_its_own_password() -> None:
     """Without any right, by each spelling; another's needs the right."""
     source = MemorySource()
     on = session(source, rights="")
@@ -330,7 +330,7 @@ def test_privileges_that_tools_usually_request_do_not_make_an_administrator(manu
     assert (REPLICATION in rights) == ("SLAVE" in manual)
 
 
-def test_every_right_can_be_granted() -> None:
+def test_grant_all_covers_every_relay_right() -> None:
     """And ALL is all of them."""
     every = frozenset().union(*RIGHTS_OF_PRIVILEGE.values())
     assert every == RIGHTS_OF_PRIVILEGE["ALL"] == {REPLICATION, ADMIN, OPERATE, MONITOR, PROCESS}
@@ -365,7 +365,7 @@ async def test_a_statement_for_one_channel_affects_no_other_channel() -> None:
     assert source.administration.asked == []
 
 
-async def test_the_receivers_of_all_channels_are_shown() -> None:
+async def test_show_replica_status_lists_all_channels_or_the_named_channel() -> None:
     """A row for each with a source, or the one that is named; an unknown one is an error."""
     on, source = administrator()
     facts = {"state": "running", "port": 3306, "user": "u"}

@@ -67,7 +67,7 @@ def test_all_events_of_a_file_in_order(cuts: list[int]) -> None:
     trio.run(check)
 
 
-async def test_a_statement_is_in_the_character_set_of_its_client() -> None:
+async def test_show_binlog_events_decodes_statements_in_the_clients_character_set() -> None:
     log, file = MemoryLog(), BinlogFile("binlog.000001", UUID_A, GtidSet())
     latin1 = b"\x04" + 3 * (8).to_bytes(2, "little")
     head = bytes(11) + len(latin1).to_bytes(2, "little") + latin1 + b"\0"

@@ -42,7 +42,7 @@ def dumps(server: BinlogServer) -> int:
     return len(server.dumper.requests)
 
 
-async def test_a_bound_user_reads_its_channel_by_the_common_port() -> None:
+async def test_channel_bound_user_is_routed_to_its_channel_from_the_default_port() -> None:
     """All that it asks is answered there; who is bound to nothing stays where it came."""
     async with two_channels() as (default, other), await replica(default, "repl") as free:
         async with await replica(default, "bound", "") as bound:

@@ -86,7 +86,7 @@ async def test_a_long_statement_lets_other_tasks_run(sql: str, outcome: object) 
     assert turns > 2
 
 
-async def test_queries_without_rows_count_against_the_budget() -> None:
+async def test_union_of_many_tableless_selects_yields_to_the_event_loop() -> None:
     """Others have their turn every few of them, and not once for the whole statement."""
     turns, found = await turns_during(f"SELECT 1{' UNION SELECT 1' * 900}", session())
 
@@ -94,7 +94,7 @@ async def test_queries_without_rows_count_against_the_budget() -> None:
     assert turns > 10
 
 
-async def test_a_short_statement_is_answered_at_once() -> None:
+async def test_short_statement_runs_without_yielding_to_the_event_loop() -> None:
     """Nobody has a turn in the middle of what connectors ask."""
     turns, found = await turns_during("SELECT 1 + 1, @@version LIKE '9%', VERSION()", session())
 
@@ -138,7 +138,7 @@ class Text(str):
         return super().lower()
 
 
-def test_a_text_is_folded_once_however_much_it_is_compared_with() -> None:
+def test_in_comparison_case_folds_its_left_operand_only_once() -> None:
     """It may be as long as the others are many."""
     text = Text("Long")
     text.folded = 0
@@ -186,7 +186,7 @@ def test_a_set_in_pieces_is_the_same_set(text: str) -> None:
         trio.run(compared)
 
 
-async def test_a_long_set_is_read_piece_by_piece() -> None:
+async def test_long_gtid_set_is_parsed_correctly_in_chunks() -> None:
     """With tags behind it, and a second server."""
     text = f"{MANY}:tag:1-5, {UUID[:-1]}2:7,{UUID}:3"
     assert len(text) > 10 * PIECE_CHARS
@@ -206,7 +206,7 @@ async def test_a_long_gtid_set_with_an_error_is_rejected(wrong: str) -> None:
     assert caught.value.code in {1772, 3170}
 
 
-async def test_all_kinds_of_work_draw_from_one_budget() -> None:
+async def test_statement_work_budget_sums_the_steps_of_all_operations() -> None:
     """Whoever draws from it, the sum counts."""
     budget = Budget()
     budget.spend(STEPS_PER_YIELD - 1, "one")

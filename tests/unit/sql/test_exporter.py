@@ -30,6 +30,6 @@ async def test_exporter_queries_are_answered_with_no_invented_innodb_rows(statem
     assert (rows == []) if "innodb" in statement else (rows is None) == statement.startswith("SET")
 
 
-async def test_a_plugin_is_missing_as_in_mysql() -> None:
+async def test_query_response_time_plugin_variable_gives_error_1193() -> None:
     """The collector then leaves it out."""
     assert await error("SELECT @@query_response_time_stats") == 1193

@@ -69,7 +69,9 @@ async def test_every_setup_statement_of_a_mysql_9_7_replica_is_answered() -> Non
         ),
     ],
 )
-async def test_columns_are_described_as_a_source_does(sql: str, captured: str) -> None:
+async def test_column_definitions_match_bytes_captured_from_mysql_9_7(
+    sql: str, captured: str
+) -> None:
     """To the byte as a 9.7 source was seen to, for what a replica asks."""
     on = session()
     await ask("SET @source_binlog_checksum = @@global.binlog_checksum", on)
@@ -302,7 +304,7 @@ async def test_server_variables_are_never_null_and_cannot_be_set(name: str) -> N
     assert await error(f"SET {name} = DEFAULT", on) == 1238
 
 
-async def test_no_variable_shows_null_at_first() -> None:
+async def test_show_variables_has_no_null_values_before_a_source_is_configured() -> None:
     """Every variable that is listed has a value, before any source too."""
     rows = await ask("SHOW VARIABLES", session(MemorySource(executed="", purged="", files=[])))
 
@@ -340,7 +342,7 @@ async def test_the_number_of_variables_per_connection_is_limited() -> None:
     assert await ask("SET @v7 = 2", on) is None
 
 
-async def test_the_values_of_one_connection_are_bounded_together() -> None:
+async def test_user_variable_values_are_limited_to_4_mib_per_connection() -> None:
     """Four megabytes in all: a variable that is set again counts once."""
     on = session()
     for number in (1, 2, 3, 4, 4):
@@ -380,7 +382,7 @@ async def test_a_chain_of_thousands_of_conditions_does_not_hit_the_nesting_limit
     assert await ask(f"SHOW DATABASES WHERE {many}") == [["information_schema"]]
 
 
-async def test_a_statement_may_be_as_deep_as_the_parser_allows() -> None:
+async def test_expression_at_the_parser_nesting_limit_is_evaluated() -> None:
     """Each operator of such a row is inside the next one."""
     assert await ask("SELECT " + "(" * 3 + "1" + f"{'+1' * 60})" * 3) == [[181]]
 
@@ -393,7 +395,7 @@ async def test_floor_rounds_down_and_ceil_rounds_up_for_both_signs() -> None:
 @pytest.mark.parametrize(
     "sql", ["SELECT FLOOR('1e99')", "SELECT CEIL('1e99')", "SELECT ROUND(1.5, 30)"]
 )
-async def test_a_result_with_too_many_digits_is_an_error(sql: str) -> None:
+async def test_numeric_result_with_too_many_digits_gives_error_1690(sql: str) -> None:
     """The connection stays open."""
     assert await error(sql) == 1690
 
@@ -406,7 +408,7 @@ async def test_the_current_time_is_constant_within_a_statement() -> None:
     assert await ask("SELECT UNIX_TIMESTAMP()", on) == [[int(NOW) + 1]]
 
 
-async def test_a_time_below_the_supported_range_is_invalid() -> None:
+async def test_timediff_returns_null_for_a_datetime_below_the_supported_range() -> None:
     assert await ask("SELECT TIMEDIFF('0001-01-01 00:00:00+14:00', NOW())") == [[None]]
 
 
@@ -467,7 +469,7 @@ async def test_show_tables_is_empty_and_needs_an_existing_database() -> None:
     assert list(result.rows) == []
 
 
-async def test_the_source_s_own_settings_are_shown() -> None:
+async def test_source_variables_override_defaults_in_variable_queries() -> None:
     """What the provider knows of the source goes before MySQL's defaults."""
     known = {
         "binlog_row_metadata": "FULL",
@@ -537,7 +539,7 @@ async def test_purge_binary_logs_accepts_a_file_name_or_a_utc_time() -> None:
         await ask("PURGE BINARY LOGS BEFORE 'garbage'", session(source))
 
 
-async def test_a_purge_by_another_clock_is_refused() -> None:
+async def test_purge_before_a_literal_time_is_refused_in_a_non_utc_session() -> None:
     """A time that is written down is UTC; in a session with another zone it would be hours off."""
     source = MemorySource()
     on = session(source, rights="admin")
@@ -643,7 +645,7 @@ async def test_show_replica_status_describes_the_receiver() -> None:
         assert wanted.items() <= row.items()
 
 
-async def test_the_status_reports_an_open_transaction() -> None:
+async def test_in_trans_status_flag_follows_begin_commit_and_rollback() -> None:
     """PHP refuses to commit without it."""
     on = session()
     for sql, is_open in (
@@ -682,7 +684,7 @@ async def test_a_variable_exists_only_in_the_versions_that_have_it(
 
 
 @pytest.mark.parametrize("name", ["log_slave_updates", "log_replica_updates"])
-async def test_orchestrator_is_told_that_a_relay_logs_nothing_that_it_applies(name: str) -> None:
+async def test_orchestrator_query_sees_log_replica_updates_as_off(name: str) -> None:
     """Only in its own statement: Maxwell needs the opposite."""
     on = session()
     start = "select @@global.hostname, ifnull(@@global.report_host, ''), "

@@ -53,7 +53,7 @@ def kind(statement: Statement) -> str:
     return type(statement).__name__
 
 
-def test_every_statement_is_listed() -> None:
+def test_privilege_test_examples_cover_every_statement_type() -> None:
     """A new one needs an example here."""
     known = {f"SHOW {what}" for what in ("variables", "status")}
     known |= {f"SHOW {what}" for _, what in statements._SHOWS}

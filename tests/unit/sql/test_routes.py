@@ -78,7 +78,7 @@ NOT_KNOWN = (
 
 
 @pytest.mark.parametrize("route", ROUTES)
-def test_each_statement_gets_its_expected_route(route: Route) -> None:
+def test_statements_are_routed_to_the_relay_or_the_source_as_expected(route: Route) -> None:
     assert [sql for sql in ROUTES[route] if route_of(sql).route is not route] == []
 
 
@@ -86,7 +86,7 @@ def test_only_known_statements_are_answered_while_the_source_is_down() -> None:
     assert tuple(sql for sql in (*KNOWN, *NOT_KNOWN) if route_of(sql).is_known) == KNOWN
 
 
-def test_a_replica_learns_whom_it_is_attached_to() -> None:
+def test_replica_identity_queries_are_answered_by_the_relay_not_the_source() -> None:
     for sql in ("SELECT @@GLOBAL.SERVER_UUID", "SHOW VARIABLES LIKE 'SERVER_ID'"):
         assert route_of(sql, is_server=True).route is Route.RELAY
     # Other programs with MySQL's client library log in with the same attributes.
@@ -105,12 +105,12 @@ def test_a_replica_learns_whom_it_is_attached_to() -> None:
         "SET @@GLOBAL.gtid_purged = '+a:1'",
     ],
 )
-def test_other_ways_to_change_the_sources_log_are_refused(sql: str) -> None:
+def test_statements_that_modify_the_sources_binlog_are_not_forwarded(sql: str) -> None:
     with pytest.raises(MySQLError, match="the source's log"):
         route_of(sql)
 
 
-def test_every_spelling_of_a_request_for_events_is_seen() -> None:
+def test_show_binlog_events_is_detected_in_comments_and_dynamic_sql() -> None:
     assert may_show_events("SHOW /*!50000BINLOG*/ /*!99999 STATUS */ EVENTS")
     assert may_show_events("/*!99999 SELECT */ SHOW RELAYLOG -- x\nEVENTS")
     assert may_show_events("BEGIN NOT ATOMIC EXECUTE IMMEDIATE @text; END")

@@ -72,7 +72,7 @@ async def test_the_processlist_table_shows_other_users_connections_only_to_admin
     assert await ask(hosts, session(rights="admin"), connections) == [["10.0.0.9"]] * 2
 
 
-async def test_a_relay_has_no_tables() -> None:
+async def test_information_schema_columns_is_empty_for_user_tables() -> None:
     """Who does not ask in order to read rows is told so by an empty answer, as of any table."""
     names = "SELECT column_name FROM information_schema.columns WHERE table_schema = 'shop'"
 
@@ -107,7 +107,9 @@ async def test_result_columns_have_upper_case_names_unless_they_are_aliased() ->
         ),
     ],
 )
-async def test_a_column_fits_all_of_its_values(sql: str, kind: ColumnType, values: list) -> None:
+async def test_result_column_type_fits_all_values_in_the_column(
+    sql: str, kind: ColumnType, values: list
+) -> None:
     """A client that is told of numbers fails at a text. Prepared statements are as robust."""
     result = await answer(sql, session=session(), connections=MemoryConnections())
 

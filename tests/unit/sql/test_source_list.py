@@ -70,7 +70,7 @@ def test_replicas_are_steered_away_from_the_leader_and_from_leaving_nodes() -> N
     assert roles == {"10.0.0.1": "PRIMARY", "10.0.0.2": "SECONDARY", "10.0.0.3": "PRIMARY"}
 
 
-async def test_only_servers_are_listed() -> None:
+async def test_replication_group_members_lists_relay_nodes_only_to_replica_servers() -> None:
     """And whoever asks follows the nodes."""
     source = MemorySource(nodes=nodes(3))
     question = "SELECT COUNT(*) FROM performance_schema.replication_group_members"

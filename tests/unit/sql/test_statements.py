@@ -121,7 +121,7 @@ def test_set_parses_user_session_and_global_assignments() -> None:
     assert parse("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED") == Set(assignments=())
 
 
-def test_settings_for_one_statement_change_nothing():
+def test_set_statement_for_prefix_is_parsed_and_ignored():
     """MariaDB's connectors send them with a query that has a timeout or a limit."""
     plain = parse("SELECT 1")
     assert parse("SET STATEMENT max_statement_time=1.5, SQL_SELECT_LIMIT=9 FOR SELECT 1") == plain
@@ -232,7 +232,7 @@ def test_a_malformed_purge_is_a_syntax_error(sql: str, near: str) -> None:
         "SET @password = 'hunter2'",
     ],
 )
-def test_a_password_in_a_statement_is_not_shown(sql: str) -> None:
+def test_parsed_statement_repr_hides_the_password(sql: str) -> None:
     """It is in the value that the parser gives, and no repr of that tells it."""
     assert "hunter2" not in repr(parse(sql))
 
@@ -351,7 +351,7 @@ def test_any_words_are_a_statement_or_an_error(found: list[str]) -> None:
     "sql",
     ["SELECT " + "/*" * 1_000_000, "SELECT '" + "\\" * 4_000_000, "@" * 4_000_000, "-" * 4_000_000],
 )
-def test_no_input_takes_long_to_parse(sql: str) -> None:
+def test_pathological_sql_input_parses_within_two_seconds(sql: str) -> None:
     """The work is bounded by the length of the text, not by its square."""
     started = time.monotonic()
     code(sql)

@@ -15,7 +15,7 @@ from tests.support.sql.sessions import ask, error, session
 
 
 @pytest.mark.parametrize("quote", ["", "`", "'"])
-async def test_a_name_has_at_most_64_characters(quote: str) -> None:
+async def test_user_variable_name_is_limited_to_64_characters(quote: str) -> None:
     """As in MySQL, a longer one cannot be set and reads as NULL."""
     on = session()
     longest, longer = (f"@{quote}{'é' * length}{quote}" for length in (64, 65))
@@ -25,7 +25,9 @@ async def test_a_name_has_at_most_64_characters(quote: str) -> None:
     assert await ask(f"SELECT {longest}, {longer}", on) == [[1, None]]
 
 
-def test_names_count_towards_the_memory_of_all_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_user_variable_names_count_towards_the_client_memory_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Once each, and until the connection is reset."""
     shared = memory.ClientMemory(100)
     monkeypatch.setattr("kingbus.sql.user_variables.Share", lambda: memory.Share(shared))
@@ -42,7 +44,7 @@ def test_names_count_towards_the_memory_of_all_clients(monkeypatch: pytest.Monke
     assert shared.held == 2
 
 
-def test_names_take_nothing_from_the_room_for_values() -> None:
+def test_user_variable_names_do_not_count_towards_the_4_mib_value_limit() -> None:
     """Values alone may have all 4 MiB."""
     variables = UserVariables()
     for number in range(ALL_BYTES_MAX // VALUE_BYTES_MAX):
@@ -55,7 +57,9 @@ def test_names_take_nothing_from_the_room_for_values() -> None:
     ("name", "attribute"),
     [("slave_connect_state", "mariadb_position"), ("slave_until_gtid", "mariadb_until")],
 )
-def test_a_position_has_a_limit_of_domains(name: str, attribute: str) -> None:
+def test_mariadb_gtid_position_variable_limits_the_number_of_domains(
+    name: str, attribute: str
+) -> None:
     """It is parsed on the event loop."""
     variables = UserVariables()
     most = ",".join(f"{domain}-1-1" for domain in range(GTID_SERVERS_MAX))
@@ -68,7 +72,9 @@ def test_a_position_has_a_limit_of_domains(name: str, attribute: str) -> None:
         getattr(variables, attribute)
 
 
-async def test_session_variables_count_too(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_session_variables_count_towards_the_client_memory_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Dozens of them can hold 4,096 characters each."""
     shared = memory.ClientMemory()
     monkeypatch.setattr("kingbus.sql.system_variables.Share", lambda: memory.Share(shared))

@@ -13,7 +13,9 @@ def added(state: RelayState, number: int, *, text: str = "") -> str:
     return state.apply(state.index + 1, Command(audit=lines)).reason
 
 
-def test_the_newest_audit_lines_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_audit_log_keeps_the_newest_lines_within_count_and_byte_limits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """At most so many, of so many bytes together; one that is too long is refused."""
     monkeypatch.setattr(audit, "LINES_MAX", 5)
     monkeypatch.setattr(audit, "BYTES_MAX", 200)
@@ -29,7 +31,7 @@ def test_the_newest_audit_lines_are_kept(monkeypatch: pytest.MonkeyPatch) -> Non
     assert again.audit == state.audit
 
 
-def test_the_audit_is_no_part_of_the_hash() -> None:
+def test_audit_lines_do_not_affect_the_state_digest() -> None:
     """Who began later may have fewer lines for a while."""
     one, other = RelayState(), RelayState()
     added(one, 1)

@@ -22,7 +22,7 @@ def told(state: RelayState) -> dict[str, str]:
     return {name: str(backup.gtids) for name, backup in state.backups.items()}
 
 
-def test_a_backup_is_noted_replaced_and_forgotten() -> None:
+def test_backup_record_can_be_added_replaced_and_removed() -> None:
     applied = Applied()
     assert applied.apply(note("sunday", "a:1-5")).accepted
     assert applied.apply(note("sunday", "a:1-9", time=7)).accepted
@@ -35,11 +35,11 @@ def test_a_backup_is_noted_replaced_and_forgotten() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "two words", "-x", "a" * 65, "new\nline"])
-def test_invalid_names_are_refused(name: str) -> None:
+def test_backup_record_with_an_invalid_name_is_refused(name: str) -> None:
     assert "name" in Applied().apply(note(name, "a:1")).reason
 
 
-def test_invalid_sets_are_refused() -> None:
+def test_backup_record_with_a_malformed_gtid_set_is_refused() -> None:
     command = Command(backup_note=BackupNote(name="one", gtids=b"\x01"))
     assert "malformed" in Applied().apply(command).reason
 
@@ -84,7 +84,7 @@ def test_the_start_state_of_a_file_has_the_backups_recorded_at_that_time() -> No
         assert told(whole) == known[first]
 
 
-def test_a_record_without_notes_can_be_read_by_older_programs() -> None:
+def test_state_record_needs_version_5_only_while_backups_are_recorded() -> None:
     applied = Applied()
     before = applied.state.to_record().version
     applied.apply(note("one", "a:1"))

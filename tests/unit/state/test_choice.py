@@ -26,7 +26,7 @@ def state() -> RelayState:
     return state
 
 
-def test_only_the_chosen_server_gets_a_session(state: RelayState) -> None:
+def test_receiver_session_is_accepted_only_for_the_chosen_source(state: RelayState) -> None:
     """Also after a restart from a record, and whatever a former leader had under way."""
     state = RelayState.from_record(state.to_record())
     assert not session(state, "a")
@@ -50,7 +50,7 @@ def test_only_the_chosen_server_gets_a_session(state: RelayState) -> None:
         (["a:1"], "a:1"),
     ],
 )
-def test_an_operator_names_a_server_by_putting_it_first_or_leaving_the_source_out(
+def test_reordering_or_removing_source_addresses_changes_the_chosen_source(
     state: RelayState, addresses: list[str], chosen: str
 ) -> None:
     apply(state, source_config=SourceConfig(addresses=addresses))

@@ -71,7 +71,7 @@ def test_malformed_commands_are_refused(data: bytes) -> None:
         decode(data)
 
 
-def test_a_later_version_is_refused_by_name() -> None:
+def test_decoding_a_newer_command_version_raises_an_error_naming_the_version() -> None:
     """A command of a later version is not passed over, even when its kind is unknown here."""
     body = Command(version=COMMAND_VERSION + 1).SerializeToString()
 
@@ -148,7 +148,9 @@ def test_a_session_can_be_encoded_for_older_members() -> None:
 @pytest.mark.parametrize(
     ("text", "is_new"), [("a.*", False), ("`!a`.`b*`", False), ("a.b*", True), ("!a.b", True)]
 )
-def test_only_wildcards_and_exclusions_need_the_later_version(text: str, is_new: bool) -> None:
+def test_table_filters_need_the_newer_command_version_only_for_wildcards_or_exclusions(
+    text: str, is_new: bool
+) -> None:
     of_user, of_choice = Command(), Command()
     of_user.user_changes.users.add(name="cdc", tables=["x.y", text])
     of_choice.source_choice.filtered.add(server_uuid="a", tables=["x.y", text])

@@ -35,7 +35,7 @@ def roles(choice):
     return {address: each.role for address, each in entries(choice).items()}
 
 
-def test_old_state_is_read_and_stays_readable_for_old_members():
+def test_instance_list_from_an_older_version_is_read_and_stays_backward_compatible():
     choice = old_choice()
     assert roles(choice) == {"a:1": "source", "b:1": "replica", "c:1": "former-source"}
     assert [each.may_promote for each in entries(choice).values()] == [True, False, True]
@@ -45,7 +45,7 @@ def test_old_state_is_read_and_stays_readable_for_old_members():
     assert version_of_choice(choice) < INSTANCES_VERSION
 
 
-def test_the_roles_change_with_the_source():
+def test_failover_updates_the_source_and_former_source_roles():
     before = old_choice()
     edit(before, entries(before)["b:1"], {"identity": "b", "tls": {"SSL": "1"}})
     choice = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=FAILOVER)
@@ -66,7 +66,7 @@ def test_older_guards_are_not_told_to_rewind_a_server_that_is_left_to_the_operat
     assert to_rejoin(choice) == []
 
 
-def test_only_seeding_makes_a_filtered_server_complete():
+def test_filtered_server_stays_suspect_until_it_is_reseeded():
     choice = old_choice()
     for _ in range(2):
         remove(choice, "b:1")

@@ -22,7 +22,7 @@ def revoked(token_id: str) -> Command:
     return Command(join_token=JoinToken(id=token_id, revoked=True))
 
 
-def test_a_token_is_used_by_one_node() -> None:
+def test_join_token_can_be_used_by_only_one_node() -> None:
     """Again by the same one is no error; it stays used whatever comes after."""
     applied = Applied()
     assert "no join token a" in applied.apply(token("a", by="n4")).reason
@@ -34,7 +34,7 @@ def test_a_token_is_used_by_one_node() -> None:
     assert applied.state.join_tokens["a"].used_by == "n4"
 
 
-def test_a_revoked_token_does_not_come_back() -> None:
+def test_revoked_join_token_cannot_be_used_or_revoked_again() -> None:
     """Nor by a node that was about to use it."""
     applied = Applied()
     applied.apply(token("a"))

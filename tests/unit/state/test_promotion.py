@@ -22,7 +22,7 @@ def state_with(**fields):
     return state
 
 
-def test_a_promotion_is_switched_or_called_off_and_never_goes_back():
+def test_promotion_state_transitions_only_move_forward():
     steps = {pair for pair in itertools.product(STATES, STATES) if may_follow(*pair)}
     assert steps - {(each, each) for each in STATES} == {
         ("begun", "switched"),

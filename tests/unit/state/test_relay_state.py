@@ -52,7 +52,7 @@ from tests.support.relay_logs import (
 from tests.support.state.applied_commands import Applied, file_a, gap, held_whole, opened
 
 
-def test_a_transaction_counts_when_it_ends() -> None:
+def test_executed_gtids_and_visible_position_advance_only_at_transaction_end() -> None:
     """An open transaction moves neither visible end nor executed set; its end moves both."""
     applied, file, packets, cutter = opened()
 
@@ -69,7 +69,7 @@ def test_a_transaction_counts_when_it_ends() -> None:
     assert not applied.state.in_transaction
 
 
-def test_a_session_abandons_the_open_transaction() -> None:
+def test_new_receiver_session_discards_the_unfinished_transaction() -> None:
     """The batch in which it began keeps its visible packets, and its later rows are deleted."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets[:5])
@@ -92,7 +92,7 @@ def time_of(event: Event) -> int:
     return int.from_bytes(event.data[:4], "little")
 
 
-def test_a_row_of_a_large_batch_marks_the_range_to_send_unread(
+def test_large_batch_row_records_the_byte_range_eligible_for_sendfile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Only if the packets are numbered in order and all of them are to be sent."""
@@ -132,7 +132,7 @@ def test_an_abandoned_transaction_that_began_a_batch_leaves_no_row() -> None:
     assert list(changes.deleted_batches) == [begun]
 
 
-def test_the_stream_continues_after_a_gap() -> None:
+def test_interrupted_transaction_is_stored_once_when_a_new_session_resends_it() -> None:
     """After a fence the same transaction is pulled again and counted once."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets[:6])
@@ -159,7 +159,7 @@ def test_only_the_valid_session_and_the_next_sequence_count() -> None:
     assert "sequence" in applied.batch(new, file, packets[4:8]).reason
 
 
-def test_a_stop_or_another_source_ends_the_session() -> None:
+def test_receiver_session_ends_on_stop_or_source_change_but_not_password_change() -> None:
     """The session only continues if the password changed, or nothing did."""
     config = SourceConfig(started=True, addresses=["h:1"], user="u")
     applied = Applied()
@@ -180,7 +180,7 @@ def test_a_stop_or_another_source_ends_the_session() -> None:
     assert applied.state.session == 0
 
 
-def test_a_stop_abandons_the_open_transaction() -> None:
+def test_stopping_the_source_discards_the_unfinished_transaction() -> None:
     """No later batch can end the transaction."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets[:6])
@@ -191,7 +191,7 @@ def test_a_stop_abandons_the_open_transaction() -> None:
     assert applied.visible(1) == file.bytes(end=packets[3].event.end)
 
 
-def test_an_older_epoch_is_not_accepted() -> None:
+def test_receiver_session_with_an_older_epoch_is_refused() -> None:
     """A session with a lower epoch, or of another source in the same epoch, is refused."""
     applied, _, _, _ = opened()
     assert "epoch" in applied.apply(session_command(epoch=0)).reason
@@ -222,7 +222,7 @@ def test_a_malformed_start_set_is_refused_not_raised() -> None:
     assert "GTID set" in Applied().apply(command).reason
 
 
-def test_a_name_used_in_another_epoch_is_served_with_its_epoch() -> None:
+def test_binlog_name_reused_in_a_later_epoch_gets_an_epoch_prefix() -> None:
     """Served names are unique among all files ever held, whatever the sources call them."""
     applied, file, _, _ = opened()
     for epoch in (2, 3):
@@ -280,7 +280,7 @@ def test_a_skipped_stretch_is_a_gap_even_if_its_transaction_is_abandoned() -> No
     assert len(applied.state.files[0].gaps) == 1
 
 
-def test_a_skip_moves_the_visible_end_only_if_it_continues_the_file() -> None:
+def test_skip_command_advances_the_position_only_if_contiguous_with_the_binlog() -> None:
     applied, file, packets, cutter = opened()
     state, start, end = applied.state, packets[0].event.start, packets[4].event.start
 
@@ -308,7 +308,7 @@ def test_a_skip_moves_the_visible_end_only_if_it_continues_the_file() -> None:
     assert [(gap.start, gap.end) for gap in state.files[0].gaps] == [(start, end)]
 
 
-def test_files_close_when_the_next_begins() -> None:
+def test_binlog_file_row_is_closed_when_the_next_file_begins() -> None:
     """The closed row has the visible end, the next file everything that was executed before. The
     open file has no row: it is in the checkpoints."""
     applied, file, packets, cutter = opened()
@@ -457,7 +457,9 @@ def test_replay_from_any_file_reaches_the_same_state(first: int) -> None:
 
 
 @pytest.mark.parametrize("first", range(1, 13))
-def test_packing_sets_changes_no_result(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_packed_gtid_sets_give_the_same_state_as_unpacked_sets(
+    first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Rows, hash, the start of a dump, a restart, a purge and a cut give the same results."""
     bare = history()[0]
     monkeypatch.setattr(packed_sets, "PACKED_FROM_BYTES", 0)
@@ -525,7 +527,7 @@ def test_large_gtid_sets_of_closed_files_use_little_memory() -> None:
         assert len(packed[0]) * 4 < len(stored.previous_gtids)
 
 
-def test_a_start_record_repeats_no_state() -> None:
+def test_binlog_start_record_omits_gtid_sets_and_name_lists() -> None:
     """It is stored for every file, so it contains neither sets nor lists that grow with the log."""
     _, _, starts = history()
     for ordinal, start in starts.items():
@@ -535,7 +537,7 @@ def test_a_start_record_repeats_no_state() -> None:
         assert len(start.SerializeToString()) < 500
 
 
-def test_a_name_is_not_given_twice_in_an_epoch_even_after_a_purge() -> None:
+def test_binlog_name_cannot_be_reused_within_an_epoch_even_after_a_purge() -> None:
     """The answer must not depend on which files a node still holds."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets)
@@ -624,7 +626,7 @@ def test_an_invalid_gap_is_ignored() -> None:
     assert "empty" in Applied().apply(gap("a:2")).reason
 
 
-def test_the_first_cluster_key_counts() -> None:
+def test_second_different_cluster_key_command_is_refused() -> None:
     """What was sealed with it must stay readable. The same key again is no error."""
     applied = Applied()
 
@@ -648,7 +650,7 @@ def test_only_the_first_certificate_with_the_next_number_is_accepted() -> None:
     assert again.digest() == applied.state.digest()
 
 
-def test_users_are_added_and_removed() -> None:
+def test_user_changes_command_adds_and_drops_several_users() -> None:
     """One command changes several users. The others stay, and the stored state has all of them."""
     applied = Applied()
     seen = applied.state.users
@@ -664,7 +666,7 @@ def test_users_are_added_and_removed() -> None:
     assert again.digest() == applied.state.digest()
 
 
-def test_the_last_configuration_of_a_member_counts() -> None:
+def test_latest_listener_config_and_attributes_are_kept_per_member() -> None:
     """Listener and attributes are kept by member."""
     applied = Applied()
     for started in (True, False):
@@ -681,7 +683,7 @@ def test_a_record_of_a_later_version_is_refused() -> None:
         RelayState.from_record(StateRecord(version=STATE_VERSION + 1))
 
 
-def test_every_command_s_version_can_be_read_again_from_a_record() -> None:
+def test_state_version_is_at_least_the_command_version() -> None:
     """A record takes its version from what commands put into it."""
     assert STATE_VERSION >= COMMAND_VERSION
 
@@ -723,7 +725,7 @@ def test_a_record_carries_the_version_that_it_requires(command: Command, version
 
 
 @pytest.mark.parametrize("mark", [False, True], ids=["cut", "mark"])
-def test_a_state_with_a_cut_file_has_a_version_that_older_programs_refuse(mark: bool) -> None:
+def test_state_with_a_partly_purged_binlog_has_a_version_older_programs_refuse(mark: bool) -> None:
     """It would take a cut file for a whole one, so every record with a cut has a version that it
     refuses.
     """
@@ -846,7 +848,9 @@ def test_an_invalid_batch_is_ignored(change: dict[str, object]) -> None:
     ("uuid", "first", "last"),
     [(UUID_A[:5], 1, 1), (UUID_A, 0, 0), (UUID_A, 2, 1), (UUID_A, 1, 9), (UUID_A, 2**63, 2**63)],
 )
-def test_impossible_gtids_are_ignored(uuid: bytes, first: int, last: int) -> None:
+def test_batch_with_an_invalid_gtid_uuid_or_number_is_ignored(
+    uuid: bytes, first: int, last: int
+) -> None:
     """Uuids must have 16 bytes, and numbers must be between 1 and the server's limit."""
     applied, file, packets, cutter = opened()
     meta, raw = cutter.cut(file, packets[:4])
@@ -856,7 +860,7 @@ def test_impossible_gtids_are_ignored(uuid: bytes, first: int, last: int) -> Non
 
 
 @pytest.mark.parametrize("tag", ["\ufffd", "Upper", "9", "a" * 33, "a b"])
-def test_impossible_tags_are_ignored(tag: str) -> None:
+def test_batch_with_an_invalid_gtid_tag_is_ignored(tag: str) -> None:
     """A GTID set with such a tag could not be written and read again."""
     applied, file, packets, cutter = opened()
     meta, raw = cutter.cut(file, packets[:4])
@@ -901,7 +905,7 @@ def test_a_batch_holds_each_transaction_once(numbers: list[tuple[str, int]]) -> 
         assert applied.state.executed == gtids(together)
 
 
-def test_an_invalid_file_is_ignored() -> None:
+def test_batch_starting_a_duplicate_or_malformed_binlog_file_is_ignored() -> None:
     """A file that was held, has no name or another epoch, or begins at another position."""
     applied, file, _, cutter = opened()
     meta, raw = cutter.cut(file, packets_of(file.events[:2]))
@@ -956,7 +960,7 @@ def test_a_new_session_inside_an_event_restarts_at_an_event_boundary() -> None:
     assert applied.batch(cutter, file, packets).accepted
 
 
-def test_skipped_stretches_that_touch_are_one_gap() -> None:
+def test_adjacent_skipped_binlog_ranges_merge_into_one_gap() -> None:
     """This includes two gaps with an abandoned transaction between them."""
     applied, file, packets, cutter = opened()
     applied.batch(
@@ -970,7 +974,7 @@ def test_skipped_stretches_that_touch_are_one_gap() -> None:
     assert (gap.start, gap.end) == (file.events[2].start, packets[8].event.start)
 
 
-def test_a_file_knows_its_times_and_its_last_transaction() -> None:
+def test_binlog_file_row_tracks_event_times_and_the_last_transaction() -> None:
     """The first time stays. The last transaction is always one of the open file."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets)
@@ -985,7 +989,7 @@ def test_a_file_knows_its_times_and_its_last_transaction() -> None:
     assert applied.state.last_transaction is None
 
 
-def test_an_unknown_kind_changes_nothing() -> None:
+def test_command_without_a_kind_is_ignored() -> None:
     """A command without a kind is ignored, and its index counts as applied."""
     applied = Applied()
     assert not applied.apply(Command(version=1)).accepted
@@ -1214,7 +1218,7 @@ def test_a_start_has_the_users_of_its_time_without_a_copy_of_all() -> None:
         assert whole.version == 2
 
 
-def test_checkpoints_do_not_hold_all_names_for_each_of_them() -> None:
+def test_creating_2000_users_does_not_write_a_checkpoint_for_each_user() -> None:
     """With few users there is one for each change. With 2000 users, they are not written 2000
     times.
     """
@@ -1227,7 +1231,7 @@ def test_checkpoints_do_not_hold_all_names_for_each_of_them() -> None:
     assert 0 < written < 2000 * 300
 
 
-def test_a_name_is_found_among_many_files_without_a_scan() -> None:
+def test_binlog_lookup_by_name_does_not_scan_the_file_list() -> None:
     """A replica that reads 10,000 files asks for the next file's name at the end of each."""
     applied = history()[0]
     state = applied.state
@@ -1276,7 +1280,7 @@ def test_the_hash_is_made_of_each_file_once_all_members_know_that() -> None:
 
 
 @pytest.mark.parametrize("first", [1, 2, 3])
-def test_kept_gaps_are_the_same_for_a_node_that_begins_at_a_snapshot(first: int) -> None:
+def test_accepted_gaps_are_identical_on_a_node_restored_from_a_snapshot(first: int) -> None:
     """Three files with a gap after each; the snapshot is the start of any of them."""
     applied, starts, commands = Applied(), {}, []
 

@@ -175,7 +175,7 @@ def test_nothing_is_purged_while_there_is_space():
     assert (made.first, made.reason, made.is_too_large) == (files[0], "", False)
 
 
-def test_a_file_that_spans_segments_is_purged_as_a_whole():
+def test_binlog_spanning_log_segments_is_purged_as_a_whole():
     """The second file begins in a segment that has to go, so it goes, too."""
     disk = usage(400, 400, 400, 50, reserve=1100)
     files = rows(1, 8, 33)
@@ -184,7 +184,7 @@ def test_a_file_that_spans_segments_is_purged_as_a_whole():
     assert (made.first, made.reason) == (files[2], "reserve")
 
 
-def test_the_reserve_wins_over_holds_and_files_min():
+def test_disk_reserve_overrides_replica_needs_and_the_minimum_file_count():
     """An attached replica that needs the oldest file is cut off, and named."""
     disk = usage(400, 400, 50, reserve=900)
     files = rows(1, 11, 21)
@@ -195,7 +195,7 @@ def test_the_reserve_wins_over_holds_and_files_min():
     assert (made.first, made.cut_off) == (files[1], ("r1",))
 
 
-def test_the_open_file_stays_even_where_it_alone_is_too_large():
+def test_open_binlog_is_kept_and_flagged_when_it_alone_exceeds_the_reserve():
     """The decision says so: the receiver has to stop, or to exceed the reserve."""
     disk = usage(400, 400, 400, 50, reserve=500)
     files = rows(1, 5)
@@ -293,7 +293,7 @@ def test_segments_and_index_are_worth_keeping_apart(reserve, wanted):
         assert 4 * size + index_share(reserve) <= reserve
 
 
-def test_the_share_of_the_index_is_64_mb_and_two_percent():
+def test_index_disk_share_is_64_mib_plus_two_percent_of_the_reserve():
     """The share is as designed, except for small reserves."""
     assert index_share(20 << 30) == (64 << 20) + int((20 << 30) * 0.02)
     assert index_share(48 << 20) == 12 << 20

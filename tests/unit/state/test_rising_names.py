@@ -25,7 +25,7 @@ def test_rising_names_keep_the_first_base_name_and_encode_the_epoch_in_the_numbe
     assert names_of(used) == ["a.000042", "a.102000042", "a.102000043", "a.104000001"]
 
 
-def test_a_file_that_never_arrived_is_not_taken_for_another() -> None:
+def test_rising_name_lookup_returns_no_ordinal_for_unknown_or_malformed_names() -> None:
     names = rising_names({"a.000001": 1, "e2-a.000001": 2, "a.000002": 3})
     for name in ("a.102000002", "b.102000001", "a.999000001", "a.²", "", "a." + "9" * 5000):
         assert names.ordinal(name) == 0
@@ -38,7 +38,7 @@ def test_a_name_that_the_first_source_could_have_reached_is_ambiguous() -> None:
     assert [file.served_name for file in ambiguous] == ["a.000003"]
 
 
-def test_names_that_a_restore_has_guessed_do_not_count() -> None:
+def test_placeholder_binlog_names_from_a_restore_do_not_affect_rising_names() -> None:
     assert names_of({"unknown-1": 0, "a.000007": 1, "a.000002": 2})[1:] == [
         "a.000007",
         "a.102000002",

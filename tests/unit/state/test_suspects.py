@@ -43,7 +43,7 @@ def verify(choice, identity="b", **fields):
         (LAX, LAX, "unproven", True),
     ],
 )
-def test_a_restart_marks_a_server_unless_it_provably_lost_nothing(
+def test_restart_marks_a_server_suspect_unless_it_provably_lost_nothing(
     choice, before, after, shutdown, is_marked
 ):
     note_sighting(choice, replace(REPLICA, lax_flushing=before))
@@ -52,7 +52,7 @@ def test_a_restart_marks_a_server_unless_it_provably_lost_nothing(
     assert record_of(choice, "b").started == 200
 
 
-def test_a_restart_waits_for_somebody_who_can_examine_the_shutdown(choice):
+def test_restarted_server_stays_unexamined_until_its_shutdown_is_inspected(choice):
     note_sighting(choice, replace(REPLICA, lax_flushing=LAX, binlog="bin.1"))
     restarted = replace(REPLICA, started=200, binlog="bin.2")
     note_sighting(choice, restarted)
@@ -70,7 +70,7 @@ def test_an_orderly_restart_does_not_excuse_an_earlier_unexamined_one(choice):
     assert LAX in suspect_of(choice, "b")
 
 
-def test_a_comparison_settles_an_unexamined_restart(choice):
+def test_data_comparison_clears_the_suspicion_from_an_unexamined_restart(choice):
     restarted = replace(REPLICA, lax_flushing=LAX, started=200)
     note_sighting(choice, replace(restarted, started=100))
     note_sighting(choice, restarted)
@@ -79,7 +79,7 @@ def test_a_comparison_settles_an_unexamined_restart(choice):
     assert not suspects.suspicion_of(choice, "b")
 
 
-def test_a_difference_replaces_an_earlier_suspicion_and_verification(choice):
+def test_data_difference_replaces_the_suspect_reason_and_clears_verified_at(choice):
     verify(choice)
     suspects.mark(choice, "b", "it has crashed")
     verify(choice, difference="shop.orders differs")
@@ -106,7 +106,7 @@ def test_a_suspect_mark_survives_its_cause_an_address_change_and_a_failover(choi
     assert not suspect_of(choice, "b")
 
 
-def test_a_filter_in_the_configuration_of_the_source_marks_nothing(choice):
+def test_replication_filter_on_the_source_does_not_mark_the_source_suspect(choice):
     note_sighting(choice, replace(REPLICA, identity="a", address="a:1", omissions=FILTER))
     assert not suspect_of(choice, "a")
 
@@ -136,7 +136,7 @@ def test_a_complete_comparison_clears_the_mark_and_records_the_time(choice):
 
 
 @pytest.mark.parametrize("obstacle", ["some tables", "suspect reference", "marked", "filter"])
-def test_a_comparison_that_proves_too_little_clears_nothing(choice, obstacle):
+def test_inconclusive_data_comparison_does_not_clear_the_suspect_mark(choice, obstacle):
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
     number = record_of(choice, "b").suspect_number
     if obstacle != "filter":
@@ -149,7 +149,7 @@ def test_a_comparison_that_proves_too_little_clears_nothing(choice, obstacle):
     assert not record_of(choice, "b").verified_at
 
 
-def test_a_difference_marks_the_server_that_is_not_trusted(choice):
+def test_data_difference_marks_the_replica_suspect_rather_than_the_source(choice):
     verify(choice, "a", against="b", difference="shop.orders differs")
     assert [suspect_of(choice, each) for each in "ab"] == ["", "shop.orders differs"]
     verify(choice, "c", against="b", difference="shop.orders differs")
@@ -165,7 +165,7 @@ def test_a_suspect_source_stays_read_only_until_it_was_seen_in_use(choice):
     assert not stays_closed(choice)
 
 
-def test_no_mark_is_dropped_to_make_room(choice):
+def test_full_suspect_table_raises_instead_of_evicting_a_suspect_server(choice):
     note_sighting(choice, replace(REPLICA, identity="unmarked", address="d:1"))
     for number in range(suspects.RECORDS_MAX):
         suspects.mark(choice, f"server-{number}", "it has crashed")

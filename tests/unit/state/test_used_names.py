@@ -168,7 +168,7 @@ def test_names_are_listed_for_older_members_until_the_command_packs_them() -> No
     relay.check_other_members()
 
 
-def test_each_channel_packs_its_own_names() -> None:
+def test_pack_names_command_applies_only_to_its_own_channel() -> None:
     command, state = Command(pack_names=PackNames(channel=2)), RelayState(channel=2)
     assert (channel_of(command), version_needed(command)) == (2, NAME_RUNS_VERSION)
     assert not state.apply(1, PACK).accepted

@@ -86,11 +86,13 @@ def test_a_huge_truncated_insert_is_classified_by_its_beginning() -> None:
         ("COMMENT 'DROP FOREIGN KEY k'", False),
     ],
 )
-def test_a_dropped_key_is_seen_at_the_end(clause: str, drops: bool) -> None:
+def test_dropped_constraint_is_detected_at_the_end_of_a_long_alter_table(
+    clause: str, drops: bool
+) -> None:
     assert read_statement(f"ALTER TABLE t {COLUMNS}{clause}", "shop").may_drop_constraint == drops
 
 
-def test_the_mode_decides_where_a_string_ends() -> None:
+def test_no_backslash_escapes_mode_changes_where_a_string_literal_ends() -> None:
     text = r"ALTER TABLE u COMMENT 'c:\', RENAME t -- '"
     assert not read_statement(text, "shop").may_alter(T)
     assert read_statement(text, "shop", sql_mode=NO_BACKSLASH_ESCAPES).may_alter(T)
@@ -118,6 +120,6 @@ def test_the_tables_that_a_statement_reads_are_found(text: str, names: str) -> N
     assert read_among({"a", "b", "c"}, text) == set(names.split())
 
 
-def test_a_statement_that_sets_its_mode_is_read_in_every_mode() -> None:
+def test_set_statement_sql_mode_is_parsed_under_every_possible_mode() -> None:
     text = r"SET STATEMENT sql_mode='' FOR ALTER TABLE u COMMENT 'c:\', RENAME t -- '"
     assert read_statement(text, "shop").may_alter(T)

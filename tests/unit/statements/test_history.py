@@ -46,7 +46,7 @@ def test_a_tables_name_is_tracked_through_renames(script: str, name: str) -> Non
         ),
     ],
 )
-def test_a_swap_continues_the_table(script: str) -> None:
+def test_table_history_continues_across_a_rename_swap_with_a_shadow_table(script: str) -> None:
     history = history_of(script)
     for since in (0, 2):
         course = history.follow(T, since)
@@ -104,7 +104,7 @@ def test_columns_are_tracked_through_alter_table(clauses: str, names: str) -> No
     assert (course.columns(["a", "b", "c"]), course.doubts) == (names.split(), ())
 
 
-def test_a_conditional_create_is_evidence_only_in_a_new_schema() -> None:
+def test_create_table_if_not_exists_defines_columns_only_in_a_newly_created_schema() -> None:
     create = "CREATE TABLE IF NOT EXISTS t (a INT)"
     assert history_of(f"CREATE DATABASE shop; {create}").follow(T, 2).former
     assert not history_of(create).follow(T, 1).former

@@ -46,7 +46,7 @@ def test_tables_that_a_statement_reads_are_qualified_with_their_schema() -> None
     assert list(map(str, found.sources)) == ["x.v", "s.w"]
 
 
-def test_length_neither_hides_a_call_nor_counts_as_one() -> None:
+def test_function_call_detection_is_accurate_in_very_long_inserts() -> None:
     assert reach(ROWS + "(2,'b')") == reach(ROWS + "(2,NOW())") == Reach()
     assert reach(ROWS + "(2,f())").functions
 

@@ -172,7 +172,7 @@ def test_the_kind_and_the_tables_of_a_statement_are_parsed(
     assert (found.kind, " ".join(map(str, found.tables))) == (kind, tables)
 
 
-def test_a_long_list_is_read_to_its_end() -> None:
+def test_drop_table_with_3000_names_is_parsed_completely() -> None:
     names = [f"x.t{number}" for number in range(3000)]
     assert list(map(str, read_statement(f"DROP TABLE {', '.join(names)}", "").tables)) == names
 

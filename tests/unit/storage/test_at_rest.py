@@ -235,7 +235,7 @@ def test_reopening_with_the_same_encoding_needs_no_new_segment(logs, form):
     assert [each.data for each in store.read(1, 3, NO_LIMIT)] == [b"first", b"second"]
 
 
-def test_a_tool_without_the_key_is_told_which_one_it_lacks(logs):
+def test_opening_an_encrypted_log_without_its_key_names_the_missing_key_id(logs):
     """At once, not when it reads."""
     store = logs.open(at_rest=SEALS)
     append(store, entry(1, b"first"))
@@ -367,7 +367,7 @@ def test_the_status_reports_encoding_saved_bytes_and_segments(logs):
 # Keys
 
 
-def test_a_log_whose_key_is_not_here_does_not_open(logs):
+def test_encrypted_log_fails_to_open_without_its_key(logs):
     """Whatever is to be written from now on; the file and both key ids are named."""
     store = logs.open(**OPENING, at_rest=SEALS)
     append(store, entry(1, TEXT))
@@ -387,7 +387,7 @@ def test_a_log_whose_key_is_not_here_does_not_open(logs):
     assert logs.open(**OPENING, keys=Keyring([KEY, OTHER_KEY])).read(1, 2, NO_LIMIT)[0].data == TEXT
 
 
-def test_a_node_keeps_the_keys_that_it_needs_only(logs):
+def test_log_store_keeps_only_the_encryption_keys_its_segments_need(logs):
     """What it has in memory opens this log and no other."""
     store = logs.open(**OPENING, keys=Keyring([KEY, OTHER_KEY]))
     assert list(store.keys) == []
@@ -413,7 +413,7 @@ def test_one_log_can_be_encrypted_with_two_keys(logs):
 
 
 @pytest.mark.parametrize("form", [COMPRESSES, SEALS, BOTH])
-def test_every_changed_bit_of_a_stored_body_is_refused(logs, form):
+def test_bit_flip_in_an_encoded_record_body_fails_the_checksum(logs, form):
     """By the sum of what is stored, with the file and the place; its neighbours are served."""
     store = logs.open(**OPENING, at_rest=form)
     append(store, entry(1, TEXT), entry(2, TEXT + b"2"), entry(3, TEXT))
@@ -505,7 +505,7 @@ def test_a_form_adds_a_few_bytes_at_most(data, form):
         assert checksum == crc32(stored)
 
 
-def test_each_segment_seals_with_a_key_of_its_own():
+def test_each_segment_is_encrypted_with_its_own_derived_key():
     """So that the nonces of one segment are all that may not meet."""
     keys = Keyring([KEY])
     packer = Packer(SEALS, keys, bytes)  # the same nonce each time

@@ -41,7 +41,7 @@ def test_it_gives_the_newest_entries_or_nothing(bytes_max, steps, asked):
     assert held == 0 or cache.bytes == 0
 
 
-def test_small_entries_are_limited_by_their_number():
+def test_entry_cache_is_limited_by_entry_count():
     cache = EntryCache(1 << 30)
     cache.add([Entry(1, index) for index in range(1, ENTRIES_MAX + 2)])
     assert [cache.get(index, index + 1, 1) for index in (1, 2)] == [None, [Entry(1, 2)]]
@@ -49,7 +49,7 @@ def test_small_entries_are_limited_by_their_number():
     assert [cache.get(index, index + 1, 1) for index in (2, 3)] == [None, [Entry(1, 3)]]
 
 
-def test_only_applied_entries_are_trimmed() -> None:
+def test_entry_cache_trims_only_applied_entries() -> None:
     cache, data = EntryCache(1 << 30), bytes(APPLIED_BYTES_MAX // 8 - ENTRY_BYTES)
     cache.add([Entry(1, index, EntryType.NORMAL, data) for index in range(5, 21)])
     for applied, first in ((0, 5), (12, 5), (13, 6), (20, 13)):

@@ -117,7 +117,7 @@ def test_verify_finds_every_changed_bit(seed, place, bit):
     assert last.problem is not None
 
 
-def test_damage_above_the_last_mark_is_an_unsynced_tail(logs):
+def test_damage_after_the_last_sync_mark_is_truncated_as_an_unsynced_tail(logs):
     """Nothing says that the last write was finished, so it is cut off, and that is told."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
@@ -137,7 +137,7 @@ def test_damage_above_the_last_mark_is_an_unsynced_tail(logs):
 
 
 @pytest.mark.parametrize("how", ["bit", "zeros", "noise"])
-def test_damage_below_a_mark_is_corruption(logs, how):
+def test_damage_before_a_sync_mark_is_reported_as_corruption(logs, how):
     """A second after the last write the log knows that all of it was durable."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
@@ -213,7 +213,7 @@ def test_a_sync_mark_inside_an_entrys_data_is_ignored(logs):
     assert store.last_index() == 2
 
 
-def test_damage_in_a_closed_segment_is_found_by_its_reader(logs):
+def test_damage_in_a_closed_segment_fails_only_reads_of_the_damaged_entry(logs):
     """Opening does not read closed segments; a read of the bad entry fails, its neighbours work."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 20):
@@ -261,7 +261,7 @@ def test_an_index_is_not_rebuilt_from_damaged_entries(logs):
         store.read(5, 6, NO_LIMIT)
 
 
-def test_a_missing_segment_stops_the_opening(logs):
+def test_opening_the_log_fails_if_a_middle_segment_is_missing(logs):
     """A hole in the middle of the log is not overlooked."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 20):
@@ -273,7 +273,7 @@ def test_a_missing_segment_stops_the_opening(logs):
         logs.open(segment_bytes=4096)
 
 
-def test_a_segment_under_another_name_stops_the_opening(logs):
+def test_opening_the_log_fails_if_a_segment_header_does_not_match_its_file_name(logs):
     """Each file says which one it is."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 20):
@@ -286,7 +286,7 @@ def test_a_segment_under_another_name_stops_the_opening(logs):
         logs.open(segment_bytes=4096)
 
 
-def test_a_missing_last_segment_is_noticed(logs):
+def test_opening_the_log_fails_if_the_last_segment_is_missing(logs):
     """When the log was idle or closed since, the segment that it ended in must be there."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 20):

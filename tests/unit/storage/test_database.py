@@ -75,7 +75,7 @@ DAMAGES = {
 
 
 @pytest.mark.parametrize("damage", DAMAGES.values(), ids=DAMAGES)
-def test_corruption_is_reported_as_corruption(path: Path, damage) -> None:
+def test_corrupt_database_raises_on_open_and_leaves_a_damage_marker(path: Path, damage) -> None:
     """Whatever file it is in; and it is noted for the next start."""
     damage(path)
     with pytest.raises(DamagedDatabaseError, match=f"the database {path} is damaged: "):
@@ -83,7 +83,7 @@ def test_corruption_is_reported_as_corruption(path: Path, damage) -> None:
     assert "is damaged" in (path / DAMAGED_NAME).read_text()
 
 
-def test_a_scan_does_not_end_at_damage(path: Path) -> None:
+def test_scan_over_a_corrupt_block_raises_instead_of_returning_fewer_rows(path: Path) -> None:
     """In a block that only a scan reads: the rows behind it are not simply missing."""
     flip(table(path), 500)
     database = Database(path)
@@ -146,7 +146,7 @@ def test_each_kind_of_open_failure_gets_its_own_error_and_explanation(
     assert text in str(found)
 
 
-def test_an_open_database_that_fails_ends_the_process() -> None:
+def test_io_error_on_an_open_database_is_a_fatal_storage_error() -> None:
     """Unless more is known of it."""
     error = Exception("IO error: While fdatasync: /d/9.log: Input/output error")
     assert type(using_failure(Path("/d"), "writing", error)) is FatalStorageError

@@ -40,7 +40,7 @@ def open_log(directory):
     return LogStore.open(directory.log_path, segment_bytes=4096, reserve_bytes=1 << 20)
 
 
-def test_the_identity_survives_reopening(tmp_path):
+def test_member_identity_survives_reopening_the_data_directory(tmp_path):
     """It is there at the next opening, exactly."""
     with DataDirectory.open_or_create(tmp_path / "a" / "b") as directory:
         assert directory.identity is None
@@ -54,7 +54,7 @@ def test_the_identity_survives_reopening(tmp_path):
     assert stored["member_id"] == "00000000000000ab"
 
 
-def test_another_identity_is_refused(tmp_path):
+def test_data_directory_refuses_a_different_member_name_or_id(tmp_path):
     """Every part is compared, and the error names both."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         directory.check_identity(name="anything")
@@ -72,7 +72,7 @@ def test_another_identity_is_refused(tmp_path):
 
 
 @pytest.mark.process
-def test_a_second_process_is_refused(tmp_path):
+def test_data_directory_locked_by_another_process_cannot_be_opened(tmp_path):
     """The error tells which process has the directory; when that ends, the next one may."""
     holder = subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(tmp_path)],
@@ -130,7 +130,7 @@ def test_a_torn_first_write_does_not_count_as_a_log(tmp_path):
         assert not directory.has_log
 
 
-def test_damage_to_a_first_write_is_no_torn_write(tmp_path):
+def test_corrupted_durable_first_write_is_not_treated_as_a_torn_write(tmp_path):
     """What had been durable is not forgotten, whatever is left of it."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         log = open_log(directory)
@@ -162,7 +162,7 @@ def test_a_long_log_is_detected_without_being_read(tmp_path):
         assert directory.has_log
 
 
-def test_a_newer_format_is_refused(tmp_path):
+def test_data_directory_with_a_newer_format_version_is_refused(tmp_path):
     """And the lock is free afterwards."""
     DataDirectory.open_or_create(tmp_path).close()
     (tmp_path / "FORMAT").write_text("7\n")
@@ -186,7 +186,7 @@ def test_a_newer_format_is_refused(tmp_path):
         ("identity.json", '{"name": "a", "member_id": 1, "cluster_id": "1"}'),
     ],
 )
-def test_a_damaged_file_is_named(tmp_path, name, text):
+def test_corrupt_metadata_file_error_names_the_file(tmp_path, name, text):
     """One clear error that names the file."""
     DataDirectory.open_or_create(tmp_path).close()
     (tmp_path / name).write_text(text)
@@ -212,7 +212,7 @@ def test_a_format_file_of_any_bytes_is_a_version_or_named(tmp_path_factory, data
         assert int(data) == FORMAT_VERSION
 
 
-def test_a_file_is_replaced_as_a_whole(tmp_path):
+def test_write_file_replaces_atomically_with_the_requested_mode(tmp_path):
     """With the mode asked for, and without leftovers."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         (tmp_path / "key.new").write_text("left by a crash")
@@ -224,7 +224,7 @@ def test_a_file_is_replaced_as_a_whole(tmp_path):
     assert sorted(path.name for path in tmp_path.iterdir()) == ["FORMAT", "LOCK", "key"]
 
 
-def test_tools_do_not_make_directories(tmp_path):
+def test_open_existing_does_not_create_a_missing_data_directory(tmp_path):
     """A mistyped path is an error, not a new data directory."""
     with pytest.raises(StorageError, match="not a data directory"):
         DataDirectory.open_existing(tmp_path / "typo")
@@ -233,7 +233,7 @@ def test_tools_do_not_make_directories(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_path_that_cannot_be_used_is_one_clear_error(tmp_path):
+def test_unusable_data_directory_path_raises_storage_error(tmp_path):
     """The operating system's own words, and the path."""
     (tmp_path / "file").write_text("x")
 
@@ -253,7 +253,7 @@ def test_the_identity_after_a_recovery_survives_reopening(tmp_path):
         assert directory.identity.served_id == 5
 
 
-def test_an_identity_that_was_changed_is_refused(tmp_path):
+def test_bit_flips_in_the_identity_file_are_detected(tmp_path):
     """Any bit of any value: ids, and what people read. Without a sum it is an earlier version's."""
     whole = IDENTITY.encode()
     for at in range(len(whole)):

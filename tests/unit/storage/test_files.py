@@ -41,7 +41,7 @@ def test_a_file_returns_the_bytes_that_were_written(place):
     files.close(fd)
 
 
-def test_allocated_room_is_zeros_without_data(place):
+def test_preallocated_file_space_reads_as_zeros(place):
     """And truncating takes it away."""
     files, directory = place
     fd = files.open(directory / "a", create=True)
@@ -82,7 +82,7 @@ def test_files_can_be_created_renamed_listed_and_removed(place):
     assert files.free_bytes(directory) > 1 << 20
 
 
-def test_a_lock_has_one_holder(place):
+def test_file_lock_is_exclusive_until_released(place):
     """Until it is given back."""
     files, directory = place
     lock = files.lock(directory / "LOCK")
@@ -94,7 +94,7 @@ def test_a_lock_has_one_holder(place):
     files.unlock(files.lock(directory / "LOCK"))
 
 
-def test_a_write_that_writes_nothing_is_an_error(tmp_path):
+def test_zero_byte_pwritev_raises_eio_instead_of_looping(tmp_path):
     """It would be tried for ever."""
 
     class Stuck(LocalFileSystem):
@@ -109,7 +109,7 @@ def test_a_write_that_writes_nothing_is_an_error(tmp_path):
     assert raised.value.errno == errno.EIO
 
 
-def test_idle_descriptors_are_bounded(tmp_path):
+def test_descriptor_pool_limits_idle_open_files(tmp_path):
     """The pool keeps a few open, closes the ones used longest ago, and all of them at the end."""
     files = LocalFileSystem()
     paths = [tmp_path / str(number) for number in range(10)]

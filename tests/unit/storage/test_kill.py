@@ -64,7 +64,7 @@ def segment_first_indexes(directory):
 
 
 @pytest.mark.process
-def test_everything_acknowledged_survives_a_kill(tmp_path):
+def test_acknowledged_log_entries_survive_a_killed_process(tmp_path):
     """Whenever the process dies: all that it acknowledged is there, and the database fits."""
     terms, commit = {}, 0
     random = Random(5)

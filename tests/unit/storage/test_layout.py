@@ -45,13 +45,13 @@ def test_no_other_module_hard_codes_a_data_file_name():
     assert found == {}
 
 
-def test_the_check_tells_file_names_from_other_words():
+def test_hard_coded_file_name_check_ignores_unrelated_strings():
     assert spelled_in('data_dir / "state"') == ["state"]
     assert spelled_in('directory.write_file("peer-url", b"")') == ["peer-url"]
     assert spelled_in('names = ["ballast"]') == ["ballast"]
     assert spelled_in('member["state"]') == []
 
 
-def test_the_architecture_lists_every_name():
+def test_architecture_doc_lists_every_data_directory_file_name():
     text = (Path(kingbus.__file__).parent.parent / "docs" / "architecture.md").read_text()
     assert [name for name in NAMES if f"\n  {name}" not in text] == []

@@ -51,7 +51,7 @@ def test_a_new_log_is_empty(logs):
         store.term(1)
 
 
-def test_one_write_is_one_sync(logs):
+def test_appending_entries_with_hard_state_needs_one_fdatasync(logs):
     """Entries and hard state of a gathered write are made durable together, by one fdatasync."""
     store = logs.open()
     logs.disk.counts.clear()
@@ -62,7 +62,7 @@ def test_one_write_is_one_sync(logs):
     assert logs.disk.counts["fsync"] == 0
 
 
-def test_a_known_checksum_is_not_computed_again(logs):
+def test_append_stores_a_precomputed_entry_checksum_without_recomputing(logs):
     """The sum that an entry carries stands in its record: a wrong one is found by the reader."""
     store = logs.open()
     append(store, Entry(1, 1, EntryType.NORMAL, b"abc", checksum=0x12345678))
@@ -71,7 +71,7 @@ def test_a_known_checksum_is_not_computed_again(logs):
         store.read(1, 2, NO_LIMIT)
 
 
-def test_entries_carry_their_checksum(logs):
+def test_entries_read_from_disk_carry_their_verified_checksum(logs):
     """What is read comes with the sum that was verified, so that peers need not compute it."""
     store = logs.open(cache_bytes=0)
     append(store, Entry(1, 1, EntryType.NORMAL, b"123456789"))
@@ -79,7 +79,7 @@ def test_entries_carry_their_checksum(logs):
     assert [e.checksum for e in store.entries(1, 2, NO_LIMIT)] == [0xCBF43926]
 
 
-def test_a_size_limit_is_met_exactly(logs):
+def test_read_returns_exactly_the_entries_that_fit_the_size_limit(logs):
     """Entries whose sizes sum up to the limit all pass, one byte less leaves the last out."""
     store = logs.open()
     made = [entry(index, bytes(50 * index)) for index in range(1, 6)]
@@ -92,7 +92,7 @@ def test_a_size_limit_is_met_exactly(logs):
         assert [e.index for e in read(2, 6, 0)] == [2]
 
 
-def test_the_cache_is_bounded_and_serves_without_the_disk(logs):
+def test_entry_cache_is_bounded_and_serves_recent_entries_without_disk_reads(logs):
     """Recent entries come from memory; older ones are not in it, whatever their number."""
     store = logs.open(cache_bytes=10_000, segment_bytes=1 << 20)
     for index in range(1, 101):
@@ -139,7 +139,7 @@ def test_one_entry_of_a_closed_segment_takes_few_reads(logs):
     assert logs.disk.counts["bytes read"] < 70 << 10
 
 
-def test_the_index_is_sparse(logs):
+def test_segment_index_is_sparse_for_many_small_entries(logs):
     """Ten million small entries must not fill the memory: the index grows with bytes."""
     store = logs.open(segment_bytes=8 << 20, cache_bytes=0)
     for first in range(1, 30_001, 1000):
@@ -173,7 +173,7 @@ def test_an_entry_larger_than_a_segment_is_kept(logs):
     assert [e.data for e in store.read(1, 4, NO_LIMIT)] == [b"small", data, b"small"]
 
 
-def test_an_entry_beyond_the_limit_is_refused(logs):
+def test_entry_above_the_maximum_record_size_is_refused(logs):
     """A body that no reader would accept is not written."""
     store = logs.open()
 
@@ -181,7 +181,7 @@ def test_an_entry_beyond_the_limit_is_refused(logs):
         append(store, entry(1, bytes(BODY_BYTES_MAX + 1)))
 
 
-def test_votes_alone_do_not_grow_a_segment_for_ever(logs):
+def test_hard_state_only_writes_roll_over_and_delete_old_segments(logs):
     """Hard states without entries go on to a new segment too, and the old one leaves the disk."""
     store = logs.open(segment_bytes=4096)
     for term in range(1, 500):
@@ -218,7 +218,7 @@ def test_without_must_sync_nothing_is_synced(logs):
     assert store.initial_state()[0] == commit(1)
 
 
-def test_files_of_replaced_segments_leave_the_disk(logs):
+def test_truncating_conflicting_entries_deletes_their_segment_files(logs):
     """A truncation across segments unlinks what it replaced, with the next write."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 21):
@@ -233,7 +233,7 @@ def test_files_of_replaced_segments_leave_the_disk(logs):
     assert store.term(2) == 2
 
 
-def test_purged_segments_leave_the_disk(logs):
+def test_purge_deletes_segment_files_below_the_new_first_index(logs):
     """What lies wholly below the new start is unlinked, and asking for it is CompactedError."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 21):
@@ -255,7 +255,7 @@ def test_purged_segments_leave_the_disk(logs):
     assert (store.first_index(), store.last_index()) == (15, 20)
 
 
-def test_the_new_start_is_durable_before_segments_are_gone(logs):
+def test_new_first_index_is_durable_before_purged_segments_are_deleted(logs):
     """After a power failure the log begins where it was purged to, not in a file that is gone."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 21):
@@ -291,7 +291,7 @@ def test_a_reader_of_a_removed_segment_gets_an_error(logs, reopened):
         store.read(2, 4, NO_LIMIT)
 
 
-def test_a_file_that_vanished_is_corruption(logs):
+def test_reading_an_externally_deleted_segment_raises_corruption_error(logs):
     """Nobody but the log removes its files."""
     store = logs.open(segment_bytes=4096, cache_bytes=0)
     for index in range(1, 21):
@@ -343,7 +343,7 @@ def test_a_snapshot_with_committed_entries_survives_a_power_loss_at_any_step(log
     assert found - {(51, HardState(3, 2, 60))} == {(1, commit(1)), (51, HardState(3, 2, 50))}
 
 
-def test_an_older_configuration_is_ignored(logs):
+def test_conf_state_older_than_the_snapshot_is_ignored(logs):
     """A late change must not undo the configuration that came with a snapshot."""
     store = logs.open()
     append(
@@ -355,7 +355,7 @@ def test_an_older_configuration_is_ignored(logs):
     assert store.initial_state()[1] == ConfState((1, 2))
 
 
-def test_the_configuration_survives_reopening(logs):
+def test_conf_state_survives_reopening_the_log(logs):
     """It goes to the disk with the next write."""
     store = logs.open()
     store.set_conf_state(7, ConfState((1, 2, 3), (4,)))
@@ -367,7 +367,7 @@ def test_the_configuration_survives_reopening(logs):
     assert store.conf_index == 7
 
 
-def test_a_snapshot_comes_from_its_source(logs):
+def test_snapshot_is_unavailable_until_a_snapshot_source_is_set(logs):
     """Until somebody makes them there is none."""
     store = logs.open()
     with pytest.raises(SnapshotTemporarilyUnavailableError):
@@ -442,7 +442,7 @@ def test_startup_rewrites_only_data_not_yet_marked_as_durable(logs):
     assert logs.disk.counts["bytes written"] == 0
 
 
-def test_a_write_that_finds_no_room_changes_nothing(logs):
+def test_append_on_a_full_disk_leaves_the_log_unchanged_and_can_be_retried(logs):
     """What was there is read as before, and the same write goes through once there is room."""
     logs.disk.capacity = 3 * 4096
     store = logs.open(reserve_bytes=8 * 4096)
@@ -497,7 +497,7 @@ def test_a_sync_that_runs_out_of_space_is_fatal(logs):
         append(store, entry(1))
 
 
-def test_a_purge_without_room_waits(logs):
+def test_purge_on_a_full_disk_raises_and_succeeds_once_space_is_free(logs):
     """The log is not cut, and is cut once there is room."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 8):
@@ -542,7 +542,7 @@ def test_free_disk_space_is_noticed_even_if_the_reserve_allows_no_next_segment(l
     assert NEXT_NAME not in logs.disk.names(logs.directory)
 
 
-def test_the_reserve_fills_up_and_empties(logs):
+def test_has_room_turns_false_near_the_disk_reserve_and_true_after_a_purge(logs):
     """The receiver must stop before the reserve is used up; a purge makes room."""
     store = logs.open(segment_bytes=4096, reserve_bytes=5 * 4096)
     index = 0
@@ -579,7 +579,7 @@ def test_the_logs_disk_usage_stays_within_its_share(logs):
     assert store.has_room(pending)
 
 
-def test_too_little_space_is_refused(logs):
+def test_log_refuses_to_open_with_less_than_two_segments_of_free_space(logs):
     """Below two segments of free space a log does not open; below the reserve it warns."""
     logs.disk.capacity = 7000
     with pytest.raises(NotEnoughSpaceError, match=r"6\.8KB free"):
@@ -612,7 +612,7 @@ def test_the_space_check_counts_the_bytes_that_the_log_already_uses(logs):
     logs.open(segment_bytes=4096)
 
 
-def test_another_cluster_or_member_is_refused(logs):
+def test_log_refuses_to_open_with_another_cluster_or_member_id(logs):
     """A segment tells whose it is; unknown ids are not compared."""
     logs.open(cluster_id=0xABC, member_id=1).close()
 
@@ -623,7 +623,7 @@ def test_another_cluster_or_member_is_refused(logs):
     logs.open().close()
 
 
-def test_a_second_opener_is_refused(logs):
+def test_log_cannot_be_opened_twice_at_the_same_time(logs):
     """One process at a time; and the lock is free again after a failed opening."""
     store = logs.open()
     with pytest.raises(DirectoryInUseError):
@@ -703,7 +703,7 @@ def test_a_stale_record_after_a_new_record_is_ignored(logs):
     assert "an older record" in store.torn_tail.reason
 
 
-def test_terms_never_fall_in_a_scan(logs):
+def test_recovery_scan_stops_at_a_record_with_a_lower_term(logs):
     """A record that is whole and chained, but of an older term than the one before it, ends it."""
     store = logs.open()
     append(store, entry(1, term=5))
@@ -803,7 +803,7 @@ def test_the_log_works_on_a_real_file_system(tmp_path):
     assert {"LOCK", "next.segment"} <= names
 
 
-def test_a_directory_that_cannot_be_used_is_one_clear_error(tmp_path):
+def test_unusable_log_directory_raises_storage_error(tmp_path):
     """The operating system's own words, and where."""
     (tmp_path / "file").write_text("not a directory")
 
@@ -872,7 +872,7 @@ def test_unchecked_entries_have_no_reported_offset(logs, cached):
     assert [index for index in range(1, 60) if store.stored(index)] == [51]
 
 
-def test_an_entry_inside_a_run_is_found(logs):
+def test_entry_offset_is_found_between_sparse_index_points(logs):
     """By the headers of the records before it, marks and hard states among them."""
     store = logs.open(segment_bytes=1 << 20)
     for index in range(1, 300):

@@ -34,7 +34,7 @@ OFFER = Offer(
 )
 
 
-def test_an_offer_is_read_as_it_was_written() -> None:
+def test_offer_round_trips_through_encode_and_decode() -> None:
     assert Offer.decode(OFFER.encode()) == OFFER
 
 
@@ -54,7 +54,9 @@ def test_an_offer_is_read_as_it_was_written() -> None:
         (("index_files", 0, "digest"), []),
     ],
 )
-def test_a_field_of_another_type_is_refused(path: tuple[str | int, ...], value: object) -> None:
+def test_offer_with_a_wrongly_typed_field_is_refused(
+    path: tuple[str | int, ...], value: object
+) -> None:
     fields = json.loads(zlib.decompress(OFFER.encode()))
     parent: Any = fields
     for step in path[:-1]:

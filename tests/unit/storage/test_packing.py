@@ -157,7 +157,7 @@ def test_encrypted_entries_stay_encrypted_after_packing(logs):
         logs.open()
 
 
-def test_a_note_is_sealed_like_new_entries():
+def test_span_index_records_are_encrypted_like_new_log_entries():
     clear, sealed = (Logs().open(at_rest=form) for form in (PLAIN, SEALS))
     note = sealed.seal_note(TEXT)
 
@@ -183,7 +183,7 @@ def test_a_reader_can_keep_using_the_old_file_after_packing(logs):
 
 
 @pytest.mark.parametrize("call", ["open", "pread"])
-def test_a_segment_is_packed_in_the_middle_of_a_read(call):
+def test_reads_stay_correct_when_the_segment_is_packed_concurrently(call):
     """At each call of the reader, which also has to load the indexes."""
     for calls in range(9):
         logs = Logs()
@@ -285,7 +285,7 @@ def test_packing_yields_disk_space_to_the_log(logs):
     assert pack(store, job=job) == [True, True]
 
 
-def test_a_full_reserve_is_packed_and_never_exceeded(logs):
+def test_packing_works_within_a_full_disk_reserve_without_exceeding_it(logs):
     """Purges keep it as full as they may, and yet every segment finds room for its copy."""
     sizes = {"segment_bytes": 8 << 10, "reserve_bytes": 40 << 10}
     store = logs.open(**sizes)
@@ -300,7 +300,7 @@ def test_a_full_reserve_is_packed_and_never_exceeded(logs):
     assert store.first_index() > 80
 
 
-def test_damage_is_not_packed(logs):
+def test_packing_a_corrupt_segment_raises_instead_of_hiding_the_damage(logs):
     """A new checksum would hide it."""
     store = written(logs)
     path = logs.segment_paths()[1]
@@ -320,7 +320,7 @@ def repair(logs, entries=ENTRIES):
 
 
 @pytest.mark.parametrize("form", [PLAIN, BOTH])
-def test_damage_is_named_and_repaired(logs, form):
+def test_corruption_in_a_packed_segment_is_reported_and_repaired(logs, form):
     """Anywhere after the header, and also in a block that has just been read."""
     store = written(logs, at_rest=form)
     pack(store)
@@ -345,7 +345,7 @@ def test_damage_is_named_and_repaired(logs, form):
 
 @pytest.mark.parametrize("peer", [[], [command(index, term=7) for index in range(1, 41)]])
 @pytest.mark.parametrize("keeps_index", [True, False])
-def test_a_peer_with_another_log_repairs_nothing(logs, peer, keeps_index):
+def test_packed_segment_repair_refuses_a_peer_with_a_different_log(logs, peer, keeps_index):
     store = written(logs)
     pack(store)
     store.close()
@@ -356,7 +356,7 @@ def test_a_peer_with_another_log_repairs_nothing(logs, peer, keeps_index):
         repair(logs, peer)
 
 
-def test_a_packed_segment_is_never_the_last(logs):
+def test_log_ending_in_a_packed_segment_fails_to_open(logs):
     """It has no votes, so a log that ends with it must not open."""
     store = written(logs)
     pack(store)

@@ -175,7 +175,7 @@ def test_zeroed_ranges_and_truncated_closed_segments_are_repaired():
         member.assert_well()
 
 
-def test_intact_entries_do_not_need_the_peer():
+def test_segment_index_is_repaired_without_fetching_entries_from_a_peer():
     """The index at the end follows from the records; entries that verify are kept."""
     member = Member(seed=1)
     path = member.segment_paths()[1]
@@ -231,7 +231,7 @@ def test_a_peer_with_a_different_entry_in_the_middle_is_not_used_for_repair():
         member.repair()
 
 
-def test_a_vote_is_not_guessed():
+def test_repair_refuses_to_guess_a_damaged_hard_state():
     """Damage to the hard state of the last segment that cannot be proven ends it with the place."""
     member = Member(seed=2)
     path = member.segment_paths()[-1]
@@ -245,7 +245,7 @@ def test_a_vote_is_not_guessed():
     assert str(path) in str(raised.value)
 
 
-def test_a_repair_that_was_cut_short_is_repeated():
+def test_repair_interrupted_by_power_loss_can_be_repeated():
     """At whatever call the power goes: repeated, it ends the same."""
     operations, done = 0, False
     while not done:
@@ -268,7 +268,7 @@ def test_a_repair_that_was_cut_short_is_repeated():
     assert operations > 4
 
 
-def test_an_unfinished_repair_takes_no_space():
+def test_temporary_file_of_an_unfinished_repair_is_removed():
     """It removes its file when the disk is full; the next start removes that of a killed one."""
     member = Member(seed=1)
     del member.data(member.segment_paths()[1])[700:]
@@ -303,7 +303,7 @@ def test_entries_and_headers_are_restored_in_their_original_encoding(form):
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("is_packed", [False, True])
 @pytest.mark.parametrize("number", [0, 1, -1])
-def test_an_open_log_is_repaired(form, is_packed, number):
+def test_segments_can_be_repaired_while_the_log_is_open(form, is_packed, number):
     """In a segment that is partly purged, a closed one and the active one."""
     sound = Member(form=form)
     del sound.peer[1], sound.peer[2]

@@ -121,7 +121,7 @@ def test_a_segment_header_round_trips():
     assert read_header(disk, fd, PATH) == HEADER
 
 
-def test_a_newer_format_is_refused():
+def test_segment_header_with_a_newer_format_version_is_refused():
     """The version is judged before anything else is believed."""
     disk = SimulatedDisk()
     fd = disk.open(PATH, create=True)
@@ -162,7 +162,7 @@ def test_a_damaged_header_is_refused(header, offset, bit):
         read_header(disk, fd, PATH)
 
 
-def test_names_sort_in_the_order_of_sequence():
+def test_segment_file_names_sort_by_sequence_number():
     """And only segments have such names."""
     assert sequence_of(segment_name(12, 4711)) == 12
     assert segment_name(9, 900) < segment_name(10, 5)

@@ -52,7 +52,9 @@ def test_without_an_interrupted_install_neither_log_nor_database_changes(logs, d
     assert (store.first_index(), store.last_index(), database.applied()) == (1, 1, 0)
 
 
-def test_the_term_is_at_least_that_of_the_snapshot(logs, directory, database):
+def test_finishing_an_interrupted_install_raises_the_term_to_the_snapshot_term(
+    logs, directory, database
+):
     """A member that joins may crash before it has written any; with term 0 it could not vote."""
     store = logs.open()
     database.begin_install(SNAPSHOT)

@@ -77,7 +77,7 @@ def test_all_written_state_is_read_back_after_reopening(tmp_path):
     store.close()
 
 
-def test_rows_come_in_the_order_of_the_log(store):
+def test_batch_rows_are_returned_in_log_index_order(store):
     """Also where indexes get another length in bytes; a limit cuts; channels are apart."""
     wanted = [1, 255, 256, 65_536, 2**32, 2**63]
     store.write(StateWrite(applied=1, batches=rows(*reversed(wanted))))
@@ -93,7 +93,7 @@ def test_rows_come_in_the_order_of_the_log(store):
 
 
 @pytest.mark.parametrize("gone", [range(3, 6), [3, 4, 5, 99]])
-def test_rows_are_deleted_before_others_are_put(store, gone):
+def test_state_write_applies_deletes_before_puts(store, gone):
     """A range or a list, of rows that may never have been."""
     store.write(StateWrite(applied=8, batches=rows(*range(1, 9)), files=[FileRow(ordinal=4)]))
     store.write(StateWrite(applied=9, deleted_batches=gone, batches=rows(4), deleted_files=[4, 5]))
@@ -126,7 +126,7 @@ def test_closing_releases_the_lock(tmp_path):
         gc.collect()
 
 
-def test_a_newer_format_is_refused(tmp_path):
+def test_state_store_with_a_newer_format_version_is_refused(tmp_path):
     """And the lock is free afterwards."""
     StateStore.open(tmp_path).close()
     database = Database(tmp_path)
@@ -155,7 +155,7 @@ def test_an_undecodable_value_is_reported_with_its_key_and_type(tmp_path):
     store.close()
 
 
-def test_a_path_that_cannot_be_used_is_one_clear_error(tmp_path):
+def test_unusable_database_path_raises_storage_error(tmp_path):
     """The path, and the words of who refused."""
     (tmp_path / "file").write_text("x")
 
@@ -163,7 +163,7 @@ def test_a_path_that_cannot_be_used_is_one_clear_error(tmp_path):
         StateStore.open(tmp_path / "file" / "state")
 
 
-def test_the_database_keeps_few_files_of_its_own(tmp_path):
+def test_rocksdb_keeps_a_single_info_log_file_across_reopenings(tmp_path):
     """Its text log is one small file, also after many openings."""
     for _ in range(4):
         StateStore.open(tmp_path).close()
@@ -213,7 +213,7 @@ def test_a_files_start_state_is_deleted_with_the_file(store):
     assert store.start(0, 2) == RelayState(index=6)
 
 
-def test_an_installation_replaces_everything_at_once(tmp_path):
+def test_snapshot_install_replaces_the_whole_state_atomically(tmp_path):
     """The mark stays over a restart, until the state is the snapshot's and nothing else's."""
     store = StateStore.open(tmp_path)
     fill(store)
@@ -241,7 +241,7 @@ def test_an_installation_replaces_everything_at_once(tmp_path):
     store.close()
 
 
-def test_a_sync_may_run_beside_writes(store):
+def test_state_store_accepts_writes_after_a_sync(store):
     """It makes durable what came before, and disturbs nothing."""
     fill(store)
     store.sync()

@@ -160,7 +160,7 @@ def calls_of_a_write(store, index):
     return calls
 
 
-def test_a_steady_write_keeps_its_budget_of_calls(tmp_path):
+def test_fast_path_write_stays_within_its_function_call_budget(tmp_path):
     store = LogStore.open(tmp_path, segment_bytes=1 << 16, reserve_bytes=1 << 20, cache_bytes=3000)
     append(store, entry(1), hard_state=commit(0))
     counts = [len(calls_of_a_write(store, index)) for index in range(2, 12)]
@@ -169,7 +169,7 @@ def test_a_steady_write_keeps_its_budget_of_calls(tmp_path):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_the_steady_path_is_one_write_and_one_sync_in_every_form(logs, form):
+def test_fast_path_append_is_one_write_and_one_sync_in_every_encoding(logs, form):
     store = logs.open(at_rest=form, segment_bytes=1 << 16)
     append(store, entry(1), hard_state=commit(0))
     logs.disk.counts.clear()

@@ -9,7 +9,7 @@ from kingbus.storage.verify import verify_log
 from tests.support.storage.logs import append, commit, entry
 
 
-def test_a_good_log_is_reported_as_good(logs):
+def test_verify_counts_all_entries_of_an_intact_log_and_changes_nothing(logs):
     """Progress rises to the whole, every entry is counted, and nothing is changed."""
     store = logs.open(segment_bytes=4096)
     for index in range(1, 21):
@@ -47,7 +47,7 @@ def test_the_first_damaged_location_is_reported(logs):
     assert last.last_index < 12
 
 
-def test_an_unsynced_tail_is_no_problem(logs):
+def test_verify_reports_an_unsynced_tail_without_treating_it_as_corruption(logs):
     """It is told, and opening would cut it."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1))
@@ -63,7 +63,7 @@ def test_an_unsynced_tail_is_no_problem(logs):
     assert last.last_index == 1
 
 
-def test_a_log_in_use_or_absent_is_refused(tmp_path):
+def test_verify_refuses_a_log_that_is_locked_or_missing(tmp_path):
     """One clear error, before anything is read."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         log = LogStore.open(directory.log_path, segment_bytes=4096, reserve_bytes=8192)

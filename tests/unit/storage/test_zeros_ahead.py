@@ -80,7 +80,7 @@ def stored_data(store):
 
 @both_paths
 @pytest.mark.parametrize("size", [1600, 16 * 1600])
-def test_few_small_writes_wait_for_the_journal_also_in_later_segments(steady, size):
+def test_zero_filling_avoids_journal_commits_for_most_small_writes(steady, size):
     logs = new_logs()
     store = logs.open(segment_bytes=LARGE_SEGMENT_BYTES)
     while len(logs.segment_paths()) < 3:
@@ -91,7 +91,7 @@ def test_few_small_writes_wait_for_the_journal_also_in_later_segments(steady, si
 
 
 @both_paths
-def test_zeros_go_into_small_pages_so_that_later_writes_count_as_small(steady):
+def test_zero_filling_uses_small_page_cache_pages(steady):
     logs = new_logs()
     store = logs.open()
     for _ in range(20):
@@ -100,7 +100,7 @@ def test_zeros_go_into_small_pages_so_that_later_writes_count_as_small(steady):
 
 
 @both_paths
-def test_a_file_system_that_copies_on_write_gets_no_zeros(steady):
+def test_zero_filling_is_skipped_on_copy_on_write_file_systems(steady):
     logs = new_logs()
     logs.disk.copies_on_write = True
     store = logs.open()
@@ -110,7 +110,7 @@ def test_a_file_system_that_copies_on_write_gets_no_zeros(steady):
 
 
 @both_paths
-def test_catching_up_writes_no_zeros_and_small_writes_bring_them_back(steady):
+def test_zero_filling_stops_during_large_writes_and_resumes_with_small_writes(steady):
     logs = new_logs()
     store = logs.open(segment_bytes=8 * LARGE_SEGMENT_BYTES)
     for _ in range(20):
@@ -133,7 +133,7 @@ def test_small_writes_that_share_one_sync_count_as_a_large_write():
 
 @both_paths
 @pytest.mark.parametrize("form", FORMS)
-def test_the_files_have_the_same_bytes_as_without_zeros(steady, form):
+def test_zero_filling_does_not_change_segment_file_contents(steady, form):
     """So readers, copies and older versions see no difference, also after replaced entries."""
     found = []
     for copies_on_write in (False, True):
@@ -156,7 +156,7 @@ def test_the_files_have_the_same_bytes_as_without_zeros(steady, form):
 
 @both_paths
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
-def test_no_room_for_zeros_fails_no_entry(steady, number):
+def test_out_of_space_during_zero_filling_does_not_fail_the_append(steady, number):
     logs = new_logs()
     store = logs.open(segment_bytes=1 << 16)
     logs.disk.zeros_error = number
@@ -178,7 +178,7 @@ def test_zeros_take_no_space_in_a_segment_that_could_not_be_preallocated(steady)
 
 
 @both_paths
-def test_a_disk_error_in_the_zeros_ends_the_log_like_any_other(steady):
+def test_io_error_during_zero_filling_is_fatal(steady):
     logs = new_logs()
     store = logs.open()
     logs.disk.zeros_error = errno.EIO

@@ -144,7 +144,7 @@ def test_large_frames_pass_and_the_buffer_shrinks_again():
     assert len(buffer.space()) < 1 << 20
 
 
-def test_a_known_checksum_is_not_computed_again():
+def test_encode_message_sends_a_precomputed_entry_checksum_unchanged():
     """What storage says about an entry goes out as it is: a wrong one is found by the receiver."""
     message = Message(MessageType.APP, 1, 2, entries=[Entry(1, 1, data=b"abc", checksum=5)])
     frames, _ = feed(b"".join(encode_message(message)), APPEND_LIMITS)
@@ -192,19 +192,19 @@ def test_any_flipped_bit_is_noticed(message, data):
         (struct.pack("<IBI", 10, FrameType.MESSAGE, 0), "not expected"),
     ],
 )
-def test_foreign_protocols_are_recognized(data, complaint):
+def test_frame_decoder_rejects_foreign_protocols_unknown_types_and_huge_lengths(data, complaint):
     """Other protocols, unknown types and excessive lengths are named in the error at once."""
     with pytest.raises(FrameError, match=complaint):
         feed(data, HELLO_LIMITS)
 
 
-def test_a_client_that_sends_five_wrong_bytes_is_not_waited_for():
+def test_invalid_frame_type_is_rejected_before_the_header_is_complete():
     """The type decides as soon as it is here, before the header is complete."""
     with pytest.raises(FrameError):
         feed(b"\x00\x00\x00\x00\xff", HELLO_LIMITS)
 
 
-def test_each_lane_has_its_limit():
+def test_message_above_1_mib_is_allowed_only_on_the_append_lane():
     """A message above 1 MiB passes on the append lane only."""
     message = Message(MessageType.APP, 1, 2, entries=[Entry(1, 1, data=b"x" * URGENT_BYTES_MAX)])
     data = b"".join(encode_message(message))
@@ -263,7 +263,7 @@ def entry_header(number, data, **more):
         (memoryview(struct.pack("<I", 4) + b"\xff\xff\xff\xff"), "does not decode"),
     ],
 )
-def test_a_message_that_contradicts_itself_is_refused(body, complaint):
+def test_inconsistent_raft_message_raises_frame_error_despite_a_valid_checksum(body, complaint):
     """What the checksums cannot know, a message's own rules do."""
     with pytest.raises(FrameError, match=complaint):
         decode_message(body)
@@ -286,7 +286,7 @@ def test_the_steady_path_decodes_exactly_one_usual_message(message, cut):
     assert decode_steady(frame[:-cut]) is decode_steady(frame + frame[:cut]) is None
 
 
-def test_other_frames_hold_protobuf_and_nothing_else():
+def test_hello_frame_round_trips_and_a_non_protobuf_body_is_refused():
     """A hello reads back; a body that is none is refused."""
     hello = peer_pb2.Hello(protocol=1, cluster_id=2, sender=3, receiver=4, lane="urgent")
     data = encode_frame(FrameType.HELLO, hello)

@@ -69,7 +69,7 @@ async def receive_all(connection, count, rng):
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_everything_arrives_in_order_both_ways(seed):
+async def test_tls_connection_delivers_large_data_in_order_in_both_directions(seed):
     rng = random.Random(seed)
     sent = [rng.randbytes(12 << 20) for _ in range(2)]
     async with linked() as ends, trio.open_nursery() as nursery:

@@ -143,7 +143,7 @@ def append(sender, receiver, size, index=0):
     )
 
 
-async def test_messages_arrive_on_both_lanes():
+async def test_raft_messages_arrive_in_order_on_the_append_and_urgent_lanes():
     """Small and large messages reach the other member's node, each lane in its order."""
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -172,7 +172,7 @@ async def test_a_huge_append_does_not_delay_a_heartbeat():
         await eventually(lambda: len(b.events.messages) == 3)
 
 
-async def test_a_full_queue_drops_and_reports():
+async def test_full_send_queue_drops_messages_and_reports_the_peer_unreachable():
     """Beyond the queue's bytes messages are dropped at once, counted, and reported unreachable."""
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -246,7 +246,7 @@ async def test_a_snapshot_for_an_unknown_member_is_reported_lost():
         assert a.events.snapshots == [(99, False)]
 
 
-async def test_the_probe_measures_the_link():
+async def test_link_probe_measures_round_trip_time_and_clock_offset():
     """Round trip and clock difference are known soon, with their signs right."""
     ahead = {"a": lambda: 10**18, "b": lambda: 10**18 + 5 * 10**9}
     async with members("a", "b", wall_ns=ahead) as (cluster, a, b):
@@ -260,7 +260,7 @@ async def test_the_probe_measures_the_link():
         assert 0 < a.transport.facts(idb).rtt_seconds < 1
 
 
-async def test_idle_links_stay_up():
+async def test_probes_keep_idle_peer_connections_open_past_the_read_timeout():
     """Probes alone keep a link alive for longer than the read timeout."""
     timings = replace(TIMINGS, read=2.0, probe=0.1)
     async with members("a", "b", timings=timings) as (cluster, a, b):
@@ -273,7 +273,7 @@ async def test_idle_links_stay_up():
         assert a.transport.facts(idb).connected_since == since
 
 
-async def test_a_silent_connection_is_closed():
+async def test_silent_peer_connection_is_closed_after_the_read_timeout():
     """Who greets and then says nothing is cut off after the read timeout."""
     async with members("a", "b", timings=replace(TIMINGS, read=0.1)) as (cluster, a, _):
         connection = await dial(a.url, timeout_seconds=1)
@@ -416,7 +416,7 @@ async def send_raw(url, data):
         b"",
     ],
 )
-async def test_garbage_on_the_port_harms_nobody(data, caplog):
+async def test_garbage_on_the_peer_port_closes_only_that_connection(data, caplog):
     """A bad connection is closed without an answer, with one line at most; members go on."""
     # A connection that is given up before it is read gets no line.
     timings = TIMINGS if data.startswith(b"GET") else replace(TIMINGS, hello=0.3)
@@ -474,7 +474,7 @@ async def echo(caller, body):
     return f"{caller:x} ".encode() + body
 
 
-async def test_calls_are_answered():
+async def test_rpc_by_member_id_or_url_reaches_the_registered_handler():
     """A member's call, by id or URL, reaches the handler with its id; errors have a status."""
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -611,7 +611,7 @@ async def test_a_non_member_is_answered_while_certificates_become_required():
         assert (await call_url(a.url, "echo", timeout_seconds=5)).status == 200
 
 
-async def test_a_reused_connection_ends_with_its_member():
+async def test_pooled_rpc_connection_is_closed_when_the_peer_stops():
     """It is closed here at once, not only when the next call finds out."""
     async with members("a", "b") as (cluster, a, b):
         b.transport.register("echo", echo)
@@ -651,7 +651,7 @@ async def test_a_tls_only_method_is_refused_on_a_plain_connection():
             assert (await ask).status == 403
 
 
-async def test_a_call_without_an_answer_is_an_error():
+async def test_rpc_to_an_unreachable_unknown_or_hanging_peer_raises_in_time():
     """Nobody there, an unknown id, and a handler that hangs: one error each, in time."""
 
     async def hang(_caller, _body):
@@ -669,7 +669,7 @@ async def test_a_call_without_an_answer_is_an_error():
         assert nobody.value.is_down
 
 
-async def test_a_port_in_use_is_named():
+async def test_listening_on_a_port_in_use_raises_an_error_naming_the_address():
     """Listening where somebody listens gives one clear error."""
     listener = await open_listener("127.0.0.1", 0)
     port = listener.socket.getsockname()[1]
@@ -734,7 +734,7 @@ async def test_a_member_that_moves_is_dialled_at_its_new_address():
         await eventually(lambda: "wrong-receiver" in a.transport.facts(idb).last_error)
 
 
-async def test_a_member_that_moves_is_reached_until_it_is_restarted():
+async def test_member_with_a_new_peer_url_stays_reachable_at_the_old_url_until_restart():
     """Its connections may break before it listens at its new address."""
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -795,7 +795,7 @@ async def test_a_member_is_down_once_all_its_addresses_refuse():
         await eventually(lambda: a.transport.facts(idb).is_down)
 
 
-async def test_an_ended_member_is_reported_by_whichever_lane_finds_it():
+async def test_stopped_peer_is_reported_down_by_either_lane():
     """The node gives up its leader on this report, and the other lane may be waiting."""
 
     waiting = trio.Event()
@@ -867,7 +867,7 @@ async def test_a_failed_call_reports_whether_it_was_sent():
         assert not caught.value.was_sent
 
 
-def test_hello_buffers_take_hellos_only():
+def test_frame_buffer_is_small_before_the_hello_handshake():
     """Before the greeting nothing large is ever buffered."""
     assert max(HELLO_LIMITS.values()) <= 16 << 10
     assert len(FrameBuffer(HELLO_LIMITS).space()) <= 256 << 10
@@ -922,7 +922,9 @@ async def test_peers_talk_through_tls(tls_contexts):
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-async def test_small_messages_leave_at_once_until_the_socket_is_full(tls_contexts, scheme):
+async def test_small_messages_are_sent_inline_and_stay_ordered_when_the_socket_fills(
+    tls_contexts, scheme
+):
     """The one that fits only in part is completed, and the others follow it in order."""
     client, server = tls_contexts if scheme == "https" else (None, None)
     options = {"scheme": scheme, "client": client, "server": server, "timings": Timings()}

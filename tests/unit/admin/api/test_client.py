@@ -57,7 +57,7 @@ def test_an_invalid_host_name_raises_an_admin_api_error() -> None:
     ],
     ids=["slow", "nothing", "half a head", "half a body", "half JSON", "no text", "something else"],
 )
-def test_a_malformed_reply_is_an_error(answer: bytes | None, told: str) -> None:
+def test_malformed_http_reply_raises_an_admin_api_error(answer: bytes | None, told: str) -> None:
     """One sentence; after a change the operator has to look whether it was done."""
     for method in ("GET", "POST"):
         with answering(answer) as url, AdminClient(url) as api, pytest.raises(AdminApiError) as one:

@@ -86,7 +86,7 @@ async def told(context: ssl.SSLContext, tls: ClientTls) -> str:
         return await trio.to_thread.run_sync(ask, address.port)
 
 
-async def test_an_intermediate_authority_needs_no_root(tmp_path: Path) -> None:
+async def test_intermediate_ca_is_trusted_without_its_root_certificate(tmp_path: Path) -> None:
     """At both ends; what its root has signed otherwise is not trusted."""
     file = tmp_path / "intermediate.pem"
     file.write_text(ssl.DER_cert_to_PEM_cert(OTHER_AUTHORITY.followed_by(AUTHORITY).successor))

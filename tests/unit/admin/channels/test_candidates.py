@@ -53,13 +53,13 @@ async def test_candidates_include_stored_addresses_and_the_replicas_of_all_membe
     assert comparison.asked[-1] == [THIRD]
 
 
-def test_advice_for_an_unchecked_replica_can_be_pasted() -> None:
+def test_hint_for_an_unchecked_replica_is_a_shell_quoted_command() -> None:
     hint = with_advice(unnamed("[::1]:3306"), "orders").hint
     assert hint.endswith("candidates --to '[::1]:3306' --send-password --channel orders")
     assert "kingbus" not in with_advice(unnamed("a..b:3306"), "").hint
 
 
-async def test_candidates_need_a_source_with_gtids(pair: Pair) -> None:
+async def test_listing_failover_candidates_requires_a_gtid_source(pair: Pair) -> None:
     """No source, or no GTIDs; and an address that is none."""
     browser = Browser(pair.n1)
     assert (await browser.refused("GET", ROUTE))[0] == 409

@@ -38,7 +38,9 @@ def stored(pair: Pair) -> SourceConfig:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_the_next_candidate_or_any_address_becomes_the_source(pair: Pair, asked: str) -> None:
+async def test_failover_switches_to_the_next_candidate_or_a_given_address(
+    pair: Pair, asked: str
+) -> None:
     """It comes first; the others stay behind it, in their order, and so does everything else."""
     await started(pair)
     before = stored(pair)
@@ -87,7 +89,7 @@ async def refusal(browser: Browser) -> tuple[int, str]:
     return reply.status_code, reply.text
 
 
-async def test_the_answer_says_if_no_events_come_from_the_new_source(
+async def test_failover_reply_notes_when_the_receiver_cannot_connect_to_the_new_source(
     pair: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The choice is in the log all the same, with the old source as retired."""
@@ -140,7 +142,9 @@ async def test_failover_is_refused_while_the_old_source_takes_writes(
     assert (status, "still being written to" in message) == (502, True)
 
 
-async def test_an_old_source_with_too_many_connections_is_not_lost(pair: Pair) -> None:
+async def test_failover_does_not_treat_too_many_connections_as_a_dead_old_source(
+    pair: Pair,
+) -> None:
     def busy() -> None:
         raise error_of(FIRST, pymysql.err.OperationalError(1040, "Too many connections"))
 
@@ -179,7 +183,9 @@ async def test_errant_transactions_are_accepted_only_on_request(pair: Pair) -> N
     assert GtidSet.decode(pair.shared.state.choice.accepted) == GtidSet.parse(f"{B}:1-2")
 
 
-async def test_giving_up_a_stray_transaction_takes_effect_only_at_the_failover(pair: Pair) -> None:
+async def test_discarding_an_unreplicated_transaction_takes_effect_only_at_failover(
+    pair: Pair,
+) -> None:
     """Until then the source has it, and so replicas must get it."""
     browser = await started(pair)
     estate(pair, old=None, new="1-4", read_only=False)
@@ -193,7 +199,9 @@ async def test_giving_up_a_stray_transaction_takes_effect_only_at_the_failover(p
     assert pair.shared.state.given_up == GtidSet.parse(f"{A}:5")
 
 
-async def test_give_up_is_refused_while_a_replica_is_receiving_the_transactions(pair: Pair) -> None:
+async def test_discarding_transactions_is_refused_while_a_replica_is_receiving_them(
+    pair: Pair,
+) -> None:
     browser = await started(pair)
     estate(pair, new="1-4")
     pair.n1.receiver.attached = {B}
@@ -201,7 +209,7 @@ async def test_give_up_is_refused_while_a_replica_is_receiving_the_transactions(
     assert (status, "is getting them" in message) == (409, True)
 
 
-async def test_a_former_source_is_forgotten_and_stays_retired(pair: Pair) -> None:
+async def test_former_source_removed_from_the_candidates_stays_retired(pair: Pair) -> None:
     browser = await started(pair)
     estate(pair)
     await browser.data("PUT", FAILOVER, {"to": SECOND})
@@ -212,7 +220,7 @@ async def test_a_former_source_is_forgotten_and_stays_retired(pair: Pair) -> Non
     assert [each.server_uuid for each in pair.shared.state.choice.retired] == [A]
 
 
-async def test_a_source_that_lags_is_waited_for(
+async def test_failover_waits_for_a_lagging_candidate_with_the_receiver_paused(
     pair: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
     """With the receiver stopped: what the relay has does not grow meanwhile."""
@@ -291,7 +299,7 @@ class GivenUp(Steps):
 
 
 @pytest.mark.parametrize("kind", [Steps, GivenUp])
-async def test_a_failover_that_is_cut_short_anywhere_leaves_a_receiver_that_pulls(
+async def test_failover_interrupted_at_any_step_leaves_the_receiver_running(
     kind: type[Steps], autojump_clock: trio.testing.MockClock
 ) -> None:
     """Whoever leads next finds in the log, at each moment, that it is to pull, from the old source
@@ -321,7 +329,7 @@ async def test_a_failover_that_is_cut_short_anywhere_leaves_a_receiver_that_pull
     assert steps.held_at[2][0] == "halt" and steps.held_at[3][0] == "propose"
 
 
-async def test_a_failover_yields_to_a_change_under_another_leader(
+async def test_failover_aborts_if_another_leader_changed_the_source_config(
     pair: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
     """It waits for a candidate, loses the lead and gets it back: the receiver was stopped."""
@@ -368,7 +376,7 @@ async def test_impossible_failovers_are_refused(pair: Pair) -> None:
     assert (await browser.refused("PUT", FAILOVER, {"to": "x:y"}))[0] == 400
 
 
-async def test_without_gtids_another_server_is_refused_at_once(pair: Pair) -> None:
+async def test_failover_to_another_server_is_refused_immediately_without_gtids(pair: Pair) -> None:
     """No set can be compared, so nothing is stopped and nothing stored; nor is there a gap."""
     browser = Browser(pair.n1)
     await browser.data("PUT", "/binlog/syncer/start", {**CANDIDATES, "mode": "position"})
@@ -432,7 +440,9 @@ async def test_a_mariadb_gap_extends_to_the_last_purged_gtid_of_each_domain(pair
     assert pair.shared.state.executed == GtidSet.parse("0-1-9,1-1-2..4,7-1-8")
 
 
-async def test_no_gap_is_accepted_while_another_candidate_is_pulled_from(pair: Pair) -> None:
+async def test_accept_gap_is_refused_while_the_receiver_reads_from_another_candidate(
+    pair: Pair,
+) -> None:
     """It has what the first one has purged, and may be about to send it."""
     browser = await started(pair)
     hold(pair, f"{A}:1-5")
@@ -448,7 +458,7 @@ async def test_no_gap_is_accepted_while_another_candidate_is_pulled_from(pair: P
     assert pair.shared.changes == changes and not pair.shared.state.accepted_gap
 
 
-async def test_transactions_that_a_new_source_lacks_can_be_given_up(pair: Pair) -> None:
+async def test_transactions_missing_on_the_new_source_can_be_discarded(pair: Pair) -> None:
     """It took over without that, and has others in its place. What it wrote since becomes a gap, so
     replicas with the old rows are refused."""
     browser = await started(pair)
@@ -484,7 +494,9 @@ def lose_one_answer(pair: Pair, *, arrived: bool) -> None:
 
 
 @pytest.mark.parametrize("arrived", [True, False])
-async def test_a_failover_whose_answer_was_lost_is_made_once(pair: Pair, arrived: bool) -> None:
+async def test_failover_retried_after_a_lost_reply_is_applied_once(
+    pair: Pair, arrived: bool
+) -> None:
     """To an address it is repeated, and done if it was done; the next one of several is not taken
     again, or the one after it would be."""
     await started(pair)
@@ -508,7 +520,9 @@ async def test_a_failover_whose_answer_was_lost_is_made_once(pair: Pair, arrived
 
 
 @pytest.mark.parametrize("arrived", [True, False])
-async def test_a_gap_whose_answer_was_lost_is_accepted_once(pair: Pair, arrived: bool) -> None:
+async def test_accept_gap_retried_after_a_lost_reply_is_applied_once(
+    pair: Pair, arrived: bool
+) -> None:
     """And a refusal for another reason is told."""
     await started(pair)
     hold(pair, f"{A}:1-5")
@@ -526,7 +540,7 @@ async def test_a_gap_whose_answer_was_lost_is_accepted_once(pair: Pair, arrived:
     assert pair.shared.state.accepted_gap == GtidSet.parse(f"{A}:6-9")
 
 
-async def test_an_empty_relay_has_no_gap(pair: Pair) -> None:
+async def test_accept_gap_is_refused_on_an_empty_relay(pair: Pair) -> None:
     """It begins where start-from says."""
     browser = await started(pair)
     status, message = await browser.refused("PUT", ACCEPT_GAP, {"gtid_set": f"{A}:1"})
@@ -560,7 +574,7 @@ async def test_the_command_line_of_a_restarted_node_does_not_undo_a_failover(pai
     assert pair.shared.state.choice.address == SECOND
 
 
-async def test_a_new_password_is_tried_at_the_present_source(pair: Pair) -> None:
+async def test_new_source_password_is_verified_against_the_current_source(pair: Pair) -> None:
     """Not at the first address, which is lost."""
     browser = await started(pair)
     estate(pair, old=None)

@@ -92,7 +92,7 @@ def rig() -> Rig:
     return Rig()
 
 
-async def test_start_binds_and_stores(rig: Rig) -> None:
+async def test_listener_start_binds_the_port_and_stores_only_a_password_hash(rig: Rig) -> None:
     """Address and user are stored, the password only as a verifier that it opens."""
     await rig.control.start(HERE, "relay", "hunter2")
 
@@ -104,14 +104,14 @@ async def test_start_binds_and_stores(rig: Rig) -> None:
     assert not rig.accepts("hunter3")
 
 
-async def test_a_channel_without_a_listener_knows_the_users(rig: Rig) -> None:
+async def test_channel_without_its_own_listener_still_loads_cluster_users(rig: Rig) -> None:
     """They come through the default channel's port."""
     rig.state.users = {"reader": new_user("reader", "hunter2")}
     await rig.control.reconcile()
     assert (rig.listening, rig.accepts("hunter2")) == (None, True)
 
 
-async def test_no_port_opens_before_its_user_is_known(rig: Rig) -> None:
+async def test_listener_port_opens_only_after_its_users_are_loaded(rig: Rig) -> None:
     """However it is started; and what cannot be started leaves nobody behind."""
     await rig.control.start(HERE, "relay", "hunter2")
     await rig.control.start(THERE, "other", "hunter2")
@@ -129,7 +129,7 @@ async def test_no_port_opens_before_its_user_is_known(rig: Rig) -> None:
     assert [user.name for user in rig.server.users] == ["third"]
 
 
-async def test_a_changed_password_counts_once_it_is_stored(rig: Rig) -> None:
+async def test_old_listener_password_stays_valid_until_the_new_one_is_stored(rig: Rig) -> None:
     """Until then the stored one lets in."""
     await rig.control.start(HERE, "relay", "hunter2")
     rig.has_leader = False
@@ -160,7 +160,7 @@ async def test_changing_the_listener_user_locks_out_no_client(rig: Rig) -> None:
         await rig.control.start(HERE, "new", "hunter5")
 
 
-async def test_equal_arguments_store_nothing_new(rig: Rig) -> None:
+async def test_repeated_listener_start_with_equal_arguments_stores_nothing(rig: Rig) -> None:
     """The same again is no change; a new password is one, and the address stays."""
     await rig.control.start(HERE, "relay", "hunter2")
     await rig.control.start(HERE, "relay", "hunter2")
@@ -172,7 +172,7 @@ async def test_equal_arguments_store_nothing_new(rig: Rig) -> None:
     assert rig.listening == HERE
 
 
-async def test_a_taken_address_changes_nothing(rig: Rig) -> None:
+async def test_listener_start_on_an_address_in_use_keeps_the_old_listener(rig: Rig) -> None:
     """Neither what is stored nor where it listened before."""
     await rig.control.start(HERE, "relay", "hunter2")
     rig.server.taken.add(THERE)
@@ -200,7 +200,7 @@ async def test_a_listener_is_unchanged_if_its_settings_cannot_be_stored(rig: Rig
     assert rig.listening == HERE
 
 
-async def test_a_restart_listens_as_stored(rig: Rig) -> None:
+async def test_restarted_node_restores_its_listener_from_stored_settings(rig: Rig) -> None:
     """Started listens with the stored users, stopped does not; no leader is needed."""
     await rig.control.start(HERE, "relay", "hunter2")
     rig.server = restarted = Server()
@@ -252,7 +252,7 @@ async def test_stopping_another_nodes_listener_does_not_stop_the_local_listener(
     assert rig.listening == HERE
 
 
-async def test_users_of_the_cluster_are_let_in(rig: Rig) -> None:
+async def test_listener_accepts_cluster_users_as_well_as_its_own_user(rig: Rig) -> None:
     """Beside the listener's own, which counts where both have a name; dropped ones are not."""
     rig.state.users = {"a": new_user("a", "x", ()), "repl": new_user("repl", "other", (ADMIN,))}
     await rig.control.start(HERE, "repl", "secret")
@@ -268,7 +268,7 @@ async def test_users_of_the_cluster_are_let_in(rig: Rig) -> None:
     assert [user.name for user in rig.server.users] == ["repl"]
 
 
-async def test_a_node_that_stops_does_not_listen_again(rig: Rig) -> None:
+async def test_listener_is_not_reopened_during_node_shutdown(rig: Rig) -> None:
     await rig.control.start(HERE, "relay", "hunter2")
     await rig.control.end()
     await rig.control.settle()

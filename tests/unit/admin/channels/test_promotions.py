@@ -61,7 +61,7 @@ async def ruled_out(browser):
     ]
 
 
-async def test_only_one_concurrent_promotion_starts_and_cannot_be_cancelled_after_switch(
+async def test_promotions_are_exclusive_and_cannot_be_cancelled_after_the_source_switch(
     pair, autojump_clock
 ):
     browser, replies = Browser(pair.n2), {}
@@ -133,7 +133,7 @@ async def test_a_manual_promotion_keeps_the_cooldown_and_refuses_a_server_being_
     await step("PUT", FAILOVER, {"to": THIRD})
 
 
-async def test_a_promotion_that_is_called_off_changes_nothing_any_more(pair):
+async def test_cancelled_promotion_rejects_further_failover_steps(pair):
     """The log keeps how the old source was at first, for whoever calls it off."""
     browser = Browser(pair.n1)
     own = {"id": (await browser.data("POST", PROMOTION, BEGIN))["id"]}
@@ -152,7 +152,7 @@ async def test_a_promotion_that_is_called_off_changes_nothing_any_more(pair):
     assert pair.shared.state.choice.address == FIRST
 
 
-async def test_the_leader_lets_a_guard_begin_only_at_a_lost_source_whose_commits_were_safe(
+async def test_guard_may_start_promotion_only_if_source_is_unreachable_and_commits_were_safe(
     pair, autojump_clock
 ):
     browser, records = Browser(pair.n2), pair.n1.receiver.records
@@ -183,7 +183,7 @@ async def test_the_leader_lets_a_guard_begin_only_at_a_lost_source_whose_commits
     assert "under way" in (await browser.refused(*maintenance))[1]
 
 
-async def test_a_dead_instance_is_a_problem_until_it_is_back_or_removed(
+async def test_dead_instance_is_reported_until_it_returns_or_is_removed(
     pair, nursery, autojump_clock
 ):
     browser, receiver = Browser(pair.n2), pair.n1.receiver
@@ -208,7 +208,7 @@ async def test_a_dead_instance_is_a_problem_until_it_is_back_or_removed(
     assert (await browser.refused("DELETE", "/instances", {"address": FIRST}))[0] == 409
 
 
-async def test_a_lost_source_is_down_from_the_failover_until_it_answers(
+async def test_dead_old_source_is_reported_down_after_failover_until_it_responds(
     pair, nursery, autojump_clock
 ):
     browser, receiver = Browser(pair.n2), pair.n1.receiver
@@ -236,7 +236,7 @@ async def test_a_lost_source_is_down_from_the_failover_until_it_answers(
     assert await down() == []
 
 
-async def test_applications_are_sent_only_to_the_chosen_source_while_it_takes_writes(
+async def test_primary_health_check_passes_only_for_the_current_writable_source(
     pair, autojump_clock
 ):
     browser, receiver = Browser(pair.n2), pair.n1.receiver
@@ -265,7 +265,7 @@ async def test_applications_are_sent_only_to_the_chosen_source_while_it_takes_wr
     assert SECOND not in await ruled_out(browser)
 
 
-async def test_a_balancer_asks_without_a_token_and_at_the_metrics_port_too(pair):
+async def test_primary_health_check_needs_no_token_and_works_on_the_metrics_port(pair):
     admin = Browser(pair.n2, TOKENS)._app
     for app in (admin, metrics_app(None, admin)):
         transport = httpx.ASGITransport(app=app)
@@ -275,7 +275,7 @@ async def test_a_balancer_asks_without_a_token_and_at_the_metrics_port_too(pair)
                 assert [reply.status_code for reply in replies] == [200, 503], method
 
 
-async def test_a_log_with_an_older_member_gets_no_promotion(pair):
+async def test_promotion_is_refused_while_a_member_runs_an_older_version(pair):
     """The source can be changed as before, and a guard hears why it cannot act."""
     browser, state = Browser(pair.n1), pair.shared.state
     state.members[pair.n2.node.id] = MemberAttributes(command_version=PROMOTION_VERSION - 1)

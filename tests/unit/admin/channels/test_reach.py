@@ -20,7 +20,7 @@ def all_answers(voters):
 
 
 @pytest.mark.parametrize("voters", [1, 2, 3, 4, 5])
-def test_a_source_is_lost_only_if_the_leader_and_a_majority_have_tried_in_vain(voters):
+def test_source_counts_as_lost_only_if_leader_and_majority_fail_to_reach_it(voters):
     for answers in all_answers(voters):
         found = reach_of(answers, leader="n0", voters=voters)
         alive = {name for name, answer in answers.items() if answer in ALIVE}
@@ -47,7 +47,9 @@ def test_a_source_is_lost_only_if_the_leader_and_a_majority_have_tried_in_vain(v
 
 
 @pytest.mark.parametrize(("is_greeted", "otherwise"), [(True, "busy"), (False, "silent")])
-def test_a_hanging_login_means_death_only_if_a_spare_connection_failed(is_greeted, otherwise):
+def test_login_timeout_marks_source_frozen_only_if_a_spare_connection_also_failed(
+    is_greeted, otherwise
+):
     progress = LoginProgress()
     progress.is_connected, progress.is_greeted = True, is_greeted
     found = [
@@ -69,6 +71,8 @@ def test_a_hanging_login_means_death_only_if_a_spare_connection_failed(is_greete
         (("none", "restarted", "writable"), "reached", False),  # one member's log lags
     ],
 )
-def test_a_minority_cannot_rule_out_a_verified_source(answers, state, is_unverified):
+def test_minority_of_voters_cannot_declare_a_verified_source_unreachable(
+    answers, state, is_unverified
+):
     found = reach_of(dict(zip("abc", answers, strict=False)), leader="a", voters=3)
     assert (found.state, found.is_unverified) == (state, is_unverified)

@@ -28,7 +28,7 @@ async def lines(browser: Browser) -> list[tuple[str, str, str]]:
     return [(each["who"], each["action"], each["refusal"]) for each in reply.json()["data"]]
 
 
-async def test_each_change_leaves_a_line(pair: Pair) -> None:
+async def test_every_api_change_is_recorded_in_the_audit_log(pair: Pair) -> None:
     """Whoever is asked, and every member has it; reading leaves none, nor does a stranger."""
     one, other = Browser(pair.n2, TOKENS), Browser(pair.n1, TOKENS)
 
@@ -137,7 +137,9 @@ async def test_refused_requests_do_not_evict_changes_from_the_audit_log(pair: Pa
     assert len(await lines(browser)) == REPEATS_PER_MINUTE_MAX
 
 
-async def test_refusals_are_limited_whatever_they_name(pair: Pair) -> None:
+async def test_audit_rate_limit_for_refusals_applies_even_if_the_statements_differ(
+    pair: Pair,
+) -> None:
     """In SQL the client chooses the names in an action."""
     audit = pair.n2.operations.audit
     for number in range(REPEATS_PER_MINUTE_MAX + 5):
@@ -167,7 +169,9 @@ async def test_audit_entries_for_refused_requests_are_limited_per_day(
     assert [line.done for line in audit.last(LINES_MAX)] == [*[False] * kept, True, False]
 
 
-async def test_lines_wait_until_they_can_be_replicated(pair: Pair, autojump_clock: object) -> None:
+async def test_audit_entries_are_queued_until_they_can_be_replicated(
+    pair: Pair, autojump_clock: object
+) -> None:
     """While a member is too old, or there is no leader; the change itself is made."""
     del autojump_clock
     browser = Browser(pair.n2, TOKENS)
@@ -203,7 +207,9 @@ async def test_a_node_audits_its_own_removal_before_leaving(pair: Pair) -> None:
     assert len(await lines(browser)) == 2
 
 
-async def test_only_routine_comparisons_stay_out_of_the_audit_log(pair: Pair) -> None:
+async def test_candidate_comparisons_are_audited_unless_routine_and_for_a_known_address(
+    pair: Pair,
+) -> None:
     """Each comparison sends the source's password, so an unknown address always leaves a line."""
     browser = Browser(pair.n2)
     await Browser(pair.n1).data("PUT", "/binlog/syncer/start", CANDIDATES)

@@ -23,7 +23,7 @@ async def test_archive_checks_return_409_without_an_archive(pair: Pair) -> None:
     assert status == 409
 
 
-async def test_an_archive_is_checked(pair: Pair) -> None:
+async def test_archive_verify_reports_missing_and_damaged_files(pair: Pair) -> None:
     """Its gaps at once, its files one after the other; a store that is away is a 503."""
     node, _ = archived(4)
     await node.archive_all()

@@ -22,7 +22,7 @@ def pair() -> Pair:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_backups_are_noted_and_forgotten(pair: Pair, asked: str) -> None:
+async def test_backup_records_can_be_added_replaced_and_deleted(pair: Pair, asked: str) -> None:
     """The same one again is replaced."""
     browser = Browser(getattr(pair, asked))
     assert await browser.data("GET", "/backups") == []
@@ -61,7 +61,7 @@ async def test_the_number_of_backups_is_limited(pair: Pair) -> None:
     assert len(await Browser(pair.n1).data("GET", "/backups")) == BACKUPS_MAX
 
 
-async def test_a_backup_whose_transactions_are_gone_is_flagged(pair: Pair) -> None:
+async def test_backup_is_flagged_when_the_binlogs_it_needs_are_purged(pair: Pair) -> None:
     """What was purged and is not in the archive either cannot be applied to it."""
     pair.shared.state.purged = GtidSet.parse(f"{UUID}:1-50")
     browser = Browser(pair.n1)
@@ -73,7 +73,7 @@ async def test_a_backup_whose_transactions_are_gone_is_flagged(pair: Pair) -> No
     ]
 
 
-async def test_a_mariadb_backup_names_any_server_of_a_domain(pair: Pair) -> None:
+async def test_mariadb_backup_gtid_may_have_any_server_id_within_its_domain(pair: Pair) -> None:
     pair.shared.state.executed = GtidSet.parse("0-1-500")
     body = {"name": "sunday", "gtids": "0-2-100"}
     assert len(await Browser(pair.n1).data("POST", "/backups", body)) == 1

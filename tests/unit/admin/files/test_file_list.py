@@ -59,7 +59,9 @@ async def test_each_file_lists_its_previous_gtids(
     assert await listed(lists, state) == wanted[2:]
 
 
-async def test_a_closed_file_is_written_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_file_list_decodes_gtids_of_closed_binlogs_only_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Only the open one is decoded for the second list."""
     state, lists = state_with(5), FileLists()
     await listed(lists, state)
@@ -110,7 +112,7 @@ async def test_files_purged_during_a_listing_are_omitted(
     assert names == ["binlog.000001", "binlog.000004", "binlog.000005"]
 
 
-async def test_an_older_member_gets_the_files_left_by_a_purge() -> None:
+async def test_purge_forwarded_by_an_older_member_returns_the_remaining_file_list() -> None:
     """It passes on the leader's answer; one of this version lists its own files."""
     pair = Pair()
     pair.n1.purger.held = {"binlog.000002"}

@@ -29,7 +29,7 @@ def questions(log, *, applied=None, digest_at=None):
     )
 
 
-async def test_equal_logs_have_equal_hashes():
+async def test_log_hash_depends_only_on_the_entries_in_the_requested_range():
     """Of any stretch; one other byte, term or length is another sum."""
     first = await questions(log_of(b"a", b"b", b"c")).hash(1, 3)
     again = await questions(log_of(b"a", b"b", b"c", b"more")).hash(1, 3)

@@ -37,7 +37,7 @@ def pair() -> Pair:
     return Pair()
 
 
-async def test_cluster_has_the_pinned_fields(pair: Pair) -> None:
+async def test_get_cluster_returns_the_stable_set_of_member_fields(pair: Pair) -> None:
     """Ids are lower-case hexadecimal text, lists are lists, and one member leads."""
     members = await Browser(pair.n2).data("GET", "/cluster")
 
@@ -118,7 +118,9 @@ async def test_a_voter_is_replaced_through_any_node(pair: Pair, asked: str) -> N
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_a_joining_node_is_dialled_back(pair: Pair, asked: str) -> None:
+async def test_joining_node_is_added_only_after_it_answers_a_callback(
+    pair: Pair, asked: str
+) -> None:
     """Added only when it answers; a wildcard becomes where the request came from; again: 200."""
     browser = Browser(getattr(pair, asked))
     body = {"name": "n3", "peer_url": "http://0.0.0.0:5003", "promote": True, "dial_back": "ab"}
@@ -180,7 +182,9 @@ async def test_a_repeated_join_confirms_the_requested_role(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_an_id_removes_that_member_only(pair: Pair, asked: str) -> None:
+async def test_member_removal_by_id_does_not_affect_a_new_member_with_the_same_name(
+    pair: Pair, asked: str
+) -> None:
     """Not the one that has its name by now."""
     browser = Browser(getattr(pair, asked))
     body = {"name": "n3", "peer_url": "http://127.0.0.1:5003", "learner": True}
@@ -215,7 +219,7 @@ async def test_a_wildcard_peer_url_is_refused_without_a_dial_back(pair: Pair) ->
         ("::ffff:10.1.2.3", "http://10.1.2.3:5003"),
     ],
 )
-def test_a_wildcard_peer_url_is_replaced_by_the_address_of_the_connection(
+def test_wildcard_peer_url_is_replaced_by_the_requests_source_address(
     host: str, expected: str
 ) -> None:
     """Of either family, as a URL; an address that is no wildcard stays."""
@@ -292,7 +296,9 @@ async def test_position_mode_and_compression_of_a_source_are_stored(pair: Pair) 
     )
 
 
-async def test_a_refusing_source_changes_nothing(pair: Pair) -> None:
+async def test_receiver_start_returns_502_and_stores_nothing_if_the_source_refuses_login(
+    pair: Pair,
+) -> None:
     """502 with the source's own text, also through a follower; nothing is stored."""
     pair.n1.receiver.refusal = "Access denied for user 'repl'@'relay' (using password: YES)"
     for member in (pair.n1, pair.n2):
@@ -301,7 +307,9 @@ async def test_a_refusing_source_changes_nothing(pair: Pair) -> None:
     assert pair.shared.state.source_config is None
 
 
-async def test_starting_again_with_equal_arguments_disturbs_nothing(pair: Pair) -> None:
+async def test_repeated_receiver_start_with_equal_arguments_proposes_no_raft_entry(
+    pair: Pair,
+) -> None:
     """Equal arguments (the password left out or given) propose nothing while it runs."""
     browser = Browser(pair.n1)
     await browser.data("PUT", "/binlog/syncer/start", SOURCE)
@@ -319,7 +327,9 @@ async def test_starting_again_with_equal_arguments_disturbs_nothing(pair: Pair) 
     assert pair.n1.receiver.checked[-1] == ("10.0.0.9:3306", "hunter2")
 
 
-async def test_stop_keeps_the_source_and_an_empty_start_resumes_it(pair: Pair) -> None:
+async def test_receiver_stop_keeps_source_config_and_start_without_a_body_resumes(
+    pair: Pair,
+) -> None:
     """Stopped stays stored; starting without a body uses it, and 400 when there is none."""
     browser = Browser(pair.n2)
     assert (await browser.refused("PUT", "/binlog/syncer/start", {}))[0] == 400
@@ -348,7 +358,7 @@ async def test_starting_the_receiver_without_a_stored_source_returns_400(pair: P
         assert await Browser(pair.n2).refused("PUT", path, body) == (400, "mysql_user is required")
 
 
-async def test_a_source_is_stored_without_starting(pair: Pair) -> None:
+async def test_source_config_can_be_stored_without_starting_the_receiver(pair: Pair) -> None:
     """`config` neither checks nor starts, and is refused while the receiver is started."""
     browser = Browser(pair.n1)
     pair.n1.receiver.refusal = "Access denied"
@@ -419,7 +429,7 @@ async def test_malformed_requests_are_refused(
     assert "hunter2" not in message
 
 
-async def test_framework_errors_have_the_same_format(pair: Pair) -> None:
+async def test_http_framework_errors_use_the_api_error_format(pair: Pair) -> None:
     """404, 405, broken JSON and too large a body all answer `{"message": ...}`."""
     browser = Browser(pair.n1)
 
@@ -438,7 +448,7 @@ async def test_framework_errors_have_the_same_format(pair: Pair) -> None:
 @pytest.mark.parametrize(
     "kind", ["application/x-www-form-urlencoded", "text/plain", "application/xml", "nonsense", ""]
 )
-async def test_the_content_type_does_not_matter(pair: Pair, kind: str) -> None:
+async def test_request_body_is_parsed_regardless_of_content_type(pair: Pair, kind: str) -> None:
     """A body is JSON, whatever a client that cannot be told calls it, or if it says nothing."""
     headers = {"content-type": kind} if kind else {}
     reply = await Browser(pair.n2).ask(
@@ -447,7 +457,7 @@ async def test_the_content_type_does_not_matter(pair: Pair, kind: str) -> None:
     assert (reply.status_code, reply.json()["data"]["name"]) == (200, "n2")
 
 
-async def test_a_body_without_a_length_is_cut_at_the_limit() -> None:
+async def test_streamed_request_body_over_the_size_limit_returns_413() -> None:
     """A client that streams is refused once it passes the limit; the app never runs."""
     sent: list[Any] = []
     received = 0
@@ -482,7 +492,7 @@ async def test_an_unexpected_error_returns_500_in_the_usual_error_format(
     assert "NoneType" not in message
 
 
-async def test_without_a_leader_changes_wait_and_then_refuse(pair: Pair) -> None:
+async def test_without_a_leader_changes_return_503_but_local_reads_succeed(pair: Pair) -> None:
     """503 `no leader`; local facts are answered all the same, and readiness says why not."""
     pair.shared.leader_id = 0
     browser = Browser(pair.n2)
@@ -544,7 +554,7 @@ async def test_retries_end_if_the_leader_keeps_changing(pair: Pair, autojump_clo
         ),
     ],
 )
-async def test_a_change_whose_answer_was_lost_is_made_once(
+async def test_api_change_retried_after_a_lost_reply_is_applied_once(
     pair: Pair, method: str, path: str, body: object, after: str, arrived: bool, repeated_at: str
 ) -> None:
     """The leader dies under a forwarded change, before or after it did it: 200 from the next."""
@@ -565,7 +575,7 @@ async def test_a_change_whose_answer_was_lost_is_made_once(
     assert [member["name"] for member in members] == after.split()
 
 
-async def test_a_refused_retry_is_reported(pair: Pair) -> None:
+async def test_retried_membership_change_still_reports_a_real_conflict(pair: Pair) -> None:
     """A repeat is a success only where the members are as the request wants them."""
 
     def dies(_target: int) -> None:
@@ -603,7 +613,7 @@ async def test_a_request_to_a_hung_leader_is_retried_at_the_next_leader(
     assert len(await Browser(pair.n2).data("POST", "/members", new)) == 3
 
 
-async def test_an_unknown_outcome_is_reported_as_such(pair: Pair) -> None:
+async def test_lost_reply_from_the_leader_returns_503_with_outcome_unknown(pair: Pair) -> None:
     """503 that says so, not that there is no leader."""
 
     def dies(_target: int) -> None:
@@ -616,7 +626,7 @@ async def test_an_unknown_outcome_is_reported_as_such(pair: Pair) -> None:
     assert "answer is missing: the connection was closed" in message
 
 
-async def test_readiness_depends_on_the_lag(pair: Pair) -> None:
+async def test_readiness_probe_depends_on_member_lag(pair: Pair) -> None:
     """Within the allowed lag 200, beyond it or unknown 503."""
     browser = Browser(pair.n2)
     assert (await browser.refused("GET", "/ready?lag_seconds=5"))[0] == 503
@@ -643,7 +653,7 @@ async def test_a_member_that_has_not_caught_up_is_not_ready(pair: Pair) -> None:
     assert (await browser.data("GET", "/ready?lag_seconds=5"))["lag_seconds"] == 5.0
 
 
-async def test_a_stopped_listener_is_not_ready(pair: Pair) -> None:
+async def test_readiness_probe_returns_503_when_the_listener_is_stopped(pair: Pair) -> None:
     """Replicas that are sent here would be refused; a node that never had one stays ready."""
     browser = Browser(pair.n2)
     await browser.data("GET", "/ready")
@@ -663,7 +673,9 @@ async def test_a_stopped_listener_is_not_ready(pair: Pair) -> None:
 
 @pytest.mark.parametrize("path", ["/health", "/ready"])
 @pytest.mark.parametrize("method", ["GET", "HEAD", "OPTIONS"])
-async def test_probes_come_by_any_method_that_reads(pair: Pair, method: str, path: str) -> None:
+async def test_health_probes_accept_get_head_and_options(
+    pair: Pair, method: str, path: str
+) -> None:
     """HAProxy asks with OPTIONS unless it is told otherwise, others with HEAD."""
     browser = Browser(pair.n2, Access(token=Secret("admin-token")))
     fine = await browser.ask(method, path)
@@ -673,7 +685,7 @@ async def test_probes_come_by_any_method_that_reads(pair: Pair, method: str, pat
     assert (await browser.ask(method, "/ready")).status_code == 503
 
 
-async def test_head_is_answered_wherever_get_is(pair: Pair) -> None:
+async def test_every_get_route_also_answers_head_requests(pair: Pair) -> None:
     """With the same length, and refused where GET is."""
     browser = Browser(pair.n2)
     wanted, got = await browser.ask("GET", "/members"), await browser.ask("HEAD", "/members")
@@ -813,7 +825,7 @@ async def test_storing_a_source_warns_of_a_small_reserve(pair: Pair) -> None:
     assert await browser.data("PUT", "/binlog/syncer/config", source) == ""
 
 
-async def test_a_user_of_the_listener_may_be_an_administrator(pair: Pair) -> None:
+async def test_listener_user_gets_admin_rights_only_on_request(pair: Pair) -> None:
     """Only where that is asked for."""
     browser = Browser(pair.n2)
     body = {"addr": "127.0.0.1:3390", "user": "relay", "password": "hunter2"}
@@ -856,7 +868,7 @@ async def test_without_a_cluster_key_no_password_is_stored() -> None:
     assert pair.shared.state.source_config is None
 
 
-async def test_the_api_describes_itself(pair: Pair) -> None:
+async def test_openapi_description_lists_public_routes_and_their_status_codes(pair: Pair) -> None:
     """OpenAPI, its page, the page for people and the metrics are served."""
     browser = Browser(pair.n1)
     description = (await browser.ask("GET", "/openapi.json")).json()
@@ -908,7 +920,7 @@ async def test_all_routes_but_probes_need_a_token_and_the_read_token_cannot_writ
     assert await status("GET", "/health") == 200
 
 
-async def test_pages_of_other_origins_are_refused(pair: Pair) -> None:
+async def test_cross_origin_browser_requests_are_refused(pair: Pair) -> None:
     """A browser on another page, or a name re-pointed to this address, cannot use the API."""
     browser = Browser(pair.n1, Access(hosts=frozenset({"localhost"})))
 
@@ -920,7 +932,7 @@ async def test_pages_of_other_origins_are_refused(pair: Pair) -> None:
         assert (await browser.ask("GET", "/status", headers={"host": host})).status_code == 200
 
 
-async def test_health_answers_under_any_host_name(pair: Pair) -> None:
+async def test_health_endpoint_accepts_any_host_header(pair: Pair) -> None:
     """Load balancers send the name that their own clients ask for."""
     browser = Browser(pair.n1, Access(hosts=frozenset({"localhost"})))
     for path in ("/health", "/ready"):
@@ -973,7 +985,7 @@ async def test_gtid_sets_too_long_for_a_peer_call_are_still_reported_in_full(pai
         assert channels[0]["executed_gtid_set"] == str(executed)
 
 
-async def test_a_channel_is_removed_while_nobody_reads_it(
+async def test_channel_removal_is_refused_while_replicas_are_attached_unless_forced(
     pair: Pair, autojump_clock: object
 ) -> None:
     """Its name can be used again at once; the number cannot."""
@@ -1050,7 +1062,7 @@ async def test_an_unknown_channel_returns_404_and_leaves_the_default_channel_unc
     assert pair.shared.changes == before
 
 
-async def test_an_empty_channel_is_the_default_one(pair: Pair) -> None:
+async def test_empty_channel_name_selects_the_default_channel(pair: Pair) -> None:
     """As if it had not been said."""
     await Browser(pair.n2).data("PUT", "/binlog/syncer/config", SOURCE | {"channel": ""})
     config = pair.n1.node.state.source_config
@@ -1058,7 +1070,7 @@ async def test_an_empty_channel_is_the_default_one(pair: Pair) -> None:
     assert (config.user, config.channel) == ("repl", 0)
 
 
-async def test_a_user_is_bound_to_a_channel_and_freed(pair: Pair) -> None:
+async def test_user_can_be_bound_to_a_channel_and_unbound(pair: Pair) -> None:
     """Its rights and password stay; who or what is not there is named."""
     browser = Browser(pair.n2)
     user = User(name="u", rights=["replication"], sha2_verifier=b"s")

@@ -54,7 +54,7 @@ async def ask(address: Address, data: bytes) -> bytes:
         (b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\nnonsense\r\n\r\n", 400),
     ],
 )
-async def test_unsupported_requests_are_refused(sent: bytes, status: int) -> None:
+async def test_unsupported_http_requests_are_refused(sent: bytes, status: int) -> None:
     """With a status and a sentence; whoever else is there is not touched."""
     async with (
         serving() as address,
@@ -76,7 +76,7 @@ async def test_a_truncated_reply_is_not_mistaken_for_a_complete_reply() -> None:
     assert answer.endswith(b"\r\n\r\n")
 
 
-async def test_requests_follow_each_other() -> None:
+async def test_pipelined_http_requests_are_answered_in_order() -> None:
     """Sent at once, with bodies that are read or not, in the form of proxies, and with an offer of
     another protocol; a client that waits to be told sends its body then."""
     asked = (
@@ -111,7 +111,7 @@ async def test_requests_follow_each_other() -> None:
             assert (await client.receive_some()).startswith(b"HTTP/1.1 200 ")
 
 
-async def test_a_reply_in_pieces_comes_whole() -> None:
+async def test_streaming_http_response_is_delivered_completely() -> None:
     """Frameworks wait meanwhile for the client to go, and would break off if it seemed gone."""
 
     async def pieces() -> AsyncIterator[bytes]:
@@ -127,7 +127,7 @@ async def test_a_reply_in_pieces_comes_whole() -> None:
     assert answer.endswith(b"\r\n\r\n" + b"piece " * 5)
 
 
-async def test_a_client_that_leaves_is_noticed_while_its_reply_is_made() -> None:
+async def test_client_disconnect_is_detected_while_the_handler_is_running() -> None:
     """Although nothing is sent to it."""
     is_asked, is_noticed = trio.Event(), trio.Event()
 
@@ -146,7 +146,7 @@ async def test_a_client_that_leaves_is_noticed_while_its_reply_is_made() -> None
             await is_noticed.wait()
 
 
-async def test_silent_clients_lock_nobody_out() -> None:
+async def test_idle_connections_are_evicted_at_the_connection_limit() -> None:
     """The one that has said nothing for the longest goes; who is being answered stays."""
     limiter = ConnectionLimiter("admin", Limits(total=3, each_address=3, unauthenticated=3))
     async with serving(limiter) as address:

@@ -27,7 +27,7 @@ async def ask(app: App, method: str, path: str, **options: Any) -> httpx.Respons
         return await client.request(method, path, **options)
 
 
-async def test_requests_for_other_sites_are_refused() -> None:
+async def test_cross_site_requests_are_refused_except_links_to_the_status_page() -> None:
     """Except a link to the page; scripts and the page itself are served."""
     app = create_app(Pair().n1.operations, version="1")
     link = {"sec-fetch-site": "cross-site", "sec-fetch-mode": "navigate"}
@@ -91,7 +91,7 @@ def test_a_reply_containing_invalid_unicode_is_still_serialized() -> None:
 
 
 @pytest.mark.parametrize("loss", ["dropped", "password", "role", "channel", "certificate"])
-async def test_a_stream_ends_with_the_rights_of_its_viewer(
+async def test_event_stream_closes_when_the_viewers_account_changes_or_is_dropped(
     autojump_clock: object, loss: str
 ) -> None:
     """Changes to other accounts do not end it."""

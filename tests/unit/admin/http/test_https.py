@@ -39,7 +39,7 @@ def trusting(directory: Path) -> ssl.SSLContext:
     return ssl.create_default_context(cafile=str(authority_file(directory)))
 
 
-async def test_a_verified_client_is_served(tmp_path: Path) -> None:
+async def test_https_serves_a_client_that_trusts_the_server_certificate(tmp_path: Path) -> None:
     """With HTTPS, several requests on a connection; nothing is left when it stops."""
     context = read_pair(*issue(tmp_path)).server_context()
     async with (
@@ -64,7 +64,7 @@ async def test_a_verified_client_is_served(tmp_path: Path) -> None:
         b"SSH-2.0-OpenSSH_9.2\r\n",
     ],
 )
-async def test_an_unfinished_handshake_times_out(
+async def test_unfinished_tls_handshake_times_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sent: bytes
 ) -> None:
     """Is closed in time, whether he goes on or is silent, and others are served meanwhile."""
@@ -99,7 +99,9 @@ async def test_plain_http_on_a_tls_port_is_refused_unless_allowed(tmp_path: Path
 
 
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion")
-async def test_old_tls_and_unknown_clients_are_refused(tmp_path: Path) -> None:
+async def test_old_tls_versions_and_untrusted_client_certificates_are_refused(
+    tmp_path: Path,
+) -> None:
     """Each is counted; a client with a certificate of the right authority gets in."""
     pair = read_pair(*issue(tmp_path))
     context = pair.server_context()
@@ -146,7 +148,7 @@ async def test_a_client_certificate_authenticates_a_request(tmp_path: Path) -> N
         assert (await client.put(f"{url}/binlog/syncer/stop", headers=headers)).status_code == 200
 
 
-async def test_a_certificate_that_was_revoked_counts_no_more(tmp_path: Path) -> None:
+async def test_revoked_client_certificate_no_longer_authenticates(tmp_path: Path) -> None:
     """Not on a connection that is open either, and not for the metrics, which need no account."""
     context = read_pair(*issue(tmp_path)).server_context()
     context.load_verify_locations(authority_file(tmp_path))
@@ -181,7 +183,7 @@ async def test_certificates_on_a_revocation_list_are_refused(tmp_path: Path) -> 
             assert (await get(address, shown)).status_code == status
 
 
-async def test_idle_unauthenticated_clients_lock_nobody_out(tmp_path: Path) -> None:
+async def test_idle_unauthenticated_connections_do_not_block_other_clients(tmp_path: Path) -> None:
     """A port that is full of half handshakes closes the oldest for a new client."""
     context = read_pair(*issue(tmp_path)).server_context()
     async with serving(context, limiter=ConnectionLimiter("http", Limits.of(4))) as address:

@@ -18,7 +18,7 @@ from tests.support.admin.fakes import Pair
 from tests.support.health.replicas import attached
 
 
-async def test_a_follower_shows_the_whole_cluster(autojump_clock):
+async def test_status_page_on_a_follower_shows_all_members_and_the_source(autojump_clock):
     """All members and the source, and a verdict of them; asked once for all who look."""
     pair = Pair()
     page = LivePageData(pair.n2.operations)
@@ -45,7 +45,7 @@ async def test_a_follower_shows_the_whole_cluster(autojump_clock):
     assert facts["verdict"]["status"] == "DEGRADED"
 
 
-async def test_many_replicas_are_all_listed_but_less_often(autojump_clock):
+async def test_status_page_lists_1000_replicas_but_refreshes_less_often(autojump_clock):
     """What an open page costs a node each second does not grow with them."""
     pair = Pair()
     pair.n1.listener.attached = [attached(str(number)) for number in range(1000)]
@@ -113,7 +113,7 @@ def test_every_audited_route_has_a_description(summaries):
     assert audited <= summaries.keys()
 
 
-def test_changes_and_events_are_shown_together(summaries):
+def test_status_page_merges_audit_and_journal_entries_newest_first(summaries):
     """The newest first."""
     event = JournalData(
         id=1, time="2026-01-01T00:00:02Z", kind="member", subject="n1", state="up", text="n1 is up"
@@ -126,7 +126,7 @@ def test_changes_and_events_are_shown_together(summaries):
     assert len(events.lately([CHANGE] * 99, [event], {})) == events.EVENTS_MAX
 
 
-def test_sightings_of_servers_do_not_crowd_out_the_events(summaries):
+def test_status_page_event_list_omits_successful_instance_observations(summaries):
     sighting = CHANGE.model_copy(update={"action": "PUT /instances/sighting"})
     refused = sighting.model_copy(update={"done": False})
     assert sighting.action in summaries
@@ -152,7 +152,7 @@ def test_the_last_failover_is_shown_in_full_despite_many_later_events():
     assert events.failover_steps(journal_of(*others)) == []
 
 
-def test_the_steps_of_a_failover_are_of_one_channel_and_limited():
+def test_failover_timeline_covers_one_channel_and_limits_old_source_entries():
     own = ["promotion 7/lost orders", "promotion 7 orders"]
     flapping = ["former-source db1:3306 orders"] * 99
     told = events.failover_steps(journal_of(own[0], "promotion 7", "", own[1], *flapping))

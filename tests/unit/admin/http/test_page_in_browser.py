@@ -86,7 +86,7 @@ def site(healthy: Facts, instances: int, replicas: int) -> Facts:
 
 
 @pytest.mark.parametrize(("instances", "replicas"), [(1, 0), (3, 2), (64, 1000)])
-def test_a_site_of_any_size_is_drawn_whole_and_fits_every_screen(
+def test_topology_of_any_size_is_fully_drawn_and_fits_every_screen_size(
     opened: Opened, healthy: Facts, instances: int, replicas: int
 ) -> None:
     facts = site(healthy, instances, replicas)
@@ -111,7 +111,7 @@ def test_a_relay_without_managed_servers_shows_no_empty_panels(
     check_layout(page)
 
 
-def test_dead_and_suspect_servers_among_64_are_named_where_they_stand(
+def test_topology_highlights_dead_and_suspect_servers_among_64_instances(
     opened: Opened, healthy: Facts
 ) -> None:
     facts = site(healthy, 64, 63)
@@ -141,7 +141,7 @@ def test_the_instance_table_shows_role_lag_and_failover_eligibility(
     assert texts(page, "#sources .server.down strong") == [dead]
 
 
-def test_a_failover_is_in_the_headline_and_its_steps_are_shown_whole(
+def test_status_page_shows_a_failover_in_the_headline_with_all_its_steps(
     opened: Opened, healthy: Facts
 ) -> None:
     facts, now = site(healthy, 3, 2), time_text(time.time())
@@ -156,7 +156,9 @@ def test_a_failover_is_in_the_headline_and_its_steps_are_shown_whole(
     check_layout(page)
 
 
-def test_long_names_with_markup_stay_text_and_fit(opened: Opened, healthy: Facts) -> None:
+def test_long_names_containing_html_are_escaped_and_fit_the_layout(
+    opened: Opened, healthy: Facts
+) -> None:
     facts, name = site(healthy, 3, 2), "<img src=x><b>" + "x" * 100
     facts["source"]["instances"][1].update(address=name, reason=name)
     facts["source"]["failover"].update(candidate=name, guards=[name])
@@ -196,7 +198,9 @@ def test_the_page_supports_searching_and_sorting(opened: Opened, healthy: Facts)
     assert names(page) == ["db10.example.net"]
 
 
-def test_an_update_keeps_focus_selection_and_scroll(opened: Opened, healthy: Facts) -> None:
+def test_page_refresh_preserves_focus_selection_and_scroll_position(
+    opened: Opened, healthy: Facts
+) -> None:
     """Even if the selected row changes its place."""
     facts = estate(healthy, 30)
     node, page = show(opened, facts)
@@ -210,7 +214,9 @@ def test_an_update_keeps_focus_selection_and_scroll(opened: Opened, healthy: Fac
     assert 200 <= page.run(f"{SCROLLER}.scrollTop") <= 240, "one row more is above those in view"
 
 
-def test_problems_are_text_with_actions_to_copy(opened: Opened, healthy: Facts) -> None:
+def test_problem_list_escapes_html_and_offers_copyable_commands(
+    opened: Opened, healthy: Facts
+) -> None:
     """Many replicas with one problem are one entry."""
     facts, markup = estate(healthy, 30), "<img src=x><b>"
     facts["cluster_status"]["replicas"][0]["host"] = markup
@@ -233,7 +239,7 @@ def test_problems_are_text_with_actions_to_copy(opened: Opened, healthy: Facts) 
     ("reply", "problem"),
     [("answer()", ""), ("fail(new Error('no quorum'))", "Earlier action (Make leader): no quorum")],
 )
-def test_a_late_reply_is_not_taken_for_the_next_action(
+def test_late_reply_to_a_cancelled_dialog_does_not_close_the_next_dialog(
     opened: Opened, healthy: Facts, reply: str, problem: str
 ) -> None:
     """A dialog that closed would say that its own action has succeeded."""

@@ -111,7 +111,7 @@ def allowed(found: dict[str, int]) -> set[str]:
     return {route for route, status in found.items() if status not in {401, 403}}
 
 
-def test_every_route_has_a_role() -> None:
+def test_every_api_route_declares_a_required_role() -> None:
     """And it is the one that is listed here."""
     rules = Browser(Pair().n1)._app._rules  # type: ignore[attr-defined]
     stated = {f"{rule.method} {rule.path}": str(rule.role) for rule in rules}
@@ -148,7 +148,7 @@ async def test_each_route_requires_its_role(
         assert {found[route] for route in set(found) - wanted} <= {refusal}, authorization
 
 
-async def test_a_bound_account_reaches_only_its_channel() -> None:
+async def test_channel_bound_account_can_access_only_its_own_channel() -> None:
     """Whatever else its role allows; the channel must be named."""
     user = new_user("ana", PASSWORD, ("admin",))
     user.channel = 1
@@ -173,7 +173,7 @@ async def test_an_account_with_a_table_filter_cannot_use_routes_that_expose_othe
     assert reached == {*listed(OF_NO_CHANNEL), "GET /binlog/server/nodes"}
 
 
-async def test_an_api_without_tokens_stays_open() -> None:
+async def test_api_requires_no_authentication_if_no_tokens_are_configured() -> None:
     """Whatever a client sends, unless it names an account: then that account's role counts."""
     pair = await with_users(new_user("ana", PASSWORD, ("monitor",)))
     browser = Browser(pair.n1)
@@ -205,7 +205,7 @@ async def test_accounts_alone_can_protect_the_api_without_a_token() -> None:
     assert (reply.status_code, reply.json().get("hint")) == (401, None)
 
 
-async def test_a_user_is_created_and_is_a_credential_at_once(pair: Pair) -> None:
+async def test_new_user_can_authenticate_immediately_on_every_node(pair: Pair) -> None:
     """At every node, until it gets another password or is dropped."""
     admin, other = Browser(pair.n2), Browser(pair.n1, TOKENS)
 
@@ -278,7 +278,7 @@ async def test_accounts_can_read_binlogs_without_a_leader_but_not_at_a_lagging_m
     assert await status("GET", "/binlog/content?file=none") == 503
 
 
-async def test_wrong_tokens_are_delayed(autojump_clock: object) -> None:
+async def test_replies_to_wrong_tokens_are_delayed(autojump_clock: object) -> None:
     """Longer each time, and once for the right one. Who sends none is not guessing."""
     del autojump_clock
     browser = Browser(Pair().n1, TOKENS)
@@ -342,7 +342,9 @@ async def test_only_an_administrator_can_make_a_listener_user_an_administrator(p
         assert reply.status_code == status
 
 
-async def test_a_listeners_own_user_is_changed_like_others(pair: Pair) -> None:
+async def test_listener_user_password_is_changed_on_all_listeners_via_the_users_api(
+    pair: Pair,
+) -> None:
     """At all listeners that were started with it; only its rights belong to them."""
     browser = Browser(pair.n2)
     for member, port in ((pair.n1, 3390), (pair.n2, 3391)):

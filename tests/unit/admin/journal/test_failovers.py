@@ -91,7 +91,7 @@ def test_a_new_leader_computes_the_write_pause_from_the_previous_leaders_entry()
     assert "at most 10.5 s, from the last known sign of life of old:1" in pause
 
 
-def test_a_leader_without_evidence_waits_for_the_guard_and_invents_nothing() -> None:
+def test_journal_waits_for_the_guards_failover_reasons_and_reports_unknowns_as_unknown() -> None:
     found = Evidence(record=record("done"), noticed_at=105)
     assert Journal().promotion(found, 105) == []
     assert Journal().promotion(replace(found, guards_reasons=REASONS), 105)[:2] == REASONS
@@ -101,12 +101,12 @@ def test_a_leader_without_evidence_waits_for_the_guard_and_invents_nothing() -> 
     assert Journal().promotion(found, 200 + FORGET_SECONDS) == []
 
 
-def test_the_leaders_reasons_stand_in_for_those_of_an_older_guard() -> None:
+def test_journal_uses_the_leaders_failover_reasons_if_an_older_guard_sends_none() -> None:
     found = replace(witnessed("begun"), guards_reasons=(), leaders_reasons=REASONS)
     assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it)"
 
 
-def test_the_pause_includes_a_candidate_that_was_never_opened() -> None:
+def test_write_pause_duration_includes_an_earlier_unfinished_promotion() -> None:
     journal = Journal()
     journal.promotion(witnessed("switched"), 102)
     second = witnessed("done", id=9, time=120, replaces="new:1", unfinished=record("switched"))
@@ -114,7 +114,7 @@ def test_the_pause_includes_a_candidate_that_was_never_opened() -> None:
     assert "at most 20.5 s, from the last known sign of life of old:1" in pause
 
 
-def test_a_switchover_counts_from_the_fence() -> None:
+def test_switchover_write_pause_is_measured_from_fencing_the_old_source() -> None:
     journal, begun = Journal(), record("begun", by_guard=False, fenced=FENCED)
     assert journal.promotion(Evidence(record=begun, noticed_at=90, fenced_at=101.5), 102) == [
         "new:1 is chosen by an operator",
@@ -128,14 +128,14 @@ def test_a_switchover_counts_from_the_fence() -> None:
     ]
 
 
-def test_the_fence_of_a_source_that_was_read_only_is_not_the_start_of_the_pause() -> None:
+def test_write_pause_start_is_unknown_if_the_fenced_source_was_already_read_only() -> None:
     fenced = [FencedServer(address="old:1", were_on=["read_only"])]
     done = record("done", by_guard=False, fenced=fenced)
     pause = Journal().promotion(Evidence(record=done, noticed_at=90, fenced_at=101), 103)[-1]
     assert pause.endswith("when writes stopped is not known")
 
 
-def test_a_guard_that_fails_again_and_again_does_not_fill_the_journal() -> None:
+def test_repeated_failed_promotions_are_journaled_only_up_to_a_limit() -> None:
     journal = Journal()
     told = [journal.promotion(witnessed("called-off", id=at), 102 + at) for at in range(1, 50)]
     assert told[0][-1] == "the promotion of new:1 was called off"
@@ -143,7 +143,7 @@ def test_a_guard_that_fails_again_and_again_does_not_fill_the_journal() -> None:
     assert len(journal.promotion(witnessed("done", id=50), 160)) == 5
 
 
-def test_the_old_source_is_followed_until_it_rejoins_even_after_the_next_promotion() -> None:
+def test_journal_tracks_the_old_source_until_it_rejoins_even_after_another_promotion() -> None:
     journal, done = Journal(), record("done")
     journal.promotion(witnessed("done"), 103)
     assert journal.old_source(done, OLD, "") == []
@@ -161,7 +161,7 @@ def test_the_old_source_is_followed_until_it_rejoins_even_after_the_next_promoti
     assert journal.old_source(later, None, "") == []
 
 
-def test_a_rewind_names_the_transactions_and_their_copy() -> None:
+def test_rewind_journal_entry_names_the_gtids_and_the_saved_binlog_copy() -> None:
     report = Rewound(address="old:1", transactions=2, gtids="a:8-9", file="/saved/a.binlog")
     (told,) = PromotionJournal("", (), 0).rewinds([report])
     assert told.text == (

@@ -57,7 +57,7 @@ def test_a_new_leader_journals_only_abnormal_states_and_later_changes() -> None:
     assert told(news, MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
 
 
-def test_a_new_leader_continues_the_journal() -> None:
+def test_new_leader_journals_missed_changes_without_repeating_entries() -> None:
     """It repeats nothing, and tells what changed when nobody led."""
     lines = lines_of([DOWN, WARNED], 0, 100.0)
     news = ChangeTracker(lines)
@@ -123,7 +123,7 @@ def test_a_joining_member_is_not_journaled_as_down_before_it_has_joined() -> Non
     assert texts == ["n2 has joined the cluster", "n2 is down"]
 
 
-def test_errors_name_the_source_once() -> None:
+def test_journaled_receiver_error_contains_the_source_address_only_once() -> None:
     """Most do by themselves."""
     state = RelayState()
     state.source_config = SourceConfig(addresses=["h:1"])
@@ -133,7 +133,7 @@ def test_errors_name_the_source_once() -> None:
         assert fact.text == "h:1: Connection refused"
 
 
-def test_a_receiver_that_is_about_to_start_was_not_stopped() -> None:
+def test_starting_receiver_is_not_journaled_as_stopped() -> None:
     state = RelayState()
     for started, expected in ((True, ""), (False, "stopped")):
         state.source_config = SourceConfig(addresses=["h:1"], started=started)
@@ -141,7 +141,7 @@ def test_a_receiver_that_is_about_to_start_was_not_stopped() -> None:
         assert fact.state == expected
 
 
-def test_replicas_of_one_host_are_told_apart() -> None:
+def test_journal_distinguishes_replicas_on_the_same_host_by_uuid() -> None:
     needs = [
         Need(replica=uuid, index=1, seen_seconds_ago=0, host=host)
         for uuid, host in (("a", "db1"), ("b", "db1"), ("c", "db2"))
@@ -151,7 +151,7 @@ def test_replicas_of_one_host_are_told_apart() -> None:
     assert [each.name for each in observed] == ["db1 (a)", "db1 (b)", "db2"]
 
 
-def test_flapping_does_not_fill_the_journal() -> None:
+def test_journal_entries_for_a_flapping_member_are_rate_limited() -> None:
     """A few lines a minute about each subject; the last state is told in the end."""
     news = ChangeTracker(())
     looks = [told(news, MEMBER, [(UP, DOWN)[at % 2]], at) for at in range(59)]
@@ -172,7 +172,7 @@ def test_flapping_does_not_fill_the_journal() -> None:
     assert sum(len(told(news, LEADER, [each], 0)) for each in leaders) == len(leaders) - 1
 
 
-def test_the_first_file_is_no_purge() -> None:
+def test_first_binlog_file_is_not_journaled_as_a_purge() -> None:
     """A new cluster has no files at first, and nothing was purged when it gets one."""
     news = ChangeTracker(())
     first = Observation(kind=PURGE, subject="", state="binlog.1", text="")
@@ -180,7 +180,7 @@ def test_the_first_file_is_no_purge() -> None:
     assert told(news, PURGE, [replace(first, state="binlog.2")], 2) == ["binlog.2"]
 
 
-def test_an_unknown_state_records_nothing() -> None:
+def test_unknown_member_state_creates_no_journal_entry() -> None:
     """An empty state is neither news nor an end."""
     news = ChangeTracker(())
     told(news, MEMBER, [UP])
@@ -188,7 +188,7 @@ def test_an_unknown_state_records_nothing() -> None:
     assert told(news, MEMBER, [UP], 2) == []
 
 
-def test_many_replicas_share_one_event() -> None:
+def test_simultaneous_replica_events_are_combined_into_one_journal_entry() -> None:
     """One line for all that come at once; ids rise even when the clock goes back."""
     replicas = [
         Observation(kind=REPLICA, subject=f"uuid-{at}", name=f"host{at}", state="attached", text="")

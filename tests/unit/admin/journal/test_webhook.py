@@ -59,7 +59,7 @@ async def test_a_webhook_token_may_contain_non_ascii_characters() -> None:
     assert tokens == ["Bearer Schlüssel".encode()]
 
 
-async def test_no_problem_shows_the_token() -> None:
+async def test_webhook_warning_does_not_reveal_the_token() -> None:
     """Everybody who may read the status sees the problem."""
     async with serving() as address, trio.open_nursery() as nursery:
         sending = webhook(address, "ge\x0bheim")
@@ -76,7 +76,9 @@ async def refuse(_scope: Scope, _receive: Receive, send: Send) -> None:
     await send({"type": "http.response.body", "body": b""})
 
 
-async def test_the_path_is_shown_nowhere(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_webhook_url_path_is_omitted_from_warnings_and_logs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It may be a secret."""
     log = Mock()
     monkeypatch.setattr(module, "_log", log)
@@ -89,7 +91,7 @@ async def test_the_path_is_shown_nowhere(monkeypatch: pytest.MonkeyPatch) -> Non
     assert log.warning.call_args.kwargs == {"url": f"http://{address}", "reason": "status 500"}
 
 
-async def test_the_warning_ends_with_the_leadership() -> None:
+async def test_webhook_warning_clears_when_the_node_loses_leadership() -> None:
     """A follower sends nothing, so it would keep the warning for ever."""
     leadership = Leadership()
     leadership.set(1)

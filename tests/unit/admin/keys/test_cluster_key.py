@@ -62,7 +62,7 @@ def rig(tmp_path: Path) -> Rig:
     return Rig(tmp_path)
 
 
-async def test_the_leader_makes_the_key_and_the_others_fetch_it(rig: Rig) -> None:
+async def test_leader_generates_the_cluster_key_and_followers_fetch_it(rig: Rig) -> None:
     """Both end with the same key, each in a private file; the log has only its announcement."""
     leader, follower = rig.keeper(rig.pair.n1), rig.keeper(rig.pair.n2)
     await follower.step()
@@ -82,7 +82,7 @@ async def test_the_leader_makes_the_key_and_the_others_fetch_it(rig: Rig) -> Non
     assert leader.secret.key not in announced.SerializeToString()
 
 
-async def test_a_restarted_member_has_its_key_at_once(rig: Rig) -> None:
+async def test_restarted_member_loads_its_cluster_key_immediately(rig: Rig) -> None:
     """From its file, without asking anybody."""
     first = rig.keeper(rig.pair.n1)
     await first.step()
@@ -109,7 +109,9 @@ async def test_a_generated_key_that_lost_the_race_is_discarded(rig: Rig) -> None
     assert ClusterSecret.load(path) == leader.secret
 
 
-async def test_a_configured_key_must_be_the_announced_one(rig: Rig, tmp_path: Path) -> None:
+async def test_configured_key_file_must_match_the_cluster_key_in_the_raft_log(
+    rig: Rig, tmp_path: Path
+) -> None:
     """At the start and when the announcement comes later; the file is named."""
     right, wrong = tmp_path / "right", tmp_path / "wrong"
     ClusterSecret.generate().store(right)
@@ -132,7 +134,7 @@ async def test_a_configured_key_must_be_the_announced_one(rig: Rig, tmp_path: Pa
 
 
 @pytest.mark.parametrize("keeps_former", [True, False])
-async def test_a_node_that_joins_after_a_rotation_waits_for_its_log(
+async def test_node_joining_after_key_rotation_ignores_the_old_key_until_it_catches_up(
     rig: Rig, tmp_path: Path, keeps_former: bool
 ) -> None:
     """The beginning of the log has the former key, which is refused by the others now."""
@@ -165,7 +167,9 @@ async def test_a_wrong_key_sent_by_a_peer_is_rejected(rig: Rig) -> None:
     assert not (rig.directory / f"{rig.pair.n2.node.id:x}.key").exists()
 
 
-async def test_waiting_for_a_key_that_nobody_has_ends(rig: Rig, autojump_clock: object) -> None:
+async def test_waiting_for_an_unavailable_cluster_key_times_out(
+    rig: Rig, autojump_clock: object
+) -> None:
     """With an error that says so, in bounded time."""
     with pytest.raises(UnavailableError, match="cluster key"):
         await rig.keeper(rig.pair.n2).wait()
@@ -205,7 +209,7 @@ async def test_a_wrong_key_is_refused_once_the_index_is_rebuilt(rig: Rig, tmp_pa
         await rebuilding.step()
 
 
-def test_the_generation_of_a_removed_key_does_not_count_for_its_successor() -> None:
+def test_ca_generation_of_a_removed_cluster_key_does_not_apply_to_the_new_key() -> None:
     former, present = ClusterSecret.generate(), ClusterSecret.generate()
     for announced in (former.announce(), present.announce_after(former, handed=False)):
         announced.generation = 3

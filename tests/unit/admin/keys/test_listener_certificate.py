@@ -66,7 +66,7 @@ async def test_a_restarted_member_presents_the_cluster_certificate_immediately()
     assert shown == first
 
 
-async def test_a_member_without_the_cluster_key_shows_its_own() -> None:
+async def test_member_without_the_cluster_key_presents_its_own_tls_certificate() -> None:
     """TLS is offered nevertheless."""
     rig = Rig()
     leader, first = rig.keeper(rig.pair.n1)
@@ -79,7 +79,7 @@ async def test_a_member_without_the_cluster_key_shows_its_own() -> None:
     assert shown != first
 
 
-async def test_the_certificate_is_not_logged_while_a_member_is_too_old() -> None:
+async def test_listener_certificate_is_not_replicated_while_a_member_is_too_old() -> None:
     """It would stop at the command; once it is upgraded, the log has the certificate."""
     rig = Rig()
     rig.lowest_version = 3

@@ -111,7 +111,9 @@ async def with_created_key(directory: Path) -> Rig:
 
 
 @pytest.mark.parametrize("change", ["revoke", "rotate_authority"])
-async def test_a_new_cluster_waits_for_its_key(tmp_path: Path, nursery, change: str) -> None:
+async def test_ca_rotation_and_revocation_wait_for_a_new_clusters_first_key(
+    tmp_path: Path, nursery, change: str
+) -> None:
     """Its first leader takes requests before it has announced one."""
     rig = Rig(tmp_path)
 
@@ -146,7 +148,9 @@ async def test_a_lagging_member_requests_no_key_rotation(
     assert (answer.status_code, "lags behind" in answer.text) == (503, True)
 
 
-async def test_a_change_outlasts_a_slow_election(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_ca_rotation_request_is_retried_during_a_slow_leader_election(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     pair, failures = Pair(), [UnavailableError("no leader")]
 
     async def catch_up(_node: object) -> None:
@@ -159,7 +163,9 @@ async def test_a_change_outlasts_a_slow_election(monkeypatch: pytest.MonkeyPatch
     assert "no leader" not in answer.text
 
 
-async def test_a_member_that_was_down_takes_the_new_key_from_the_log(tmp_path: Path) -> None:
+async def test_member_offline_during_key_rotation_gets_the_new_key_from_the_raft_log(
+    tmp_path: Path,
+) -> None:
     """Until then members show certificates of the former one, and no other change begins."""
     rig = await with_created_key(tmp_path)
     former = rig.leader.keys.secret
@@ -196,7 +202,9 @@ async def test_a_member_that_was_down_takes_the_new_key_from_the_log(tmp_path: P
     assert not rig.state.cluster_key.HasField("handed")
 
 
-async def test_a_member_that_cannot_keep_the_new_key_goes_on(tmp_path: Path) -> None:
+async def test_member_that_cannot_write_the_new_key_file_keeps_using_the_old_key(
+    tmp_path: Path,
+) -> None:
     """With the former one, for which the others wait; it does not say that it has the new one."""
     rig = await with_created_key(tmp_path)
     former, other = rig.leader.keys.secret, rig.other
@@ -218,7 +226,7 @@ async def test_a_member_that_cannot_keep_the_new_key_goes_on(tmp_path: Path) -> 
     assert ClusterSecret.load(other.path).key_id == changed["key_id"]
 
 
-async def test_open_join_tokens_end_with_the_key(tmp_path: Path) -> None:
+async def test_cluster_key_rotation_invalidates_unused_join_tokens(tmp_path: Path) -> None:
     """Whoever has the former key could take their secrets; one that was used stays listed."""
     rig = await with_created_key(tmp_path)
     for name, used_by in (("open", ""), ("used", "n3")):
@@ -292,7 +300,9 @@ async def test_revocation_does_not_depend_on_clocks(
         assert clients[-1].valid_from < time.time()
 
 
-async def test_revocation_works_beside_a_member_of_the_last_release(tmp_path: Path) -> None:
+async def test_certificate_revocation_works_with_a_member_on_the_previous_release(
+    tmp_path: Path,
+) -> None:
     rig = await with_created_key(tmp_path)
     older = MemberAttributes(member_id=rig.pair.n2.node.id, command_version=10)
     rig.apply(Command(member_attributes=older))
@@ -344,7 +354,7 @@ async def test_a_rotation_that_would_invalidate_client_certificates_must_be_forc
         assert [each.name for each in known] == told["clients"]
 
 
-async def test_a_repeated_request_changes_the_key_once(tmp_path: Path) -> None:
+async def test_repeated_key_rotation_request_rotates_the_key_only_once(tmp_path: Path) -> None:
     """It names the one to be replaced."""
     rig = await with_created_key(tmp_path)
     asked = rig.pair.n1.node.state.cluster_key.key_id
@@ -354,7 +364,7 @@ async def test_a_repeated_request_changes_the_key_once(tmp_path: Path) -> None:
     assert again == {"key_id": first["key_id"], "waits_for": [], "clients": []}
 
 
-async def test_configured_keys_change_once_every_member_has_the_next(tmp_path: Path) -> None:
+async def test_key_file_rotation_requires_the_new_key_on_every_member(tmp_path: Path) -> None:
     """The first line of the file is the key to use. The key itself is never in the log."""
     old, new = ClusterSecret.generate(), ClusterSecret.generate()
     files = tmp_path / "a", tmp_path / "b"
@@ -388,7 +398,7 @@ async def test_configured_keys_change_once_every_member_has_the_next(tmp_path: P
         await rig.other.keys.load()
 
 
-async def test_an_older_member_keeps_the_key_as_it_is(tmp_path: Path) -> None:
+async def test_key_rotation_is_refused_while_a_member_runs_an_older_version(tmp_path: Path) -> None:
     """It would end."""
     rig = await with_created_key(tmp_path)
     rig.apply(
@@ -400,7 +410,9 @@ async def test_an_older_member_keeps_the_key_as_it_is(tmp_path: Path) -> None:
         await rig.leader.rotation.rotate_key(RotateKey())
 
 
-async def test_a_former_key_certifies_no_clients_if_there_were_none(tmp_path: Path) -> None:
+async def test_old_cluster_key_is_not_trusted_for_client_certificates_if_none_were_issued(
+    tmp_path: Path,
+) -> None:
     """Otherwise a copy of it would be as good as an administrator's password."""
     rig = await with_created_key(tmp_path)
     await rig.leader.rotation.rotate_key(RotateKey())

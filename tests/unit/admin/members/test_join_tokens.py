@@ -66,7 +66,7 @@ async def test_a_node_joins_with_nothing_but_the_token(pair: Pair) -> None:
     assert (listed["id"], listed["state"], listed["used_by"]) == (token.id, "used", "n4")
 
 
-async def test_a_token_lets_one_node_in(pair: Pair) -> None:
+async def test_join_token_can_be_used_by_only_one_node(pair: Pair) -> None:
     """Not another one, nor the same one once it has taken part or was removed."""
     token = await create(pair)
     assert (await join(pair, token))[0] == 200
@@ -91,7 +91,7 @@ async def test_a_token_lets_one_node_in(pair: Pair) -> None:
         ("/members/replace", {"name": "n2", "new_name": "n4", "peer_url": URL}),
     ],
 )
-async def test_a_new_member_may_have_the_name_of_a_former_one(
+async def test_new_member_reusing_a_removed_members_name_can_fetch_the_cluster_key(
     pair: Pair, path: str, body: dict[str, str]
 ) -> None:
     """It may ask for the cluster key, which the former one's token had brought."""
@@ -122,7 +122,7 @@ async def test_a_new_member_may_have_the_name_of_a_former_one(
 
 
 @pytest.mark.parametrize(("token_says", "node_says"), [(True, False), (False, True)])
-async def test_token_or_node_can_ask_to_stay_a_learner(
+async def test_joining_node_stays_a_learner_if_the_token_or_the_node_requests_it(
     pair: Pair, token_says: bool, node_says: bool
 ) -> None:
     """Either the token or the node says so."""
@@ -172,7 +172,7 @@ async def test_joins_and_refusals_are_audited(pair: Pair) -> None:
     assert [(line.who, line.done) for line in refused] == [(joined.who, False)]
 
 
-async def test_a_malformed_body_is_refused(pair: Pair) -> None:
+async def test_malformed_join_request_body_is_refused(pair: Pair) -> None:
     reception = JoinCallHandler(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
     for body in (b"", b"\xff", b"[" * 100_000, b"[]", b'{"secret":""}'):
         assert json.loads(await reception.handle_call(0, body))["status"] == 400
@@ -201,7 +201,7 @@ async def test_invalid_tokens_are_refused(pair: Pair, monkeypatch: pytest.Monkey
     assert [each["state"] for each in await tokens(pair)] == ["expired"]
 
 
-async def test_the_introduction_needs_no_credentials_and_has_no_secret(pair: Pair) -> None:
+async def test_join_discovery_needs_no_credentials_and_reveals_no_secret(pair: Pair) -> None:
     """The token's fingerprint is that of the authority that is told."""
     from cryptography import x509
 

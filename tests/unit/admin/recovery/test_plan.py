@@ -36,7 +36,7 @@ async def asked(body: dict[str, Any]) -> tuple[int, Any]:
     return reply.status_code, found.get("data", found["message"])
 
 
-async def test_a_plan_contains_the_gtid_range_stops_addresses_and_statements() -> None:
+async def test_recovery_plan_contains_gtid_range_skipped_gtids_addresses_and_sql() -> None:
     status, plan = await asked(
         {"backup_gtids": f"{SOURCE}:1-4", "before": f"{SOURCE}:9", "without": [f"{SOURCE}:6"]}
     )
@@ -52,7 +52,9 @@ async def test_a_plan_contains_the_gtid_range_stops_addresses_and_statements() -
     assert plan["statements"][5] == f"START REPLICA UNTIL SQL_BEFORE_GTIDS='{SOURCE}:9'"
 
 
-async def test_a_plan_ends_with_its_client(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_recovery_planning_is_cancelled_when_the_client_disconnects(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It may read the whole archive, and whoever gave up may ask again."""
     member, begun, ended = Pair().n2, trio.Event(), trio.Event()
 
@@ -74,7 +76,7 @@ async def test_a_plan_ends_with_its_client(monkeypatch: pytest.MonkeyPatch) -> N
             await ended.wait()
 
 
-async def test_the_first_transaction_of_the_log_can_be_left_out() -> None:
+async def test_recovery_plan_can_skip_the_first_transaction_in_the_log() -> None:
     body = {"backup_gtids": "", "after": f"{SOURCE}:9", "without": [f"{SOURCE}:1"]}
     status, plan = await asked(body)
     assert status == 200, plan
@@ -82,7 +84,7 @@ async def test_the_first_transaction_of_the_log_can_be_left_out() -> None:
     assert plan["transactions"] == 8
 
 
-async def test_a_backup_may_be_known_by_its_position_only() -> None:
+async def test_recovery_plan_accepts_a_backup_given_by_binlog_file_and_position() -> None:
     body = {"backup_file": "binlog.000001", "backup_position": 4, "after": f"{SOURCE}:2"}
     plan = (await asked(body))[1]
     assert plan["transactions"] == 2
@@ -107,7 +109,9 @@ def test_a_backup_binlog_position_causes_a_warning_and_is_checked_against_file_t
 
 
 @pytest.mark.parametrize("path", ["/recovery/plan", "/recoveries"])
-async def test_the_leaders_receiver_tells_whether_a_time_is_certain(path: str) -> None:
+async def test_recovery_target_time_is_certain_only_if_the_receiver_has_read_past_it(
+    path: str,
+) -> None:
     """The last transaction is of 00:17:15; there may have been more in that second."""
     pair = Pair()
     hold(pair.n2)
@@ -125,7 +129,7 @@ async def test_the_leaders_receiver_tells_whether_a_time_is_certain(path: str) -
     assert await certain("00:19:59") == (True, None)
 
 
-async def test_a_time_that_is_just_over_waits_for_the_source(
+async def test_recovery_plan_for_a_very_recent_time_waits_for_a_source_heartbeat(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An idle source says every few seconds that it has nothing more."""
@@ -163,7 +167,7 @@ async def test_a_time_that_is_just_over_waits_for_the_source(
         ({"backup_gtids": f"{SOURCE}:1-11", "after": f"{SOURCE}:2"}, 409, "never sent"),
     ],
 )
-async def test_an_impossible_plan_is_refused_in_one_sentence(
+async def test_impossible_recovery_plan_is_refused_with_the_reason(
     body: dict[str, Any], status: int, why: str
 ) -> None:
     found, message = await asked(body)
@@ -171,7 +175,7 @@ async def test_an_impossible_plan_is_refused_in_one_sentence(
     assert re.search(why, message), message
 
 
-def test_the_command_reads_the_backup(
+def test_recover_plan_reads_the_gtid_set_from_xtrabackup_binlog_info(
     api: RunningApi, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """And its exit code tells whether the plan is complete."""
@@ -191,7 +195,7 @@ def test_the_command_reads_the_backup(
         assert (plan["from"], plan["transactions"]) == (contained, count)
 
 
-def test_a_backup_that_is_at_the_end_needs_nothing(
+def test_recovery_plan_is_empty_if_the_backup_is_already_at_the_target(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Nor does one that lacks only what is left out need a source."""
@@ -245,7 +249,7 @@ def test_a_plan_without_an_end_runs_to_the_newest_transaction(
     assert "give the end by one of --before GTID" in capsys.readouterr().err
 
 
-def test_a_recovery_is_begun_and_removed_by_hand(
+def test_recover_begin_list_and_remove_manage_a_manual_recovery(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     hold(api.pair.n2)
@@ -268,7 +272,7 @@ def test_a_recovery_is_begun_and_removed_by_hand(
     assert "kingbus recover list" in capsys.readouterr().err
 
 
-def test_an_empty_log_has_no_newest_transaction(
+def test_recovery_to_the_newest_transaction_is_refused_on_an_empty_log(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     api.pair.n2.channel.relay = RelayNode().relay  # type: ignore[assignment]
@@ -277,7 +281,7 @@ def test_an_empty_log_has_no_newest_transaction(
     assert "no transaction with a GTID" in capsys.readouterr().err
 
 
-def test_the_command_says_up_to_when_the_relay_has_everything(
+def test_recover_plan_prints_the_time_up_to_which_the_log_is_complete(
     api: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     hold(api.pair.n2)
@@ -351,7 +355,7 @@ async def test_a_plan_warns_of_transactions_that_a_source_skipped(
             node.close()
 
 
-async def test_a_source_that_returns_does_not_clear_its_old_backups() -> None:
+async def test_skipped_gtid_warning_for_old_backups_persists_after_failback() -> None:
     node = with_skipped(is_noted=False)
     session = session_command(epoch=3).receiver_session
     session.source_address = "a:3306"

@@ -30,7 +30,9 @@ def pair() -> Pair:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_a_recovery_is_a_user_that_is_bound_to_an_end(pair: Pair, asked: str) -> None:
+async def test_recovery_creates_a_replication_user_limited_to_the_target_gtid_set(
+    pair: Pair, asked: str
+) -> None:
     """Told with its password once, listed without it, and gone when it is removed."""
     browser = Browser(getattr(pair, asked))
     (member, other) = (pair.n1.node.id, pair.n2.node.id)

@@ -104,7 +104,7 @@ FORGOTTEN = "50b5308f-e4f4-11f1-a9f2-02fc00000009"
 FULL = SourceChange(host="10.0.0.1", port=3307, user="u", password="p")
 
 
-async def test_a_source_is_set_and_changed_in_part(rig: Rig) -> None:
+async def test_change_source_updates_only_the_given_options(rig: Rig) -> None:
     """On the follower; what is not said stays, the password sealed."""
     await rig.follower.change_source(FULL)
     assert list(rig.source.addresses) == ["10.0.0.1:3307"]
@@ -128,7 +128,9 @@ async def test_a_source_is_set_and_changed_in_part(rig: Rig) -> None:
         SourceConfig(flavor="mariadb", mode="gtid", start_from="now", connect_timeout=90),
     ],
 )
-async def test_omitted_settings_are_kept(rig: Rig, stored: SourceConfig) -> None:
+async def test_change_source_preserves_every_omitted_setting(
+    rig: Rig, stored: SourceConfig
+) -> None:
     """Each setting, those that no statement can say among them, but for the user that is said."""
     config = SourceConfig(
         addresses=["a:1", "b:2"],
@@ -171,7 +173,7 @@ async def test_reset_replica_all_keeps_the_flavor_and_mode_for_the_next_source(
     assert (rig.source.flavor, rig.source.mode) == (flavor, mode)
 
 
-async def test_several_addresses_are_kept_if_no_host_is_given(rig: Rig) -> None:
+async def test_change_source_without_a_host_keeps_all_source_addresses(rig: Rig) -> None:
     """Another user does not forget the other candidates; another host is the only one then."""
     rig.state.source_config = SourceConfig(addresses=["a:1", "b:2"], user="u", server_id=7)
     await rig.follower.change_source(SourceChange(user="v"))
@@ -195,7 +197,7 @@ async def test_several_addresses_are_kept_if_no_host_is_given(rig: Rig) -> None:
         ("verify-identity", {"ssl_verify": False, "ssl_ca": "/ca"}, "verify-ca"),
     ],
 )
-async def test_tls_is_never_weakened_implicitly(
+async def test_change_source_never_weakens_tls_implicitly(
     rig: Rig, stored: str, change: dict[str, Any], mode: str
 ) -> None:
     """Only SOURCE_SSL=0 switches it off, only VERIFY=0 ends the check of the name."""
@@ -209,7 +211,7 @@ async def test_tls_is_never_weakened_implicitly(
     assert rig.source.tls.mode == mode
 
 
-async def test_an_invalid_source_is_not_stored(rig: Rig) -> None:
+async def test_change_source_with_invalid_options_stores_nothing(rig: Rig) -> None:
     """The leader's words, and nothing is stored."""
     code, message = await refused(rig.follower.change_source(SourceChange(user="u")))
     assert code == 1105
@@ -283,7 +285,7 @@ async def test_purge_is_forwarded_to_the_leader_and_an_unknown_file_gets_error_1
     assert (await refused(rig.follower.purge(to="x", before=None)))[0] == 1373
 
 
-async def test_users_are_made_and_changed(rig: Rig) -> None:
+async def test_create_user_grant_revoke_and_password_changes_are_replicated(rig: Rig) -> None:
     """In the log, for all members, with verifiers instead of passwords."""
     await rig.change("create", "a", "b", passwords=["x", "y"])
     await rig.change("grant", "a", rights=frozenset({REPLICATION, ADMIN}))
@@ -367,7 +369,7 @@ async def test_accounts_with_the_same_name_and_different_hosts_are_separate(rig:
     assert rig.state.users.keys() == {"a"}
 
 
-async def test_a_bound_administrator_changes_its_channel_s_users(rig: Rig) -> None:
+async def test_channel_bound_admin_can_change_users_of_that_channel(rig: Rig) -> None:
     """Whom it creates is bound as well; all others are nobody to it."""
     await rig.change("create", "free", passwords=["x"])
     await rig.change("create", "bound", passwords=["x"], within=1)
@@ -385,7 +387,7 @@ async def test_a_bound_administrator_changes_its_channel_s_users(rig: Rig) -> No
     assert has_password(rig.state.users["free"], "x")
 
 
-async def test_a_listeners_earlier_user_is_dropped(rig: Rig) -> None:
+async def test_drop_user_removes_a_former_listener_user_from_all_listeners(rig: Rig) -> None:
     """At every listener, with all others of the statement or none; the present one stays."""
     earlier, operator = User(name="replica"), User(name="operator")
     for member in (rig.pair.n1, rig.pair.n2):
@@ -405,7 +407,7 @@ async def test_a_listeners_earlier_user_is_dropped(rig: Rig) -> None:
     assert set(rig.state.users) == {"b"}
 
 
-async def test_a_listeners_user_has_two_passwords_for_a_time(rig: Rig) -> None:
+async def test_listener_user_supports_dual_passwords_on_all_listeners(rig: Rig) -> None:
     """At every listener; a repeated statement keeps the same two, and its rights stay."""
     members = [member.node.id for member in (rig.pair.n1, rig.pair.n2)]
     for number in members:

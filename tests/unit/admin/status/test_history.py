@@ -4,7 +4,7 @@ from kingbus.admin.status.history import STEP_SECONDS, STEPS, Sample, Samples, b
 from kingbus.pb.record_pb2 import FileRow
 
 
-def test_the_members_samples_are_merged() -> None:
+def test_metric_samples_from_members_are_merged_using_the_largest_lag() -> None:
     """Rates are not added up, the largest lag counts, and what nobody knows is a gap."""
     own, other, now = Samples(), Samples(), 1003 * STEP_SECONDS
     own.add({1000: Sample(10, None, 2), 1001: Sample(None, None, 7)}, now)
@@ -14,14 +14,14 @@ def test_the_members_samples_are_merged() -> None:
         assert own.before(now)[-3:] == [Sample(10, 0, 5), Sample(12, 1, 7), Sample()]
 
 
-def test_only_the_last_minutes_are_kept() -> None:
+def test_metric_history_drops_expired_and_future_samples() -> None:
     """Nor what a member with a wrong clock puts into the future."""
     samples = Samples()
     samples.add(dict.fromkeys(range(2000), Sample(1)), 1000 * STEP_SECONDS)
     assert sorted(samples.steps) == list(range(1000 - STEPS, 1001))
 
 
-def test_throughput_continues_across_files() -> None:
+def test_throughput_byte_count_spans_binlog_file_boundaries() -> None:
     files = [FileRow(ordinal=each, start_position=4, end_position=104) for each in (7, 8, 9)]
     assert bytes_after(files, 9, 104) == 0
     assert bytes_after(files, 8, 54) == 150

@@ -31,7 +31,7 @@ async def with_cdc() -> tuple[Pair, Browser]:
     return pair, browser
 
 
-async def test_each_option_changes_by_itself_and_the_password_is_never_shown() -> None:
+async def test_user_options_change_independently_and_query_password_is_never_shown() -> None:
     pair, browser = await with_cdc()
     assert pair.secret is not None
     for change, tables, password in (
@@ -70,7 +70,9 @@ async def test_changes_that_would_bypass_a_users_restrictions_are_refused() -> N
     assert pair.shared.state.users == before
 
 
-async def test_options_outlast_grants_configured_users_and_keys() -> None:
+async def test_table_filter_and_query_account_survive_grants_config_users_and_key_rotation() -> (
+    None
+):
     pair, _ = await with_cdc()
     state, new = pair.shared.state, ClusterSecret.generate()
     cdc = stored_user(state.users["cdc"])
@@ -100,7 +102,9 @@ async def test_capture_options_are_refused_while_a_member_is_too_old(
 
 
 @pytest.mark.parametrize("tables", ["a.b*", "*.b", "a.*,!a.b"])
-async def test_wildcards_and_exclusions_wait_for_the_last_member(tables: str) -> None:
+async def test_wildcard_and_exclusion_filters_are_refused_until_all_members_support_them(
+    tables: str,
+) -> None:
     pair = Pair()
     browser, body = Browser(pair.n1), {"name": "cdc", "role": "replication"}
     older = MemberAttributes(member_id=pair.n2.node.id, command_version=WILDCARDS_VERSION - 1)
@@ -111,7 +115,7 @@ async def test_wildcards_and_exclusions_wait_for_the_last_member(tables: str) ->
     assert not pair.shared.state.users
 
 
-async def test_a_password_that_is_typed_after_a_name_is_kept_nowhere() -> None:
+async def test_password_typed_as_user_colon_password_is_never_stored_or_echoed() -> None:
     pair, browser = await with_cdc()
     typed, source = f"reader:{SECRET}", {"mysql_addr": "source.invalid:3306"}
     replies = []

@@ -40,7 +40,9 @@ async def test_logins_are_restricted_by_host_and_tls_requirement(
 
 
 @pytest.mark.parametrize(("require", "is_enough"), [("", True), ("ANY", True), ("X509", False)])
-async def test_a_certificate_replaces_the_password(require: str, is_enough: bool) -> None:
+async def test_client_certificate_replaces_the_password_unless_the_account_requires_both(
+    require: str, is_enough: bool
+) -> None:
     """Unless the account requires a certificate: then it needs both, as in MySQL."""
     user = account("10.1.%", "operate", require)
     logins = Logins(users=lambda: {key_of(user): user}, listener=lambda: None, channels=dict)
@@ -65,7 +67,7 @@ def test_only_permitted_accounts_can_use_the_api_with_a_certificate(
 
 
 @pytest.mark.parametrize("native", [True, False])
-async def test_both_passwords_are_valid_while_there_are_two(native: bool) -> None:
+async def test_login_accepts_both_the_current_and_the_retained_password(native: bool) -> None:
     """As at the SQL prompt after RETAIN CURRENT PASSWORD; `native` has digests for fast logins."""
     user = new_user("ana", "new", ("operate",), native=native)
     user.retained.CopyFrom(new_user("ana", "old", (), native=native))

@@ -39,7 +39,7 @@ def test_inserts_updates_and_deletes_are_decoded_with_and_without_checksums(crc:
     assert decoder.decode(event(QUERY, bytes(13) + b"\0BEGIN", crc=crc)) is None
 
 
-def test_a_row_of_defaults_has_no_columns() -> None:
+def test_insert_of_only_default_values_decodes_to_a_row_without_columns() -> None:
     """In a minimal row image. With bytes after it the event would have no end."""
     decoder = RowDecoder(crc=True)
     decoder.decode(table_map(crc=True))
@@ -50,7 +50,7 @@ def test_a_row_of_defaults_has_no_columns() -> None:
     assert "no columns" in refused["error"]
 
 
-def test_a_minimal_row_image_has_only_its_columns() -> None:
+def test_minimal_row_image_decodes_only_the_logged_columns() -> None:
     """A column that was not written is not NULL."""
     decoder = RowDecoder(crc=True)
     decoder.decode(table_map(crc=True))
@@ -59,7 +59,7 @@ def test_a_minimal_row_image_has_only_its_columns() -> None:
     assert [each["values"] for each in inserted or []] == [{"UNKNOWN_COL0": 7}]
 
 
-def test_undecodable_rows_give_a_reason() -> None:
+def test_undecodable_row_events_are_reported_with_a_reason() -> None:
     """An unknown table, a compressed transaction, an event that is cut: one error, no end."""
     decoder = RowDecoder(crc=True)
     write = rows_event(WRITE, row(1, "a"), crc=True)
@@ -84,7 +84,7 @@ def test_a_compressed_transaction_is_decoded_within_limits(monkeypatch: pytest.M
     assert decoded(2, cut=3) == ["the compressed transaction is truncated"]
 
 
-def test_a_large_event_is_shown_in_part(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decoded_output_of_a_large_row_event_is_truncated(monkeypatch: pytest.MonkeyPatch) -> None:
     """With how much is left out."""
     monkeypatch.setattr(decoded_rows, "ROWS_MAX", 2)
     decoder = RowDecoder(crc=True)

@@ -80,7 +80,7 @@ def assert_same(source: MemoryFiles, directory: Path) -> None:
     assert not list(directory.glob("*.partial"))
 
 
-def test_all_files_are_written_and_the_open_one_is_marked(tmp_path: Path) -> None:
+def test_export_writes_all_binlogs_and_marks_the_open_file(tmp_path: Path) -> None:
     """The same bytes; only beside the file that still grows lies a mark."""
     source = MemoryFiles()
     done = run(source, tmp_path / "new")
@@ -92,7 +92,7 @@ def test_all_files_are_written_and_the_open_one_is_marked(tmp_path: Path) -> Non
     assert len(list((tmp_path / "new").iterdir())) == 4
 
 
-def test_exported_files_are_not_read_again(tmp_path: Path) -> None:
+def test_second_export_does_not_download_unchanged_binlogs_again(tmp_path: Path) -> None:
     """A second export compares beginnings and ends only."""
     source = PatientFiles()
     run(source, tmp_path)
@@ -140,7 +140,7 @@ def test_the_export_of_an_intact_partial_file_resumes_at_its_end(tmp_path: Path)
     assert told == [200_000, len(content) - 200_000]
 
 
-def test_the_open_file_grows_with_the_next_export(tmp_path: Path) -> None:
+def test_repeated_export_appends_new_events_to_the_open_binlog(tmp_path: Path) -> None:
     """First up to what was visible; when it is closed the mark goes."""
     source = PatientFiles()
     run(source, tmp_path)
@@ -218,7 +218,7 @@ def test_files_to_export_are_selected_by_name_by_gtids_or_by_both(
         ({"first": "binlog.000003", "last": "binlog.000001"}, "comes after"),
     ],
 )
-def test_an_invalid_range_is_refused(options: dict[str, str], text: str) -> None:
+def test_export_rejects_an_invalid_file_range(options: dict[str, str], text: str) -> None:
     """By the name that is wrong."""
     with pytest.raises(ExportError, match=text):
         chosen(MemoryFiles(), **options)  # type: ignore[arg-type]

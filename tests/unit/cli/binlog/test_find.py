@@ -64,7 +64,7 @@ def test_times_are_shown_in_utc(
     assert sides == {"before": "3", "after": "4"}
 
 
-def test_missing_gtids_are_reported(log: RelayNode, capsys: Captured) -> None:
+def test_find_reports_gtids_missing_from_the_log(log: RelayNode, capsys: Captured) -> None:
     """What is there is found nevertheless."""
     own = str(gtids("a:1"))[:36]
     assert invoke(["binlog", "find", "--gtid", f"{own}:9-11", "--json"]) == 0
@@ -75,7 +75,9 @@ def test_missing_gtids_are_reported(log: RelayNode, capsys: Captured) -> None:
     assert capsys.readouterr().err == "kingbus: 0-1-7 is not in the log\n"
 
 
-def test_a_window_from_before_the_log_gets_a_warning(api: RunningApi, capsys: Captured) -> None:
+def test_find_warns_if_the_time_range_starts_before_the_oldest_binlog(
+    api: RunningApi, capsys: Captured
+) -> None:
     """If nothing is found there, that proves nothing."""
     node = RelayNode()
     node.session(start_set=gtids("a:1"))
@@ -132,7 +134,9 @@ def test_find_filters_transactions_by_the_size_of_their_changes(
     assert "".join(each["gtid"][-1] for each in json.loads(capsys.readouterr().out)) == numbers
 
 
-def test_the_last_line_suggests_a_command(log: RelayNode, capsys: Captured) -> None:
+def test_find_suggests_a_recover_command_on_the_last_line_of_stderr(
+    log: RelayNode, capsys: Captured
+) -> None:
     for kind, words in ("insert", f"undo {gtids('a:8')}"), ("ddl", f"plan --before {gtids('a:9')}"):
         assert invoke(["binlog", "find", "--kind", kind]) == 0
         output = capsys.readouterr()
@@ -162,7 +166,7 @@ def test_find_warns_if_the_relay_has_not_yet_received_the_requested_time_range(
 
 
 @pytest.mark.parametrize("held", [1, 100])
-def test_a_rolled_back_xa_transaction_is_no_change(
+def test_find_does_not_list_a_rolled_back_xa_transaction_as_a_change(
     api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch, held: int
 ) -> None:
     """Also if its id is used again, and if it ends after what is searched."""
@@ -190,7 +194,7 @@ def test_a_rolled_back_xa_transaction_is_no_change(
     assert "delete" not in shown
 
 
-def test_reaching_the_limit_is_reported(log: RelayNode, capsys: Captured) -> None:
+def test_find_reports_when_the_result_limit_is_reached(log: RelayNode, capsys: Captured) -> None:
     assert invoke(["binlog", "find", "--limit", "3", "--json"]) == 0
     output = capsys.readouterr()
     assert len(json.loads(output.out)) == 3
@@ -234,7 +238,7 @@ def test_invalid_arguments_print_a_one_line_error(
     assert not output.out
 
 
-def test_an_unreachable_archive_is_reported(
+def test_find_warns_and_searches_only_the_log_if_the_archive_is_unreachable(
     api: RunningApi, log: RelayNode, capsys: Captured
 ) -> None:
     """The log is searched nevertheless."""
@@ -275,7 +279,7 @@ def test_a_wrong_archive_key_fails_only_searches_that_need_the_archive(
         assert tuple(capsys.readouterr()) == ("", "kingbus: the archive has another key\n")
 
 
-def test_a_client_that_leaves_ends_its_search(
+def test_search_is_cancelled_when_the_client_disconnects(
     api: RunningApi, log: RelayNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And makes room for the next one; more than the node allows are refused."""

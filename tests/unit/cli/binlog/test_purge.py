@@ -25,7 +25,7 @@ def api_with_loss(api: RunningApi) -> RunningApi:
     return api
 
 
-def test_a_script_gets_a_warning_and_no_prompt(
+def test_non_interactive_purge_warns_about_cut_off_replicas_without_prompting(
     api_with_loss: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """By host and uuid, on stderr."""
@@ -46,7 +46,7 @@ def test_status_and_doctor_report_a_replica_that_a_purge_has_cut_off(
     assert "kingbus replica forget 3e11" in capsys.readouterr().out
 
 
-def test_files_that_are_in_use_are_named() -> None:
+def test_purge_names_the_binlogs_kept_because_they_are_in_use() -> None:
     """A purge that does not reach the wanted file says so, as a MySQL server does."""
     files = ["binlog.000011", "binlog.000012"]
     assert kept_note("binlog.000012", files).startswith("binlog.000011 and later files stay")

@@ -15,7 +15,7 @@ def value(type_: int, metadata: int, data: bytes, **more: object) -> object:
     return decode_value(column, ByteReader(memoryview(data)))
 
 
-def test_a_negative_time_is_a_complement_with_its_fraction():
+def test_negative_time_values_are_decoded_including_fractional_seconds():
     assert value(19, 2, (0x800000 * 256 - 1).to_bytes(4)) == "-00:00:00.01"
     assert value(19, 0, (0x800000 - (838 << 12 | 59 << 6 | 59)).to_bytes(3)) == "-838:59:59"
 
@@ -36,7 +36,7 @@ def test_enum_members_are_decoded_in_the_character_set_of_their_column():
         value(247, 247 | 1 << 8, b"\x02", members=members, collation=8)
 
 
-def test_a_vector_is_shown_in_its_bytes():
+def test_vector_column_is_shown_as_raw_bytes():
     """Also where they are those of a text."""
     assert value(242, 4, b"\x04\0\0\0AAAA") == "0x41414141"
 

@@ -44,7 +44,7 @@ def test_ca_issue_writes_a_signed_client_certificate_that_only_its_owner_can_rea
     assert read_pair(file, file).chain == (made,)
 
 
-def test_a_name_whose_certificate_was_revoked_gets_another_one(
+def test_ca_issue_creates_a_valid_certificate_for_a_previously_revoked_name(
     api: RunningApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The first one is refused from then on, and the second one is valid."""
@@ -110,7 +110,7 @@ def test_a_refused_ca_issue_leaves_no_certificate_file(
     assert not file.exists()
 
 
-def test_a_name_is_known_until_its_last_certificate_expires(
+def test_issued_name_is_tracked_until_its_longest_lived_certificate_expires(
     api: RunningApi, tmp_path: Path
 ) -> None:
     """Otherwise it could not be revoked, and a rotation would end it without a word."""

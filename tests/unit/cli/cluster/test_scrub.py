@@ -69,7 +69,7 @@ def test_a_purge_during_a_scrub_is_not_reported_as_a_difference(at: int, before:
         assert file["from_index"] <= file["through_index"]
 
 
-def test_a_difference_behind_a_purge_is_found() -> None:
+def test_scrub_detects_log_mismatch_after_files_were_purged() -> None:
     """With the node that has it, in the file where it is."""
     found = scrubbed([Member(purges=(2, 12)), Member(other=25), Member()])
 

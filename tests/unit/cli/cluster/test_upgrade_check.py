@@ -59,7 +59,7 @@ def test_a_member_lags_if_it_lacks_entries_that_others_had_at_the_previous_poll(
     assert [each.name for each in compared(before, now) if each.is_late] == ["n3"]
 
 
-def test_learners_do_not_count() -> None:
+def test_learners_do_not_count_towards_the_majority_needed_to_stop_a_voter() -> None:
     learner = member("n3", "learner")
     assert reasons(LEADER, member("n2"), learner) == {"n1": ONE_OF_FEW, "n2": ONE_OF_FEW, "n3": ""}
 

@@ -87,7 +87,7 @@ def change(admin: str) -> None:
         api.post_channels({"name": "east"})
 
 
-def test_a_change_goes_to_the_first_member_that_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_request_goes_to_the_first_reachable_member(monkeypatch: pytest.MonkeyPatch) -> None:
     """Past one that is down, one that hangs, and a node of another cluster."""
     monkeypatch.setattr(member_client, "GREET_SECONDS_MAX", 1.0)
     with (
@@ -117,7 +117,7 @@ def test_a_fallback_node_is_used_only_if_it_proves_that_it_is_in_the_same_cluste
     assert received == []
 
 
-def test_another_cluster_at_the_url_of_the_login_gets_nothing() -> None:
+def test_no_request_is_sent_if_the_login_url_belongs_to_another_cluster() -> None:
     with (
         member(identity="production") as (stranger, received),
         pytest.raises(AdminApiError, match="another cluster"),
@@ -137,14 +137,14 @@ def test_an_announced_url_that_leads_to_another_cluster_receives_no_request() ->
     assert received == []
 
 
-def test_members_of_earlier_versions_are_known_by_their_authority() -> None:
+def test_cluster_identity_of_older_members_is_matched_by_ca_fingerprint() -> None:
     stored = ClusterIdentity(drawn="staging", fingerprint="a")
     assert stored.matches(ClusterIdentity(fingerprint="a"))
     assert stored.matches(ClusterIdentity(fingerprint="b")) is None
     assert stored.matches(ClusterIdentity(drawn="production", fingerprint="a")) is False
 
 
-def test_a_member_without_the_clusters_certificate_is_skipped(tmp_path: Path) -> None:
+def test_client_skips_a_member_whose_certificate_is_untrusted(tmp_path: Path) -> None:
     """As one that was just replaced. If no other answers, the certificate is the error."""
     with RunningApi("t" * 32, tmp_path / "node") as new:
         login = Login(urls=(new.url,), identity=ClusterIdentity(drawn="staging"))
@@ -162,14 +162,14 @@ def test_a_member_without_the_clusters_certificate_is_skipped(tmp_path: Path) ->
             api.get_status()
 
 
-def test_a_member_that_is_catching_up_is_skipped() -> None:
+def test_client_skips_a_member_that_is_catching_up() -> None:
     """Unlike one that is not ready for another reason, such as a stopped listener."""
     with member(unready=CATCHING_UP) as (new, at_new), member(unready="") as (up, received):
         change(log_in(new, up))
     assert (at_new, received) == ([], ["POST"])
 
 
-def test_a_member_that_catches_up_is_asked_if_it_is_named_or_alone() -> None:
+def test_member_that_is_catching_up_is_used_if_named_explicitly_or_the_only_one_up() -> None:
     """The login does not take over its old list of members."""
     with member(unready=CATCHING_UP) as (new, received), silent(hangs=False) as down:
         for admin in log_in(new, down), new:
@@ -178,14 +178,14 @@ def test_a_member_that_catches_up_is_asked_if_it_is_named_or_alone() -> None:
     assert received == ["POST", "POST"]
 
 
-def test_a_guard_leaves_a_member_that_catches_up() -> None:
+def test_guard_switches_away_from_a_member_that_is_catching_up() -> None:
     with member() as (up, _), member(up, unready=CATCHING_UP) as (new, _), ExitStack() as stack:
         asked = AnyMember(stack, new, None)
         assert asked.change()
         assert asked.api.url == up
 
 
-def test_a_delivered_change_is_not_sent_again() -> None:
+def test_delivered_write_request_is_not_retried_on_another_member() -> None:
     with member() as (up, at_other), member(up, dies=True) as (dying, received):
         with pytest.raises(AdminApiError, match="interrupted") as raised:
             change(log_in(dying, up))
@@ -193,7 +193,7 @@ def test_a_delivered_change_is_not_sent_again() -> None:
     assert (received, at_other) == (["POST"], [])
 
 
-def test_a_member_that_joined_after_the_login_is_asked() -> None:
+def test_client_falls_back_to_a_member_that_joined_after_the_login() -> None:
     with member() as (joined, received):
         with member(joined) as (first, _):
             change(log_in(first))
@@ -201,7 +201,7 @@ def test_a_member_that_joined_after_the_login_is_asked() -> None:
     assert received == ["POST"]
 
 
-def test_a_node_that_joins_from_this_machine_is_known_at_once() -> None:
+def test_node_joining_from_this_machine_is_added_to_the_saved_login() -> None:
     with silent(hangs=False) as first, member() as (joined, received):
         admin = log_in(first)
         logins.note_member(first, joined)

@@ -22,7 +22,7 @@ def test_terminal_control_characters_in_remote_text_are_escaped(
     assert printed.err == "the source says: \\x1b[2J no\n"
 
 
-def test_a_token_does_not_go_on_in_clear_text(tmp_path: Path) -> None:
+def test_token_is_not_sent_to_an_http_url_announced_over_https(tmp_path: Path) -> None:
     """To a member that a node named over TLS; without a token, or over TLS, that one is asked."""
     token = tmp_path / "token"
     token.write_text("a-token")

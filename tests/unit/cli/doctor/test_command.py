@@ -211,7 +211,7 @@ def test_suggested_commands_for_a_named_channel_include_the_channel_option(healt
     assert found.action == "kingbus source password --channel two --password-file FILE"
 
 
-def test_text_and_json_output(api: RunningApi, capsys: Captured) -> None:
+def test_doctor_prints_findings_as_text_and_as_json(api: RunningApi, capsys: Captured) -> None:
     """The worst first, each with its cause and the command that mends it."""
     api.pair.n1.purger.lost = api.pair.n2.purger.lost = [seen("a", 600.0)]
     for each in (api.pair.n1, api.pair.n2):
@@ -284,7 +284,7 @@ def test_applier_problems_of_a_replica_are_reported_but_an_intended_delay_is_not
     assert [each.code for each in applying("db4", [row(**told)])] == found
 
 
-def test_other_sources_of_a_replica_do_not_matter(healthy: Facts) -> None:
+def test_doctor_ignores_replication_channels_that_do_not_use_the_relay(healthy: Facts) -> None:
     """Only the row whose source is the relay; all, if it cannot be told."""
     rows = [row(Source_UUID="other"), row(Source_UUID=healthy["source"]["syncer_uuid"].upper())]
     assert rows_from_relay(rows, healthy) == rows[1:]
@@ -311,14 +311,14 @@ def looks(*counts: tuple[int, int, int]) -> Iterator[dict[float, int]]:
         ([(0, 0, 0), (0, 0, 100)], 1.0),
     ],
 )
-def test_write_time_is_the_99th_percentile_since_the_first_sample(
+def test_disk_write_latency_is_the_99th_percentile_since_the_first_sample(
     counts: list[tuple[int, int, int]], seconds: float | None
 ) -> None:
     """Of 99 in a hundred, since the first look; the largest bound known if they took longer."""
     assert write_seconds(list(looks(*counts))) == seconds
 
 
-def test_the_smallest_reserve_is_named(healthy: Facts) -> None:
+def test_doctor_names_the_member_with_the_smallest_reserve_data_size(healthy: Facts) -> None:
     """The others never hold more than that, so their disks need not fit their own."""
     facts = copy.deepcopy(healthy)
     archive(serving=False)(facts)
@@ -330,7 +330,7 @@ def test_the_smallest_reserve_is_named(healthy: Facts) -> None:
     assert warning.startswith("the smallest reserve-data-size (2GB, on n2) is less")
 
 
-def test_replicas_of_one_host_are_told_apart(healthy: Facts) -> None:
+def test_replicas_on_the_same_host_are_distinguished_by_uuid(healthy: Facts) -> None:
     facts = copy.deepcopy(healthy)
     away(None)(facts)
     replica(host="db7", uuid="a", lag_seconds=600.0)(facts)

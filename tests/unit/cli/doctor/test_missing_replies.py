@@ -48,7 +48,7 @@ def findings(capsys: Captured) -> list[str]:
         ("/cluster/status", "GET /cluster/status failed", "request-failed"),
     ],
 )
-def test_a_failed_request_is_reported_as_degraded(
+def test_failed_api_request_makes_the_health_check_report_degraded(
     monkeypatch: pytest.MonkeyPatch,
     capsys: Captured,
     path: str,
@@ -76,7 +76,7 @@ def test_a_failed_request_is_reported_as_degraded(
         ("/cluster/status", 405),
     ],
 )
-def test_older_nodes_and_missing_rights_are_no_faults(
+def test_old_node_versions_and_missing_privileges_are_not_reported_as_faults(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured, path: str, status: int
 ) -> None:
     fail(monkeypatch, path, status)
@@ -104,7 +104,7 @@ def test_without_a_leader_only_the_missing_leader_is_reported_and_not_the_source
 
 @pytest.mark.usefixtures("api")
 @pytest.mark.parametrize("status", [0, 401, 403, 500])
-def test_a_check_always_has_a_verdict(
+def test_status_check_prints_a_down_verdict_when_the_status_request_fails(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured, status: int
 ) -> None:
     """Also if the node gives no facts at all. Without --check that is an ordinary error."""

@@ -18,7 +18,7 @@ def stored(api: RunningApi) -> SourceConfig:
     return config
 
 
-def test_omitted_options_keep_their_values(
+def test_source_set_keeps_stored_values_for_omitted_options(
     api: RunningApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Semi-sync, server id and TLS among it; each can be changed and switched off by itself."""
@@ -50,7 +50,9 @@ def test_omitted_options_keep_their_values(
     assert (now.tls.mode, now.compression, now.user) == ("disabled", "zlib", "other")
 
 
-def test_incomplete_settings_are_refused(api: RunningApi, capsys: Captured) -> None:
+def test_source_set_rejects_incomplete_settings_and_names_the_missing_option(
+    api: RunningApi, capsys: Captured
+) -> None:
     """Nothing given, no source yet, and TLS that lacks a file: each says what is needed."""
     for arguments, code, part in (
         (SET, 2, "nothing to store"),
@@ -80,7 +82,7 @@ def test_an_older_member_accepts_a_complete_source_config_but_no_partial_update(
         assert "PATCH is not allowed" in capsys.readouterr().err
 
 
-def test_the_member_to_follow_is_stored(api: RunningApi) -> None:
+def test_source_set_stores_the_follow_option(api: RunningApi) -> None:
     """The default as nothing, which members of older versions accept."""
     assert invoke([*FIRST, "--follow", "secondary"]) == 0
     assert invoke([*SET, "--follow", "leader"]) == 1

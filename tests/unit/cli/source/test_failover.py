@@ -58,7 +58,9 @@ def first(api: RunningApi) -> str:
     return str(config.addresses[0])
 
 
-def test_candidates_are_shown_with_what_they_lack(api: RunningApi, capsys: Captured) -> None:
+def test_source_candidates_lists_the_missing_gtids_of_each_candidate(
+    api: RunningApi, capsys: Captured
+) -> None:
     present = Judgement(address="h:1", verdict="source", version="9.7.4", seconds_behind=0)
     api.pair.n1.receiver.comparison.known = [present, behind(60)]
     assert invoke(["source", "candidates"]) == 0
@@ -70,7 +72,7 @@ def test_candidates_are_shown_with_what_they_lack(api: RunningApi, capsys: Captu
 
 
 @pytest.mark.parametrize("named", [["--to", "h:2"], []])
-def test_a_candidate_that_lags_is_waited_for(
+def test_failover_waits_for_a_lagging_candidate(
     api: RunningApi, capsys: Captured, named: list[str]
 ) -> None:
     """It tells how far the candidate is, and takes it as soon as it has everything."""
@@ -85,7 +87,9 @@ def test_a_candidate_that_lags_is_waited_for(
     assert comparison.later == []
 
 
-def test_an_old_source_that_is_not_drained_is_waited_for(api: RunningApi, capfd: Captured) -> None:
+def test_failover_waits_while_the_old_source_has_unfetched_transactions(
+    api: RunningApi, capfd: Captured
+) -> None:
     """The candidate lacks nothing of the relay, so attaching it would not help."""
     undrained = replace(READY, verdict="behind", code="undrained", reason="h:1 has more")
     api.pair.n1.receiver.comparison.known = [undrained]
@@ -111,9 +115,7 @@ def test_the_accept_options_are_stored_with_the_failover_choice(api: RunningApi)
     assert invoke(["source", "failover", "--to", "h:1", "--accept-errant", "nonsense"]) == 1
 
 
-def test_a_candidate_that_cannot_be_asked_is_shown_with_the_reason(
-    api: RunningApi, capsys: Captured
-) -> None:
+def test_unreachable_candidate_is_listed_with_the_reason(api: RunningApi, capsys: Captured) -> None:
     denied = Judgement(address="h:2", verdict="unfit", reason="h:2: Access denied")
     api.pair.n1.receiver.comparison.known = [denied]
     assert invoke(["source", "candidates"]) == 0
@@ -143,7 +145,7 @@ def test_a_failover_whose_wait_times_out_exits_with_3_and_changes_nothing(
     ("candidate", "status", "code"), [(READY, 0, 0), (READY, 7, 4), (behind(60), 0, 3)]
 )
 @pytest.mark.process
-def test_the_hook_runs_only_after_the_change(
+def test_failover_hook_runs_only_after_the_source_has_changed(
     api: RunningApi, capfd: Captured, candidate: Judgement, status: int, code: int
 ) -> None:
     api.pair.n1.receiver.comparison.known = [candidate]
@@ -153,7 +155,7 @@ def test_the_hook_runs_only_after_the_change(
 
 
 @pytest.mark.process
-def test_the_hook_does_not_run_unless_the_relay_pulls(
+def test_failover_hook_does_not_run_until_the_relay_pulls_from_the_new_source(
     api: RunningApi, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     api.pair.n1.receiver.comparison.known = [READY]
@@ -169,7 +171,9 @@ def test_the_hook_does_not_run_unless_the_relay_pulls(
     "words",
     [["--promote", "ana"], ["--to", "h:2", "--promote", ""], ["--to", "h:x", "--promote", "ana"]],
 )
-def test_a_promotion_names_its_server_and_its_user(api: RunningApi, words: list[str]) -> None:
+def test_failover_with_incomplete_promotion_options_exits_with_a_usage_error(
+    api: RunningApi, words: list[str]
+) -> None:
     assert invoke(["source", "failover", *words]) == 2
     assert first(api) == "h:1"
 
@@ -178,7 +182,7 @@ def test_a_promotion_names_its_server_and_its_user(api: RunningApi, words: list[
     ("is_replica", "status", "runs", "code"), [(False, 0, 1, 0), (True, 0, 0, 0), (False, 7, 1, 1)]
 )
 @pytest.mark.process
-def test_a_detached_candidate_is_attached_once(
+def test_attach_command_runs_once_for_a_candidate_that_is_not_replicating(
     api: RunningApi, capfd: Captured, is_replica: bool, status: int, runs: int, code: int
 ) -> None:
     late = replace(behind(60), is_replica=is_replica)
@@ -191,7 +195,7 @@ def test_a_detached_candidate_is_attached_once(
     assert first(api) == ("h:1" if code else "h:2")
 
 
-def test_waiting_for_the_present_source_succeeds(api: RunningApi, capsys: Captured) -> None:
+def test_failover_to_the_current_source_succeeds(api: RunningApi, capsys: Captured) -> None:
     """So a script that was interrupted before the promotion can be run again."""
     present = Judgement(address="h:1", verdict="source", version="9.7.4", seconds_behind=0)
     api.pair.n1.receiver.comparison.known = [present]
@@ -199,7 +203,9 @@ def test_waiting_for_the_present_source_succeeds(api: RunningApi, capsys: Captur
     assert capsys.readouterr().out == "pulling from h:1\n"
 
 
-def test_an_unfit_candidate_is_not_waited_for(api: RunningApi, capsys: Captured) -> None:
+def test_failover_does_not_wait_for_an_ineligible_candidate(
+    api: RunningApi, capsys: Captured
+) -> None:
     """Nor is a wrong duration taken for no waiting."""
     refused = Judgement(address="h:2", verdict="unfit", reason="h:2: Access denied", hint="GRANT")
     api.pair.n1.receiver.comparison.known = [refused]
@@ -255,7 +261,7 @@ def lose_first_member(
 
 @pytest.mark.parametrize("at", ["GET", "PUT"])
 @pytest.mark.process
-def test_another_member_is_asked_when_the_first_dies(
+def test_failover_continues_on_another_member_when_the_first_dies(
     api: RunningApi, capfd: Captured, monkeypatch: pytest.MonkeyPatch, at: str
 ) -> None:
     """Before the change or after it; the hook runs once."""
@@ -267,7 +273,7 @@ def test_another_member_is_asked_when_the_first_dies(
     assert first(api) == "h:2"
 
 
-def test_a_node_of_another_cluster_is_not_asked_instead(
+def test_failover_does_not_fall_back_to_a_node_of_another_cluster(
     api: RunningApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = lose_first_member(monkeypatch, api, at="GET", other_id="feed")

@@ -49,7 +49,7 @@ def test_give_up_prints_the_changes_of_the_transactions_before_its_result(
     assert given_up == [{"gtid_set": stray}]
 
 
-def test_a_dry_run_is_bounded_and_changes_nothing(
+def test_give_up_dry_run_limits_its_output_and_changes_nothing(
     given_up: list[Any], capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(give_up, "TRANSACTIONS_MAX", 1)

@@ -81,7 +81,9 @@ def test_export_opens_an_encrypted_log_after_a_forced_recovery(
 
 
 @pytest.mark.parametrize("words", [["find"], ["export", "--to", "files"]])
-def test_a_running_node_is_given_no_key(words: list[str], capsys: Captured) -> None:
+def test_cluster_key_file_option_is_rejected_without_data_dir(
+    words: list[str], capsys: Captured
+) -> None:
     """It has its own: the option would be ignored."""
     assert invoke(["binlog", *words, "--cluster-key-file", "key"]) == 2
     assert "--cluster-key-file is for --data-dir" in capsys.readouterr().err

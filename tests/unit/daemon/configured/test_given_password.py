@@ -150,7 +150,7 @@ async def test_a_password_change_in_the_log_cancels_the_retry_of_a_refused_passw
     assert node.log.text == "typed later"
 
 
-async def test_without_a_leader_the_next_step_tries_again(node: Node) -> None:
+async def test_password_change_is_retried_after_failing_for_lack_of_a_leader(node: Node) -> None:
     node.log.text = "old"
     await node.start("old")
     node.log.refusal = UnavailableError("no leader")

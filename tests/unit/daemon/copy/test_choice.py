@@ -15,7 +15,7 @@ from kingbus.daemon.copy.choice import DonorStatus, is_copy_worthwhile, rank_don
         pytest.param(1, 10_000, 9000, True, id="away for long"),
     ],
 )
-def test_a_copy_is_chosen_only_if_the_member_is_far_enough_behind(
+def test_log_copy_from_a_donor_is_chosen_only_if_the_member_is_far_enough_behind(
     first: int, theirs: int, own: int, expected: bool
 ) -> None:
     assert (
@@ -24,7 +24,7 @@ def test_a_copy_is_chosen_only_if_the_member_is_far_enough_behind(
     )
 
 
-def test_the_leader_comes_after_followers_that_are_up_to_date() -> None:
+def test_donor_choice_prefers_up_to_date_followers_over_the_leader() -> None:
     peers = {
         1: DonorStatus(applied=1000, leads=True),
         2: DonorStatus(applied=500),
@@ -36,7 +36,7 @@ def test_the_leader_comes_after_followers_that_are_up_to_date() -> None:
     assert rank_donors(peers, round_trips, entries_min=100) == [5, 4, 1, 2]
 
 
-def test_the_nearest_fit_donor_comes_first_even_if_it_leads() -> None:
+def test_donor_choice_prefers_the_nearest_eligible_member_even_if_it_is_the_leader() -> None:
     peers = {
         1: DonorStatus(applied=1000),
         2: DonorStatus(applied=1000, leads=True, recipients=1),
@@ -49,6 +49,8 @@ def test_the_nearest_fit_donor_comes_first_even_if_it_leads() -> None:
 
 
 @pytest.mark.parametrize("to_leader", [0.001, 0.029, 0.149, 0.16])
-def test_a_follower_that_is_hardly_farther_comes_before_the_leader(to_leader: float) -> None:
+def test_donor_choice_prefers_a_slightly_more_distant_follower_over_the_leader(
+    to_leader: float,
+) -> None:
     peers = {1: DonorStatus(applied=1000, leads=True), 2: DonorStatus(applied=1000)}
     assert rank_donors(peers, {1: to_leader, 2: to_leader + 0.01}, entries_min=100) == [2, 1]

@@ -76,7 +76,7 @@ class LinkedFiles:
         pytest.param(NEAR, calls.QUIET, QUIET_READS_MIN, id="near, without commits"),
     ],
 )
-async def test_the_reads_in_flight_depend_on_distance_and_commits(
+async def test_read_ahead_depth_depends_on_round_trip_time_and_commit_activity(
     autojump_clock: MockClock, round_trip: float, state: bytes, expected: int
 ) -> None:
     donor = LinkedFiles(round_trip)
@@ -85,21 +85,25 @@ async def test_the_reads_in_flight_depend_on_distance_and_commits(
     assert donor.most_in_flight == expected
 
 
-async def test_small_files_are_fetched_together_and_only_once(autojump_clock: MockClock) -> None:
+async def test_small_files_are_fetched_concurrently_with_one_request_each(
+    autojump_clock: MockClock,
+) -> None:
     donor = LinkedFiles(FAR, count=200, size=CHUNK_BYTES - 1)
     assert await donor.copy() == donor.files
     assert donor.most_in_flight == READS_MAX
     assert len(donor.asked) == len(donor.files)
 
 
-async def test_short_replies_leave_no_gaps(autojump_clock: MockClock) -> None:
+async def test_files_are_copied_completely_when_the_donor_sends_short_replies(
+    autojump_clock: MockClock,
+) -> None:
     donor = LinkedFiles(FAR, count=3, size=1234)
     donor.reply_bytes_max = 33
     assert await donor.copy() == donor.files
 
 
 @pytest.mark.parametrize("seconds_per_reply", [0.3, 1.0, 2.4])
-async def test_reads_on_a_narrow_link_do_not_time_out(
+async def test_reads_on_a_low_bandwidth_link_do_not_time_out(
     autojump_clock: MockClock, seconds_per_reply: float
 ) -> None:
     donor = LinkedFiles(FAR)
@@ -108,7 +112,7 @@ async def test_reads_on_a_narrow_link_do_not_time_out(
 
 
 @pytest.mark.parametrize(("state", "allowed"), [(calls.BUSY, 5), (calls.QUIET, READS_MAX)])
-async def test_reads_leave_a_narrow_link_to_semi_sync_commits(
+async def test_read_ahead_is_throttled_on_a_slow_link_to_protect_semi_sync_commits(
     autojump_clock: MockClock, state: bytes, allowed: int
 ) -> None:
     donor = LinkedFiles(FAR)
@@ -117,7 +121,9 @@ async def test_reads_leave_a_narrow_link_to_semi_sync_commits(
     assert allowed - 1 <= donor.most_in_flight <= allowed
 
 
-async def test_a_stalled_disk_stops_the_reads(autojump_clock: MockClock) -> None:
+async def test_read_ahead_stops_at_its_buffer_limit_when_the_consumer_stalls(
+    autojump_clock: MockClock,
+) -> None:
     donor = LinkedFiles(FAR)
     async with trio.open_nursery() as nursery:
         reads = donor.reader(nursery)
@@ -126,7 +132,7 @@ async def test_a_stalled_disk_stops_the_reads(autojump_clock: MockClock) -> None
     assert len(donor.asked) == taken + BUFFERED_READS_MAX
 
 
-async def test_a_file_that_is_wanted_again_replaces_what_was_read_ahead(
+async def test_planning_a_file_again_discards_its_read_ahead_data(
     autojump_clock: MockClock,
 ) -> None:
     donor = LinkedFiles(FAR, count=2, size=CHUNK_BYTES)
@@ -137,7 +143,7 @@ async def test_a_file_that_is_wanted_again_replaces_what_was_read_ahead(
             assert await reads.take() == donor.files["file-0"]
 
 
-async def test_an_error_is_raised_after_the_data_that_precedes_it(
+async def test_read_ahead_returns_earlier_data_before_raising_a_later_error(
     autojump_clock: MockClock,
 ) -> None:
     donor = LinkedFiles(FAR, size=CHUNK_BYTES)
@@ -149,7 +155,9 @@ async def test_an_error_is_raised_after_the_data_that_precedes_it(
             await reads.take()
 
 
-async def test_an_empty_reply_makes_the_offer_unfit(autojump_clock: MockClock) -> None:
+async def test_empty_reply_from_the_donor_raises_unfit_offer_error(
+    autojump_clock: MockClock,
+) -> None:
     donor = LinkedFiles(NEAR)
     donor.reply_bytes_max = 0
     async with trio.open_nursery() as nursery:

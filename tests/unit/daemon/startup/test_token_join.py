@@ -38,7 +38,7 @@ async def test_the_join_secret_is_sent_only_to_members_of_the_tokens_cluster(
     assert len(asked) == (key is KEY)
 
 
-async def test_a_member_is_asked_again_after_a_broken_connection() -> None:
+async def test_join_request_is_retried_after_a_broken_connection() -> None:
     """It may be the only one, and may have added this node already."""
     authority = Authority.of(KEY)
     token = TokenText(fingerprint=authority.fingerprint, secret=new_secret())
@@ -66,7 +66,7 @@ async def test_a_member_is_asked_again_after_a_broken_connection() -> None:
             await ask_for_admission(told, token, {})
 
 
-def test_only_the_authority_of_the_token_counts() -> None:
+def test_join_rejects_a_ca_that_does_not_match_the_tokens_fingerprint() -> None:
     """Whoever answers in the cluster's place does not get the secret."""
     token = TokenText(fingerprint=Authority.of(KEY).fingerprint, secret=new_secret())
 

@@ -85,7 +85,9 @@ async def test_the_listener_offers_the_clusters_certificate_unless_tls_is_disabl
         assert (tls.context.minimum_version >= ssl.TLSVersion.TLSv1_2) == required
 
 
-async def test_a_configured_certificate_wins(tmp_path: Path) -> None:
+async def test_configured_listener_certificate_overrides_the_cluster_certificate(
+    tmp_path: Path,
+) -> None:
     """It stays when the cluster has one, until its files are replaced."""
     files = issue(tmp_path)
     kept = ReloadedFiles("tls.server", files, partial(read_pair, *files), CertificatePair.outdated)

@@ -58,7 +58,7 @@ def files_of(directory, *, host="127.0.0.1", trusted=OTHER_AUTHORITY):
 
 
 @pytest.mark.parametrize("both", [True, False], ids=["both", "one of them"])
-async def test_members_with_files_talk_to_each_other_and_to_those_without(tmp_path, both):
+async def test_members_with_and_without_custom_certificate_files_can_communicate(tmp_path, both):
     files = {"a": files_of(tmp_path / "a")}
     if both:
         files["b"] = files_of(tmp_path / "b")
@@ -68,7 +68,7 @@ async def test_members_with_files_talk_to_each_other_and_to_those_without(tmp_pa
         await exchange(a, b)
 
 
-async def test_others_see_the_operators_certificate(tmp_path):
+async def test_non_member_clients_are_shown_the_operators_certificate(tmp_path):
     """A scanner or a client that knows the operator's authority, and its host's name."""
     async with members(files={"a": files_of(tmp_path / "a")}, a=KEY, b=KEY) as (_, a, _b):
         context = ssl.create_default_context(cadata=OTHER_AUTHORITY.certificate())
@@ -80,7 +80,7 @@ async def test_others_see_the_operators_certificate(tmp_path):
         await trio.aclose_forcefully(stream)
 
 
-async def test_a_certificate_for_another_host_or_of_another_authority_is_refused(tmp_path):
+async def test_peer_certificate_with_a_wrong_host_or_untrusted_ca_is_refused(tmp_path):
     files = {
         "a": files_of(tmp_path / "a"),
         "b": files_of(tmp_path / "b", host="db9.example"),
@@ -97,7 +97,7 @@ async def test_a_certificate_for_another_host_or_of_another_authority_is_refused
         assert (await b.transport.call(a.id, "echo")).status == 200
 
 
-async def test_a_certificate_for_the_host_makes_nobody_a_member(tmp_path):
+async def test_valid_host_certificate_alone_does_not_prove_cluster_membership(tmp_path):
     """Other servers of that host may have one, too. Who is dialled proves which member it is."""
     files = {name: files_of(tmp_path / name) for name in "ab"}
     async with members(files=files, a=KEY, b=KEY) as (_, a, b):
@@ -113,7 +113,7 @@ async def test_a_certificate_for_the_host_makes_nobody_a_member(tmp_path):
             await a.transport.call(b.id, "echo")
 
 
-async def test_a_member_with_files_can_say_that_another_one_was_removed(tmp_path):
+async def test_removed_member_is_told_of_its_removal_when_using_custom_certificates(tmp_path):
     files = {name: files_of(tmp_path / name) for name in "ab"}
     async with members(files=files, a=KEY, b=KEY) as (cluster, a, b):
         await a.require()
@@ -146,7 +146,7 @@ async def test_only_peers_with_a_member_certificate_receive_the_membership_proof
 
 
 @pytest.mark.parametrize("order", [1, -1])
-async def test_new_files_wait_until_certificate_and_authority_fit(tmp_path, order):
+async def test_tls_reload_keeps_the_old_files_until_certificate_and_ca_match(tmp_path, order):
     """Whichever comes first: alone, it would cut the member off at the next connection."""
     directory = tmp_path / "n1"
     files = files_of(directory)
@@ -170,7 +170,7 @@ async def test_new_files_wait_until_certificate_and_authority_fit(tmp_path, orde
     assert [each.problem for each in files.states()] == [""]
 
 
-async def test_files_that_do_not_fit_from_the_start_are_reported(tmp_path):
+async def test_certificate_and_ca_mismatch_at_startup_is_reported(tmp_path):
     files = files_of(tmp_path / "n1", trusted=AUTHORITY)
     await files.refresh()
     (state,) = files.states()

@@ -61,7 +61,7 @@ def impostor(cluster, of, *, key=KEY, role=MEMBER, cluster_id=0):
     )
 
 
-async def test_a_certificate_must_be_the_senders(caplog):
+async def test_peer_certificate_must_match_the_senders_member_id_and_cluster(caplog):
     """Of another member, another cluster, another role, a removed member: told on both sides."""
     async with members(a=KEY, b=KEY) as (cluster, a, b):
         a.transport.register("echo", echo)
@@ -91,7 +91,7 @@ async def test_a_certificate_must_be_the_senders(caplog):
             assert reason in told, told
 
 
-async def test_a_joining_node_verifies_the_member_by_the_authority():
+async def test_joining_node_verifies_the_member_against_the_cluster_ca():
     """What a node does that joins: it knows the authority, and has no certificate itself."""
     async with members(a=KEY, b=KEY) as (_, a, _b):
         a.transport.register("open", echo, strangers=True)
@@ -108,7 +108,7 @@ async def test_a_joining_node_verifies_the_member_by_the_authority():
             await call_url(a.url, "open", timeout_seconds=5, ssl_context=wrong)
 
 
-async def test_a_clients_certificate_opens_nothing_at_the_peer_port(tmp_path):
+async def test_client_certificate_is_rejected_on_the_peer_port(tmp_path):
     """The same authority signed it; not even what strangers may ask is answered."""
     authority = Authority.of(KEY)
     async with members(a=KEY, b=KEY) as (_, a, _b):
@@ -120,7 +120,7 @@ async def test_a_clients_certificate_opens_nothing_at_the_peer_port(tmp_path):
 
 
 @pytest.mark.parametrize(("days", "stays"), [(59, True), (61, False), (-0.9, True), (-2, False)])
-async def test_a_certificate_is_renewed(monkeypatch, days, stays):
+async def test_peer_certificate_is_renewed(monkeypatch, days, stays):
     """Before it expires, and when the clock was two days ahead and has been put right: until then
     the others would take it for one that is not valid yet.
     """
@@ -139,7 +139,7 @@ async def test_a_certificate_is_renewed(monkeypatch, days, stays):
         assert (security._made is first) == stays
 
 
-async def test_connections_are_reopened_once_certificates_are_required():
+async def test_peer_connections_are_reopened_when_certificates_become_required():
     """Nobody stays who has proved nothing, and members go on."""
     async with members(a=None, b=None) as (_, a, b):
         await exchange(a, b)
@@ -154,7 +154,7 @@ async def test_connections_are_reopened_once_certificates_are_required():
 
 
 @pytest.mark.parametrize("secret", ["plain", None, OTHER_KEY], ids=["plain", "no key", "another"])
-async def test_nobody_gets_in_without_a_certificate(secret):
+async def test_peer_connection_without_a_certificate_is_refused(secret):
     """Neither on a lane nor by a call, whatever id is claimed, and nobody is dialled by mistake."""
     async with members(a=KEY, b=secret) as (_, a, b):
         await a.require()
@@ -180,7 +180,7 @@ async def test_nobody_gets_in_without_a_certificate(secret):
             assert (await call_url(a.url, "open", timeout_seconds=5, dial=b.dial)).status == 200
 
 
-async def test_a_newcomer_may_ask_for_the_key_and_nothing_else():
+async def test_new_member_without_a_certificate_may_only_request_the_cluster_key():
     """One that was added and has never taken part; it is not listened to before it has the key."""
     async with members(a=KEY, b=None) as (_, a, b):
         await a.require(b)
@@ -205,7 +205,7 @@ async def test_a_dialled_peer_must_have_the_expected_certificate():
             await a.transport.call(b.id, "anything")
 
 
-async def test_nothing_between_members_can_be_read():
+async def test_traffic_between_members_is_encrypted():
     """Rows, a password and the cluster key, on every lane and in both directions."""
     password = b"a password in a statement"
     async with members(recorded=True, a=KEY, b=KEY) as (_, a, b):
@@ -234,7 +234,7 @@ async def tell(body):
     ],
     ids=["http", "half a handshake", "no handshake", "one byte", "port scan"],
 )
-async def test_other_clients_of_the_port_cost_one_log_line_at_most(data, caplog):
+async def test_non_member_connections_to_the_peer_port_log_at_most_one_line(data, caplog):
     """It is closed in time, and the members go on."""
     async with members(a=KEY, b=KEY) as (_, a, b):
         await a.require()
@@ -250,7 +250,7 @@ async def test_other_clients_of_the_port_cost_one_log_line_at_most(data, caplog)
 
 
 @pytest.mark.parametrize("is_required", [False, True])
-async def test_a_server_with_a_certificate_that_only_openssl_can_read(is_required):
+async def test_unparsable_server_certificate_fails_only_that_connection(is_required):
     """Whatever answers at a member's address costs a connection at most."""
     issued = Authority.of(OTHER_KEY).issue(
         Identity(cluster_id=1, member_id=2, role=MEMBER), datetime.now(UTC)
@@ -282,7 +282,7 @@ async def test_a_server_with_a_certificate_that_only_openssl_can_read(is_require
     ("days", "reason"),
     [(-200, "it has expired according to the clock there"), (10, "it is not valid there; compare")],
 )
-async def test_a_certificate_that_is_not_valid_now_is_refused(days, reason, caplog):
+async def test_expired_or_not_yet_valid_peer_certificate_is_refused(days, reason, caplog):
     """The member's clock was wrong when it issued it; both sides say so."""
     async with members(a=KEY, b=KEY) as (_, a, b):
         await a.require()

@@ -52,7 +52,7 @@ class Log:
         )
 
 
-async def test_certificates_are_required_once_every_member_shows_one():
+async def test_peer_certificates_become_required_once_every_member_has_one():
     log = Log()
     for member_id in IDS:
         assert not log.trust.announces(IDS[0]), "somebody may not understand it"

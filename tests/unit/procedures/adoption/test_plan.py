@@ -67,11 +67,11 @@ def planned(*channels: Channel, applied=20, purged=0, wish=WISH, relay=None, **f
         (channel(MIDDLE), Origin.UNKNOWN),
     ],
 )
-def test_a_channel_is_known_by_its_transactions_and_not_by_its_address(found, origin):
+def test_channel_origin_is_identified_by_its_gtids_and_not_by_its_address(found, origin):
     assert found.origin is origin
 
 
-def test_a_channel_of_unknown_origin_prevents_only_a_new_channel():
+def test_channel_of_unknown_origin_blocks_only_the_creation_of_a_new_channel():
     leftover = channel("", name="old", receives="No", applies=False)
     with pytest.raises(KingbusError, match="may or may not bring"):
         planned(leftover)
@@ -82,7 +82,7 @@ def test_a_new_channel_leaves_the_default_channel_of_another_source_alone():
     assert planned(channel(OTHER, f"{OTHER}:1-3")).name == "kingbus"
 
 
-def test_a_second_channel_for_the_same_transactions_is_removed_unless_it_differs():
+def test_duplicate_channel_is_removed_unless_its_delay_filters_or_gtids_differ():
     relayed, old = channel(RELAY, name="kingbus"), channel(MIDDLE, f"{SOURCE}:1-20")
     assert planned(relayed, old).duplicates == [old]
     with pytest.raises(KingbusError, match="differ in delay or filters"):
@@ -91,7 +91,7 @@ def test_a_second_channel_for_the_same_transactions_is_removed_unless_it_differs
         planned(relayed, channel(MIDDLE, f"{SOURCE}:1-20,{MIDDLE}:1"))
 
 
-def test_a_replica_of_a_shard_that_was_split_off_is_not_given_this_source():
+def test_adoption_refuses_a_replica_whose_source_has_diverged_from_the_relays():
     gtids = GtidSet.parse(f"{SOURCE}:1-10,{OTHER}:1-50")
     dialect = Dialect.of("mysql", "8.4.0")
     facts = Facts(address="b1:3306", dialect=dialect, uuid=OTHER, server_id=1, executed=gtids)
@@ -108,14 +108,14 @@ def test_a_delayed_replica_of_the_relay_keeps_a_backlog_that_the_relay_has_purge
         planned(delayed, applied=5, purged=10, wish=replace(WISH, tls={"SSL": "1"}))
 
 
-def test_a_working_replica_is_not_moved_under_a_relay_that_has_stopped():
+def test_working_replica_is_not_repointed_to_a_relay_with_a_stopped_receiver():
     with pytest.raises(KingbusError, match="receiver is stopped"):
         planned(channel(SOURCE), relay={"status": "stopped"})
     stranded = channel(SOURCE, receives="Connecting")
     assert Step.POINT in planned(stranded, relay={"status": "connecting"}).changes
 
 
-def test_purged_transactions_mean_waiting_for_a_replica_and_a_new_copy_for_a_backup():
+def test_missing_purged_gtids_make_a_replica_wait_and_a_restored_backup_fail():
     with pytest.raises(NotYetError, match=f"{SOURCE}:6-10"):
         planned(channel(SOURCE), applied=5, purged=10)
     with pytest.raises(InexactRewindError, match=f"{SOURCE}:6-10"):

@@ -33,7 +33,7 @@ def view(reach="lost", *, state="", candidate="b:1", obstacle="", since=None, re
     }
 
 
-def test_it_promotes_only_a_fit_candidate_in_place_of_a_lost_source_whose_commits_were_safe():
+def test_guard_promotes_only_an_eligible_candidate_after_a_source_with_safe_commits_dies():
     """And then it does, unless another promotion has to be called off first."""
     for reach, state, begun, obstacle, since, standings, failed in itertools.product(
         ("heard", "reached", "lost", "unknown"),
@@ -237,7 +237,7 @@ def test_a_replica_that_cannot_reach_its_only_node_is_moved(version, now, link, 
     assert tended(now, {"address": "b:1", "started": 2}, facts) is wanted
 
 
-def test_moves_try_each_live_node_and_never_leave_a_proxy():
+def test_replica_repointing_cycles_through_live_nodes_and_never_bypasses_a_proxy():
     sources = {"nodes": [{"host": host, "port": 1, "up": host != "b"} for host in "abcd"]}
     assert [next_node(sources, f"{host}:1").host for host in "abcd"] == list("ccda")
     assert next_node(sources, "proxy:1") is None

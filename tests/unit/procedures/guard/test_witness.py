@@ -43,7 +43,7 @@ def test_a_source_that_was_watched_until_it_died_may_be_replaced_after_a_long_ou
     assert testimony.doubt(400, seconds_since_outage=0) == ""
 
 
-def test_a_silent_source_is_considered_unsafe_only_if_the_relay_was_down_meanwhile():
+def test_unresponsive_source_is_unsafe_to_replace_only_after_a_relay_outage():
     assert KNOWN.doubt(400, seconds_since_outage=5000) == ""
     assert KNOWN.doubt(400, seconds_since_outage=10) == UNWATCHED
     assert KNOWN.after_refusal(390).doubt(400, seconds_since_outage=10) == UNWATCHED
@@ -65,7 +65,7 @@ def test_an_unsafe_commit_record_survives_guard_restarts_until_the_relay_has_it(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_backlog_is_estimated_by_the_appliers_rate():
+def test_replica_catch_up_time_is_estimated_from_the_apply_rate():
     link = ReplicaStatus(received=GtidSet.parse(f"{UUID}:1-620"))
     backlog = Backlog()
     looks = [

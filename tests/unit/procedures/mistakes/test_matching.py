@@ -68,7 +68,7 @@ def test_column_positions_are_mapped_through_alter_table(
     assert mapped(script, has_create=has_create).places == places
 
 
-def test_columns_that_may_have_traded_types_need_the_create_table() -> None:
+def test_columns_that_may_have_swapped_types_need_the_create_table_statement() -> None:
     script = "MODIFY v TEXT FIRST; MODIFY b BIGINT"
     with pytest.raises(AlteredError, match="where column v stood"):
         mapped(script)
@@ -76,7 +76,9 @@ def test_columns_that_may_have_traded_types_need_the_create_table() -> None:
 
 
 @pytest.mark.parametrize("script", ["DROP a", "MODIFY b INT FIRST"])
-def test_neighbours_of_one_type_need_the_create_table(script: str) -> None:
+def test_mapping_adjacent_columns_of_equal_type_needs_the_create_table_statement(
+    script: str,
+) -> None:
     with pytest.raises(AlteredError, match=r"where column . stood"):
         mapped(script)
     assert mapped(script, has_create=True).places[1] == 0
@@ -116,7 +118,9 @@ def test_column_attributes_that_are_missing_from_the_log_are_listed_as_unknown()
         ("MODIFY e ENUM('x','y','z')", ["NULL", "0"], ["1", "2"]),
     ],
 )
-def test_only_some_values_depend_on_the_former_definition(script, certain, ambiguous) -> None:
+def test_only_ambiguous_values_depend_on_an_unknown_former_column_definition(
+    script, certain, ambiguous
+) -> None:
     (unknown,) = mapped(script).unknown_definitions
     assert [it for it in (*certain, *ambiguous) if depends_on(unknown, it)] == ambiguous
 
@@ -125,12 +129,12 @@ def test_only_some_values_depend_on_the_former_definition(script, certain, ambig
     ("script", "lost"),
     [("MODIFY a BIGINT UNSIGNED", "-1"), ("MODIFY a INT NOT NULL; MODIFY a INT", "NULL")],
 )
-def test_some_changes_lose_only_certain_values(script: str, lost: str) -> None:
+def test_lossy_column_type_changes_report_which_values_are_lost(script: str, lost: str) -> None:
     ((_, pattern, _),) = mapped(script, has_create=True).lost_values
     assert list(filter(pattern.fullmatch, ["-1", "0", "1", "NULL"])) == [lost]
 
 
-def test_an_added_column_holds_its_first_default() -> None:
+def test_added_column_is_assumed_to_hold_the_default_it_was_added_with() -> None:
     found = mapped(
         "ADD x INT DEFAULT 1, ADD y TEXT, ADD z INT NOT NULL, ADD n DATETIME DEFAULT NOW(),"
         " ADD s SERIAL; CHANGE x w BIGINT DEFAULT 2; ALTER z SET DEFAULT 3"

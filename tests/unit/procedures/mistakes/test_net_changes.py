@@ -48,12 +48,12 @@ def test_an_interleaved_change_by_another_transaction_is_kept_or_is_a_conflict()
     assert conflict.is_broken
 
 
-def test_only_the_newest_of_two_deleted_rows_gets_their_key() -> None:
+def test_undo_restores_only_the_newest_of_two_deleted_rows_with_the_same_key() -> None:
     changes = KeyedRows([0]).changes([(["1", "a"], []), (["1", "b"], [])])
     assert [each.is_broken for each in changes] == [True, False]
 
 
-def test_rows_without_a_key_are_counted() -> None:
+def test_identical_rows_of_a_keyless_table_are_tracked_by_count() -> None:
     changes = keyless_changes([(["a"], ["b"]), (["b"], []), (["a"], [])])
     assert list(changes) == [Change(["a"], [], copies=2, copy=number) for number in (0, 1)]
 
@@ -93,7 +93,7 @@ def test_a_rows_outcome_is_tracked_through_later_changes(steps: str, fate: Later
     assert [each.fate for each in KeyedRows([0]).changes(history(steps))] == [fate]
 
 
-def test_later_work_that_is_no_obstacle_is_noted() -> None:
+def test_rows_inserted_later_are_counted_without_blocking_the_undo() -> None:
     steps = "1ab>1xb 2ab>2xb 3ab>3xb 1xb~1xc 3xb<3xc 1xc>1yc ~4ab ~5ab ~6ab <7ab 4ab~8ab 5ab~ >9ab"
     new = NewRows([0], [0], limit=1)
     changes = KeyedRows([0]).changes(new.watch(history(steps)))
@@ -101,7 +101,7 @@ def test_later_work_that_is_no_obstacle_is_noted() -> None:
     assert (new.count, new.first) == (2, [["6"]])
 
 
-def test_a_row_without_a_key_that_was_undone_once_is_rewritten() -> None:
+def test_keyless_row_that_was_already_undone_is_classified_as_rewritten() -> None:
     changes = keyless_changes(history("a> >b c> ~a a~ b~ ~b"))
     assert [each.fate for each in changes] == [
         LaterOutcome.REWRITTEN,
@@ -116,7 +116,7 @@ def test_an_unrelated_row_that_reuses_an_affected_key_is_tracked_separately() ->
     assert second == Change(["4", "z"], [])
 
 
-def test_later_rows_take_one_line_for_each_table() -> None:
+def test_report_lists_later_inserted_rows_on_one_line_per_table() -> None:
     table = TableReport(table="a.t", insert=1, inserted_since=3, inserted_keys=["id=1", "id=2"])
     _, *lines = UndoReport(target="", tables=[table]).later_work()
     assert lines == ["  a.t (id=1), (id=2)", "  and 1 more of a.t: see --limit"]

@@ -106,6 +106,8 @@ def test_a_node_that_ignores_the_connection_filter_is_reported_as_too_old(lines:
         (["0-1-1..200001"], "at most 200,000"),
     ],
 )
-def test_an_undo_needs_a_usable_selection(words: list[str], why: str, capsys: Captured) -> None:
+def test_undo_with_an_invalid_transaction_selection_is_a_usage_error(
+    words: list[str], why: str, capsys: Captured
+) -> None:
     assert invoke(["recover", "undo", *words, "--target", "mysql://dba@source:3306"]) == 2
     assert why in capsys.readouterr().err

@@ -253,7 +253,7 @@ def test_nothing_is_given_up_too_early(now: PromotionSnapshot) -> None:
         assert (ours, now.relay.status, now.relay.is_semi_sync_active) == ([], "running", True)
 
 
-def test_a_source_does_not_wait_for_more_replicas_than_it_has() -> None:
+def test_new_source_does_not_wait_for_more_semi_sync_replicas_than_it_has() -> None:
     two = {"wait_for_replica_count": "2"}
     own = replace(OFF, settings={"wait_for_replica_count": "1"})
     assert statements.candidate_settings(two, own, is_pulled_from=False) == own.settings
@@ -270,7 +270,7 @@ def test_a_source_does_not_wait_for_more_replicas_than_it_has() -> None:
         ({"current_addr": None, "mysql_addr": "new:1", "mysql_addrs": ["new:1", "old:1"]}, True),
     ],
 )
-def test_the_old_source_is_known_before_and_after_the_change(
+def test_old_source_address_is_identified_before_and_after_the_source_change(
     more: dict[str, Any], is_changed: bool
 ) -> None:
     status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": False}
@@ -323,7 +323,7 @@ def following(
         (ALONE, [ELSEWHERE], []),
     ],
 )
-def test_the_upstream_is_distinguished_from_servers_with_other_data(
+def test_upstream_links_exclude_channels_that_replicate_unrelated_data(
     relay: RelayState, links: list[ReplicaStatus], wanted: list[ReplicaStatus]
 ) -> None:
     assert list(upstream_links(relay, new(*links))) == wanted
@@ -343,7 +343,7 @@ def test_the_upstream_is_distinguished_from_servers_with_other_data(
         (StepKind.CUT, {}, {"guards": READ_ONLY}),
     ],
 )
-def test_the_upstream_is_stopped_and_drained_first(
+def test_candidates_upstream_server_is_fenced_and_drained_first(
     relay: RelayState, kind: StepKind, link: dict[str, Any], upstream: dict[str, Any]
 ) -> None:
     now = following(replace(FOLLOWING, **link), relay, **upstream)
@@ -351,7 +351,7 @@ def test_the_upstream_is_stopped_and_drained_first(
     assert (step.kind, step.old) == (kind, now.upstreams[0] if kind is StepKind.FENCE else None)
 
 
-def test_each_statement_of_an_attachment_has_its_own_undo() -> None:
+def test_each_statement_attaching_a_replica_has_a_rollback_statement() -> None:
     server, node = new(RELAYED, dialect=MARIADB), Address.parse("relay:3391")
     each = statements.attaching(server, [RELAYED], {}, node, user="u", password="p", tls=False)
     removal = statements.detach_statements(MARIADB, [statements.CHANNEL])
@@ -399,7 +399,9 @@ CLOSE = Judgement(verdict="behind", missing=1000, seconds_behind=1)
         (new(RELAYED, skips=("replica_skip_errors=1062",)), "replica_skip_errors=1062"),
     ],
 )
-def test_an_unfit_candidate_is_refused_before_the_fence(candidate: Facts, words: str) -> None:
+def test_ineligible_candidate_is_refused_before_the_old_source_is_fenced(
+    candidate: Facts, words: str
+) -> None:
     """No option overrides that. Past the point of no return it would leave no writable server."""
     for former in (old(binlog_filters={}), LOST):
         for accepts_loss in (False, True):
@@ -409,7 +411,7 @@ def test_an_unfit_candidate_is_refused_before_the_fence(candidate: Facts, words:
     assert next_step(scene(relay=replace(CHANGED, promotion=record), new=candidate))
 
 
-def test_filters_that_take_nothing_from_replicas_are_no_obstacle() -> None:
+def test_harmless_replication_filters_do_not_block_promotion() -> None:
     other_data = replace(ELSEWHERE, filters=("Replicate_Do_DB=x",), delay=3600)
     assert next_step(scene(old=old(), new=new(RELAYED, other_data))).kind is StepKind.FENCE
     alike = scene(old=old(binlog_filters=DO_DB), new=new(RELAYED, binlog_filters=DO_DB))
@@ -430,7 +432,7 @@ def test_a_source_that_died_while_commits_were_not_safe_needs_accept_loss(
     assert next_step(replace(now, old=old())).kind is StepKind.FENCE, "it is drained instead"
 
 
-def test_a_guard_gives_up_its_promotion_if_the_source_is_back_even_read_only() -> None:
+def test_guard_aborts_promotion_if_the_old_source_returns_even_as_read_only() -> None:
     with pytest.raises(PromotionError, match="the relay reaches"):
         next_step(scene(old=old(), by_guard=True))
     restarted = scene(old=old(guards=frozenset({"read_only"})), by_guard=True)
@@ -452,7 +454,7 @@ def test_a_lost_source_that_answers_again_without_its_data_is_replaced() -> None
     assert not is_wiped(RELAY, replace(OLD, executed=upto(4)))
 
 
-def test_a_source_without_a_free_connection_is_not_taken_for_dead() -> None:
+def test_source_with_too_many_connections_is_not_considered_dead() -> None:
     assert next_step(scene(old=OldSourceState(reach=Reachability.FULL))).kind is StepKind.WAIT
 
 
@@ -467,7 +469,7 @@ def test_a_source_without_a_free_connection_is_not_taken_for_dead() -> None:
     ],
 )
 @pytest.mark.parametrize("is_late", [False, True])
-def test_writes_go_on_unless_the_candidate_will_catch_up_in_time(
+def test_old_source_is_fenced_only_if_the_candidate_will_catch_up_in_time(
     rate: float, seconds_left: float, kind: StepKind, is_late: bool
 ) -> None:
     """At the relay's source, and at a server that only the candidate replicates from."""

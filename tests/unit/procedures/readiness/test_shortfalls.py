@@ -14,12 +14,12 @@ def unready(found: list[StepVerdict]) -> list[Step]:
     return [each.step for each in found if not each.is_ready]
 
 
-def test_one_fit_candidate_is_enough_for_a_failover() -> None:
+def test_one_eligible_candidate_is_enough_for_failover_readiness() -> None:
     assert unready(verdicts((), (), {"a:1": [UNFIT], "b:1": []}, {})) == []
     assert unready(verdicts((), (), {"a:1": [UNFIT]}, {})) == [Step.FAILOVER]
 
 
-def test_a_step_is_not_ready_before_the_steps_that_it_builds_on() -> None:
+def test_readiness_step_fails_when_a_prerequisite_step_fails() -> None:
     stopped = Shortfall(step=Step.RELAY, text="the receiver is stopped")
     assert unready(verdicts([stopped], (), {}, {})) == list(Step)
     shared = Shortfall(step=Step.SEMI_SYNC, text="another replica acknowledges")
@@ -31,7 +31,7 @@ def test_advisory_shortfalls_do_not_make_any_step_unready() -> None:
     assert unready(verdicts(advice, advice, {"a:1": advice}, {})) == []
 
 
-def test_remedies_name_whatever_would_override_a_line_of_my_cnf() -> None:
+def test_remedies_name_persisted_variables_and_options_that_override_my_cnf() -> None:
     dialect = Dialect.of_server("8.4.2")
     facts = Facts(address="a:1", dialect=dialect, uuid="", server_id=1, executed=GtidSet())
     found = Inspection(

@@ -279,7 +279,7 @@ def test_the_gtid_set_of_a_backup_directory_is_read_from_its_info_file(tmp_path:
         ("0-2-90", "0-1-50", "0-2-90"),  # a promoted one
     ],
 )
-def test_of_two_positions_the_later_one_counts(
+def test_backup_with_binlog_and_replica_gtid_positions_uses_the_later_position(
     tmp_path: Path, logged: str, applied: str, contained: str
 ) -> None:
     for text in (
@@ -341,7 +341,7 @@ def test_an_unreadable_backup_or_one_without_a_position_is_refused_with_its_name
         (f"SET @@GLOBAL.GTID_PURGED='{TWO}';\nINSERT INTO `t` VALUES (1),(2);\n", "(2)"),
     ],
 )
-def test_a_dump_without_its_end_is_refused(
+def test_truncated_sql_dump_is_refused(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     pack: Callable[[bytes], bytes],
@@ -357,7 +357,7 @@ def test_a_dump_without_its_end_is_refused(
         read_backup(tmp_path / "dump")
 
 
-def test_other_backups_without_an_end_are_refused(tmp_path: Path) -> None:
+def test_unfinished_mysql_shell_dump_or_non_regular_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "@.json").write_text(SHELL)
     (tmp_path / "@.sql").touch()
     with pytest.raises(BackupError, match=r"has no @\.done\.json"):
@@ -368,12 +368,12 @@ def test_other_backups_without_an_end_are_refused(tmp_path: Path) -> None:
         read_backup(Path("/dev/zero"))
 
 
-def test_very_many_lines_that_begin_a_position_are_read() -> None:
+def test_parser_handles_thousands_of_incomplete_change_master_lines() -> None:
     assert parse_backup_text("CHANGE MASTER TO\n" * 30_000) is None
 
 
 @pytest.mark.parametrize("chunk_bytes", [40, 1 << 20])
-def test_the_rows_of_a_dump_are_counted(
+def test_row_count_per_table_is_read_from_a_sql_dump(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chunk_bytes: int
 ) -> None:
     rows = r"""-- Host: db1    Database: shop

@@ -58,7 +58,7 @@ PLAN: Mapping[str, Any] = {
         ({"events": 2}, "runs 2 scheduled events"),
     ],
 )
-def test_a_server_that_must_not_be_touched_is_refused(found: dict[str, Any], why: str) -> None:
+def test_unsafe_recovery_target_is_refused_with_a_hint(found: dict[str, Any], why: str) -> None:
     checks.check(RESTORED, names_backup=False)
     with pytest.raises(TargetError, match=why) as refused:
         checks.check(replace(RESTORED, **found), names_backup=False)
@@ -125,7 +125,7 @@ def test_a_server_that_is_incompatible_with_the_restore_plan_is_refused(
         checks.check_against(replace(RESTORED, **found), PLAN, names_backup=False)
 
 
-def test_the_ids_of_all_sources_of_mariadb_are_known() -> None:
+def test_target_sharing_a_server_id_with_any_mariadb_source_is_refused() -> None:
     plan = {"flavor": "mariadb", "end": "0-7-9,1-2-3", "source_uuids": [], "source_ids": [2]}
     with pytest.raises(TargetError, match="server_id of a source, 7"):
         checks.check_against(RESTORED_MARIADB, plan, names_backup=False)
@@ -184,12 +184,12 @@ def test_a_server_whose_gtid_executed_exceeds_its_backup_is_refused() -> None:
     )
 
 
-def test_the_position_of_another_log_is_refused() -> None:
+def test_backup_position_from_a_different_binlog_history_is_refused() -> None:
     with pytest.raises(TargetError, match=f"is not one of this log: .* as {SOURCE}:7"):
         checks.check_matches_backup(RESTORED, had("1-7"), end=had("1-9"), claimed=had("1-6"))
 
 
-def test_a_backup_without_transactions_is_that_of_an_empty_server() -> None:
+def test_backup_with_an_empty_gtid_set_is_accepted_only_for_a_server_without_tables() -> None:
     """An unset variable in a script must not have everything applied again."""
     empty = replace(RESTORED, executed=GtidSet.parse(f"{OWN}:1-3"), tables=0)
     assert checks.backup_gtid_statements(empty, GtidSet()) == [
@@ -218,7 +218,7 @@ def test_gtid_slave_pos_of_mariadb_is_set_from_the_backup() -> None:
     ]
 
 
-def test_a_server_with_an_older_backup_is_not_given_the_set_of_a_newer_one() -> None:
+def test_gtids_of_a_server_restored_from_an_older_backup_are_not_reset_to_a_newer_set() -> None:
     older = replace(RESTORED, purged=RESTORED.executed)
     assert not evidence.may_reset(older, had("1-9"), holds_dump=True, is_untouched=True)
     # Before 8.0.17 a copy of the files may know less than it has.
@@ -254,7 +254,7 @@ def test_transactions_skipped_by_an_earlier_run_must_be_skipped_again(
     assert "--without" in refused.value.hint
 
 
-def test_transactions_to_leave_out_may_be_given_as_a_set() -> None:
+def test_transactions_to_skip_can_be_given_as_a_gtid_set() -> None:
     assert left_out_by([f"{SOURCE}:5", f"{SOURCE}:7-8,{OWN}:1"]) == GtidSet.parse(
         f"{SOURCE}:5:7-8,{OWN}:1"
     )
@@ -421,7 +421,7 @@ def test_mariadb_skips_transactions_by_advancing_gtid_slave_pos_after_a_stage() 
     assert steps.next_step(stage, None, GtidSet.parse("0-1-8")) is Step.REACHED
 
 
-def test_a_server_has_its_own_settings_again_at_the_end() -> None:
+def test_target_servers_original_settings_are_restored_after_recovery() -> None:
     """Meanwhile it applies in parallel, and soon leaves a node that hangs."""
     dialect = Dialect.of("mysql", "8.4.6")
     own = {"replica_parallel_workers": 1, "replica_net_timeout": 3600}
@@ -436,7 +436,7 @@ def test_a_server_has_its_own_settings_again_at_the_end() -> None:
     ]
 
 
-def test_a_node_that_requires_tls_gets_it() -> None:
+def test_recovery_target_reconnects_with_tls_when_the_node_requires_it() -> None:
     refused = replace(RUNNING, receives="Connecting", receive_error=ThreadError(3159, "insecure"))
     assert steps.wants_tls(STAGE, refused)
     assert not steps.wants_tls(STAGE, RUNNING)
@@ -449,7 +449,7 @@ def test_a_node_that_requires_tls_gets_it() -> None:
         assert f"{word}_SSL=1" in said[-1]
 
 
-def test_a_server_goes_to_the_next_node_when_it_reaches_none() -> None:
+def test_recovery_target_tries_the_next_node_when_it_cannot_connect() -> None:
     """Also if that accepts connections and says nothing, as one that hangs."""
     nodes = Nodes([NODE, OTHER], now=0)
     connecting = replace(RUNNING, receives="Connecting")
@@ -484,7 +484,7 @@ def test_a_server_that_cannot_connect_to_any_node_raises_an_error_with_the_reaso
     assert refused.value.hint
 
 
-def test_applied_bytes_are_counted_over_files() -> None:
+def test_recovery_progress_sums_applied_bytes_across_binlog_files() -> None:
     files = [
         {"file": "binlog.000001", "bytes": 100, "until": 300},
         {"file": "binlog.000002", "bytes": 696, "until": 700},

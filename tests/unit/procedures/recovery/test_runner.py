@@ -61,7 +61,9 @@ class Loaded(Target):
 
 
 @pytest.mark.parametrize("listens", [False, True])
-def test_a_relay_without_listeners_is_refused_at_once(api: RunningApi, listens: bool) -> None:
+def test_recovery_fails_immediately_if_no_member_listens_for_replicas(
+    api: RunningApi, listens: bool
+) -> None:
     """With one, the server is told what its backup contains."""
     hold(api.pair.n2)
     if not listens:
@@ -130,7 +132,7 @@ RESET, UNSHOWN = "RESET BINARY LOGS AND GTIDS", f"--discard-gtids '{LOADED}'"
         (f"{SOURCE}:1-2", {}, DUMP, None, f"--discard-gtids '{SOURCE}:1-2'"),  # a stale replica
     ],
 )
-def test_a_binary_log_is_deleted_only_on_evidence(
+def test_targets_binlog_is_reset_only_with_evidence_that_no_data_is_lost(
     api: RunningApi,
     executed: str,
     rows: dict[str, int | None],

@@ -18,7 +18,7 @@ RECORD = {"only": ["a.*", "b.t"], "since": "0-1-4"}
 
 
 @pytest.mark.parametrize("only", [[], ["a.*"], ["a.*", "b.*"]])
-def test_a_later_run_needs_the_same_tables(only: list[str]) -> None:
+def test_resumed_partial_recovery_requires_the_same_table_selection(only: list[str]) -> None:
     with pytest.raises(TargetError, match="has got only"):
         selection.filtered_since(RECORD, only, LATER, reseeded="")
 
@@ -83,7 +83,7 @@ def test_all_tables_that_foreign_keys_require_are_found_in_one_pass() -> None:
     assert selection.needed(patterns, keys, tables - {Table("a", "towns")}) == more[1::2]
 
 
-def test_a_new_cascading_key_cannot_be_left_out() -> None:
+def test_transaction_adding_a_cascading_foreign_key_cannot_be_skipped() -> None:
     survey = {"unfilterable": [{"gtid": "0-1-5", "reason": "", "is_lasting": True}]}
     with pytest.raises(TargetError):
         selection.check_transactions(survey, BACKUP, one_transaction("0-1-5"))
@@ -117,7 +117,7 @@ def test_the_type_and_name_of_a_stored_program_are_read_from_its_ddl(
     assert (name and f"{found.object.lower()} {name.db}.{name.table}") == named
 
 
-def test_the_without_hint_lists_only_transactions_whose_reason_was_shown() -> None:
+def test_hint_for_the_without_option_lists_only_gtids_with_the_displayed_reason() -> None:
     reasons = {"0-1-5": "a statement", "0-1-6": "a rename", "0-1-7": "a statement"}
     found = [{"gtid": gtid, "reason": why, "is_lasting": False} for gtid, why in reasons.items()]
     survey = {"unfilterable": found, "definitions": {}}
@@ -158,7 +158,7 @@ def test_a_table_that_is_excluded_in_the_wrong_case_is_not_added_again_and_again
     assert not selection.needed(TablePatterns.parse("a.*,!a.P"), keys, tables)
 
 
-def test_a_later_run_does_not_inherit_an_exclusion() -> None:
+def test_later_recovery_run_does_not_inherit_earlier_table_exclusions() -> None:
     record = {"only": ["a.*", "!a.x", "b.t"], "since": "0-1-4"}
     assert selection.added_earlier(record, ["!a.x", "a.*"], LATER) == ["b.t"]
     assert selection.added_earlier(record, ["a.*"], LATER) == []

@@ -37,7 +37,9 @@ WRITTEN = ServerRun(times={200}, was_relayed=False)
         ([replace(CRASHED, groups=3), IDLE], "10.11.9-MariaDB", ON, "went on"),
     ],
 )
-def test_commits_are_unconfirmed_only_where_semi_sync_is_known(runs, version, semi_sync, expected):
+def test_commits_count_as_unconfirmed_only_if_semi_sync_is_known_to_have_been_on(
+    runs, version, semi_sync, expected
+):
     facts = Facts(
         address="db:3306",
         dialect=Dialect.of_server(version),

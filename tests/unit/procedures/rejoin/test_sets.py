@@ -16,7 +16,7 @@ NEW = "bbbbbbbb-bbbb-bbbb-bbbb-bbbbbbbbbbbb"
 parse = GtidSet.parse
 
 
-def test_mysql_gtids_that_the_other_servers_lack_are_the_old_sources_own() -> None:
+def test_mysql_gtids_missing_on_other_servers_are_errant_on_the_old_source() -> None:
     split = split_mysql(parse(f"{OLD}:1-9,{NEW}:1-2"), parse(f"{OLD}:1-4:6-7,{NEW}:1-50"))
     assert split == GtidSplit(kept=parse(f"{OLD}:1-4:6-7,{NEW}:1-2"), own=parse(f"{OLD}:5:8-9"))
 
@@ -39,7 +39,7 @@ def test_mysql_gtids_that_the_other_servers_lack_are_the_old_sources_own() -> No
         pytest.param("0-1-9,4-1-2", "0-1-9", "", "0-1-9", [1, 2], id="in a domain of its own"),
     ],
 )
-def test_mariadb_sequence_numbers_that_were_not_replicated_are_the_old_sources_own(
+def test_unreplicated_mariadb_sequence_numbers_are_errant_on_the_old_source(
     state: str, had: str, purged: str, kept: str, own: list[int]
 ) -> None:
     split = split_mariadb(parse(state), parse(had), purged=parse(purged), server_id=1)
@@ -47,7 +47,7 @@ def test_mariadb_sequence_numbers_that_were_not_replicated_are_the_old_sources_o
     assert [n for _, _, first, last in split.own.runs() for n in range(first, last + 1)] == own
 
 
-def test_a_write_during_a_rewind_is_noticed() -> None:
+def test_write_to_the_old_source_during_a_rewind_is_detected() -> None:
     split = GtidSplit(kept=parse(f"{OLD}:1-7"), own=parse(f"{OLD}:8"))
     verdicts = {"": True, f"{OLD}:1-8": True, f"{OLD}:1-9": False, f"{OLD}:1": False}
     for logged, verdict in verdicts.items():

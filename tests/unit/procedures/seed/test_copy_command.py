@@ -25,7 +25,7 @@ SCRIPT = REPOSITORY / "conf/seed-mariadb.sh"
         "if true; then true",
     ],
 )
-def test_a_command_that_cannot_start_is_refused(command: str) -> None:
+def test_copy_command_that_cannot_be_executed_is_refused(command: str) -> None:
     with pytest.raises(KingbusError, match="--with"):
         check_text(command)
 
@@ -47,12 +47,14 @@ def test_a_command_that_cannot_start_is_refused(command: str) -> None:
         "true;true",
     ],
 )
-def test_other_commands_are_accepted_and_not_run(command: str, tmp_path: Path) -> None:
+def test_valid_copy_command_passes_validation_without_being_run(
+    command: str, tmp_path: Path
+) -> None:
     check_text(f"{command}; touch {tmp_path}/ran")
     assert not (tmp_path / "ran").exists()
 
 
-def test_only_a_single_marked_script_is_run_for_its_checks() -> None:
+def test_self_check_runs_only_if_the_copy_command_is_a_single_marked_script() -> None:
     for command in (f"{SCRIPT} /data", f"env UNIT=db bash {SCRIPT} /data"):
         assert can_check_itself(command)
     for command in ("true", f"sudo {SCRIPT} /data", f"env -i {SCRIPT}", f"{SCRIPT} /data && true"):

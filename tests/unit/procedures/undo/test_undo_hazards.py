@@ -11,7 +11,7 @@ def test_trigger_bodies_that_may_write_are_recognized() -> None:
     assert not may_write("SET NEW.updated = NOW()")
 
 
-def test_the_tables_of_a_trigger_are_all_found_or_unknown() -> None:
+def test_tables_used_returns_all_tables_of_a_trigger_or_none_if_uncertain() -> None:
     body = """BEGIN -- update a
         IF (OLD.x != NEW.x) THEN INSERT INTO b (x) VALUES (NOW()) ON DUPLICATE KEY UPDATE x = 1;
         ELSE DELETE FROM o.c WHERE x IN (SELECT x FROM d); END IF; END"""
@@ -26,7 +26,7 @@ def test_sequence_use_and_ambiguously_quoted_statements_are_not_missed_as_writes
     assert tables_used(hidden, "s") is None
 
 
-def test_a_statement_with_thousands_of_verbs_is_not_read_once_for_each():
+def test_trigger_analysis_gives_up_on_a_statement_with_thousands_of_keywords():
     assert tables_used("UPDATE a SET b = '" + "UPDATE a " * 5000 + "'", "s") is None
     assert tables_used("UPDATE a " * 5000, "s") is None
     assert tables_used("UPDATE a SET b = 1; " * 100, "s")

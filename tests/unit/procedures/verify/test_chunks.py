@@ -38,7 +38,7 @@ def column(declared: str, collation: str | None = None, name: str = "a") -> Colu
         (column("enum('int(1)')"), column("enum('int(2)')"), False),
     ],
 )
-def test_columns_are_equal_if_they_hold_the_same_values(
+def test_column_definitions_compare_equal_if_they_store_the_same_values(
     older: Column, newer: Column, is_equal: bool
 ):
     assert (older == newer) == is_equal

@@ -16,13 +16,13 @@ def judged(samples: list[list[dict]], *, logs_rows: bool = True, width: int = 1)
     return evidence
 
 
-def test_a_value_that_goes_back_and_forth_is_not_different():
+def test_value_alternating_on_both_servers_is_not_reported_as_a_difference():
     evidence = judged([rows((1,), (0,))] * (SAMPLES_FOR_DIFFERENCE - 1) + [rows((0,), (1,))])
     assert not evidence.different
     assert not evidence.undecided
 
 
-def test_a_counter_does_not_hide_a_wrong_column():
+def test_changing_counter_column_does_not_hide_a_mismatch_in_another_column():
     samples = [rows((2 * n, 7), (2 * n + 1, 8)) for n in range(SAMPLES_FOR_DIFFERENCE)]
     assert judged(samples, width=2).different == {KEY: [1]}
 
@@ -39,14 +39,14 @@ def test_a_changing_counter_stays_undecided_until_a_matching_sample_proves_equal
     assert (evidence.undecided, evidence.different) == ({}, {})
 
 
-def test_with_logged_statements_only_a_match_at_a_common_position_counts():
+def test_with_statement_logging_rows_match_only_at_a_common_binlog_position():
     passing = [rows((n,), (n,)) for n in range(100)]
     assert not judged(passing).undecided
     assert judged(passing, logs_rows=False).undecided
     assert not judged([*passing, passing[-1]], logs_rows=False).undecided
 
 
-def test_a_quiet_source_needs_few_samples():
+def test_idle_source_needs_only_three_samples_to_confirm_a_difference():
     evidence = Evidence([KEY], 1, logs_rows=True)
     for _ in range(3):
         assert not evidence.different
@@ -54,7 +54,7 @@ def test_a_quiet_source_needs_few_samples():
     assert evidence.different == {KEY: [0]}
 
 
-def test_values_that_change_now_and_then_and_never_match_are_different():
+def test_slowly_changing_values_that_never_match_are_reported_as_different():
     samples = [rows((n // 3 * 2,), (n // 3 * 2 + 1,)) for n in range(2 * SAMPLES_FOR_DIFFERENCE)]
     assert not judged(samples[:SAMPLES_FOR_DIFFERENCE]).different
     assert judged(samples).different == {KEY: [0]}
